@@ -83,7 +83,7 @@ impl Balancer {
         Ok(Self {
             table: OwnedTable::open_in(netns, table)?,
             known: None,
-            netns: netns.run(Netns::current).flatten()?,
+            netns: netns.visit(Netns::current).flatten()?,
             tracking: ConntrackSupport {
                 possible: true,
                 lowered: false,

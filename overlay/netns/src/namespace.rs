@@ -9,6 +9,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, statfs};
+use nix::unistd::{getpid, gettid};
 use thiserror::Error;
 
 /// Namespace of the thread that opens this path (proc(5)).
@@ -169,10 +170,53 @@ impl Netns {
     /// If the namespace cannot be entered (requires CAP_SYS_ADMIN in the user namespace that owns it).
     pub fn run<R: Send>(&self, work: impl FnOnce() -> R + Send) -> Result<R, NetnsError> {
         on_helper_thread(|| {
-            setns(&self.file, CloneFlags::CLONE_NEWNET)
-                .map_err(|e| NetnsError::Enter { source: e.into() })?;
+            self.enter()?;
             Ok(work())
         })
+    }
+
+    /// Like [`Netns::run`], but on the calling thread if it can return to its namespace: a new thread costs more
+    /// than a few system calls. `work` must not start threads or tasks, which would stay in this namespace.
+    ///
+    /// # Errors
+    /// As [`Netns::run`].
+    pub fn visit<R: Send>(&self, work: impl FnOnce() -> R + Send) -> Result<R, NetnsError> {
+        let Some(_home) = HomeNamespace::open() else {
+            return self.run(work);
+        };
+        self.enter()?;
+        Ok(work())
+    }
+
+    fn enter(&self) -> Result<(), NetnsError> {
+        setns(&self.file, CloneFlags::CLONE_NEWNET)
+            .map_err(|e| NetnsError::Enter { source: e.into() })
+    }
+}
+
+/// Returns the calling thread to its namespace when dropped.
+struct HomeNamespace(File);
+
+impl HomeNamespace {
+    /// Returns `None` if the thread must stay: it lacks the permission to return, or it is the main thread, whose
+    /// namespace `/proc/PID` shows as that of the process.
+    fn open() -> Option<Self> {
+        if gettid() == getpid() {
+            return None;
+        }
+        let file = File::open(THIS_THREAD).ok()?;
+        setns(&file, CloneFlags::CLONE_NEWNET).ok()?;
+        Some(Self(file))
+    }
+}
+
+impl Drop for HomeNamespace {
+    fn drop(&mut self) {
+        if let Err(error) = setns(&self.0, CloneFlags::CLONE_NEWNET) {
+            // The thread would open the host's sockets in a container.
+            tracing::error!(%error, "cannot leave a network namespace");
+            std::process::abort();
+        }
     }
 }
 

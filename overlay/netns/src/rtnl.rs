@@ -242,16 +242,19 @@ impl Rtnl {
         }
     }
 
-    /// Requests all objects of a kind.
+    /// Requests all objects of a kind, and returns what `keep` extracts from each. A parsed link takes tens of
+    /// kilobytes, so messages are not collected.
     ///
     /// # Errors
     /// [`RtnlError`], also if the objects keep changing during every attempt.
-    pub fn dump(
+    pub fn dump<T>(
         &mut self,
         message: &RouteNetlinkMessage,
-    ) -> Result<Vec<RouteNetlinkMessage>, RtnlError> {
+        keep: impl Fn(RouteNetlinkMessage) -> Option<T>,
+    ) -> Result<Vec<T>, RtnlError> {
         for _ in 0..DUMP_ATTEMPTS {
-            if let Some(objects) = self.dump_once(message.clone())? {
+            let mut objects = Vec::new();
+            if self.dump_once(message.clone(), &mut |object| objects.extend(keep(object)))? {
                 return Ok(objects);
             }
         }
@@ -260,15 +263,15 @@ impl Rtnl {
         ))
     }
 
-    /// Returns `None` if objects changed during the dump, which may therefore be incomplete.
+    /// Returns `false` if objects changed during the dump, which may therefore be incomplete.
     fn dump_once(
         &mut self,
         message: RouteNetlinkMessage,
-    ) -> Result<Option<Vec<RouteNetlinkMessage>>, RtnlError> {
+        take: &mut dyn FnMut(RouteNetlinkMessage),
+    ) -> Result<bool, RtnlError> {
         let mut bytes = Vec::new();
         self.append(&mut bytes, message, NLM_F_REQUEST | NLM_F_DUMP);
         self.socket.send(&bytes, 0)?;
-        let mut objects = Vec::new();
         let mut whole = true;
         loop {
             for message in self.receive()? {
@@ -277,10 +280,8 @@ impl Rtnl {
                 }
                 whole &= message.header.flags & NLM_F_DUMP_INTR == 0;
                 match message.answer {
-                    RtnlReply::Object(object) => objects.push(*object),
-                    RtnlReply::Done | RtnlReply::Acknowledged(Ok(())) => {
-                        return Ok(whole.then_some(objects));
-                    }
+                    RtnlReply::Object(object) => take(*object),
+                    RtnlReply::Done | RtnlReply::Acknowledged(Ok(())) => return Ok(whole),
                     RtnlReply::Acknowledged(Err(e)) => return Err(e),
                     // An unreadable attribute of one foreign object must not hide the remaining objects.
                     RtnlReply::Unreadable(why) => {

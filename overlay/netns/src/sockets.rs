@@ -13,7 +13,7 @@ impl Netns {
     /// # Errors
     /// If the namespace cannot be entered or the socket cannot be created.
     pub fn netlink(&self, protocol: isize) -> Result<Socket, NetnsError> {
-        self.run(|| {
+        self.visit(|| {
             let mut socket = Socket::new(protocol)?;
             socket.bind_auto()?;
             Ok(socket)
@@ -30,7 +30,7 @@ impl Netns {
     /// Outside a tokio runtime.
     pub fn async_netlink(&self, protocol: isize) -> Result<TokioSocket, NetnsError> {
         let runtime = Handle::current();
-        self.run(|| {
+        self.visit(|| {
             let _inside = runtime.enter();
             let mut socket = TokioSocket::new(protocol)?;
             socket.socket_mut().bind_auto()?;
@@ -44,7 +44,7 @@ impl Netns {
     /// # Errors
     /// If the namespace cannot be entered or the address cannot be bound.
     pub fn udp(&self, address: SocketAddr) -> Result<UdpSocket, NetnsError> {
-        self.run(|| UdpSocket::bind(address))?
+        self.visit(|| UdpSocket::bind(address))?
             .map_err(opening(&format!("a UDP socket on {address}")))
     }
 
@@ -58,7 +58,7 @@ impl Netns {
         kind: socket2::Type,
         protocol: Option<socket2::Protocol>,
     ) -> Result<socket2::Socket, NetnsError> {
-        self.run(|| socket2::Socket::new(domain, kind, protocol))?
+        self.visit(|| socket2::Socket::new(domain, kind, protocol))?
             .map_err(opening("a socket"))
     }
 }

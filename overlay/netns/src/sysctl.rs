@@ -76,7 +76,7 @@ impl Netns {
     /// # Errors
     /// If the namespace cannot be entered, the sysctl does not exist, or it rejects the value.
     pub fn set_sysctl(&self, name: &str, value: &str) -> Result<(), NetnsError> {
-        self.run(|| {
+        self.visit(|| {
             let written = Sysctls::default().write(name, value);
             written.map_err(|source| rejected(name, value, source))
         })?
@@ -88,7 +88,7 @@ impl Netns {
     /// # Errors
     /// If the namespace cannot be entered or a value cannot be read.
     pub fn sysctls(&self, names: &[&str]) -> Result<Vec<Option<String>>, NetnsError> {
-        self.run(|| sysctls(names))?
+        self.visit(|| sysctls(names))?
     }
 
     /// Writes sysctls below `/proc/sys/net` in this namespace and skips those that this kernel lacks.
@@ -96,7 +96,7 @@ impl Netns {
     /// # Errors
     /// If the namespace cannot be entered or a value is rejected.
     pub fn set_sysctls(&self, values: &[(&str, &str)]) -> Result<(), NetnsError> {
-        self.run(|| {
+        self.visit(|| {
             let mut sysctls = Sysctls::default();
             let mut write = |(name, value): &(&str, &str)| match sysctls.write(name, value) {
                 Err(source) if source.kind() != io::ErrorKind::NotFound => {

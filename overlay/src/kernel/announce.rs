@@ -24,13 +24,14 @@ pub(super) fn announce(
     bridge: u32,
     addresses: &BTreeMap<IpAddr, Mac>,
 ) -> Result<(), String> {
-    let sent = sandbox.run(|| {
-        let sender = FrameSender::open(bridge)?;
-        let mut frames = addresses.iter().map(|(address, mac)| frame(*address, *mac));
-        frames.try_for_each(|frame| sender.send(&frame))
-    });
-    sent.map_err(|error| error.to_string())?
-        .map_err(|error| error.to_string())
+    let sender = sandbox.visit(|| FrameSender::open(bridge));
+    let sent = sender
+        .map_err(|error| error.to_string())?
+        .and_then(|sender| {
+            let mut frames = addresses.iter().map(|(address, mac)| frame(*address, *mac));
+            frames.try_for_each(|frame| sender.send(&frame))
+        });
+    sent.map_err(|error| error.to_string())
 }
 
 fn frame(address: IpAddr, mac: Mac) -> Vec<u8> {

@@ -99,8 +99,7 @@ impl NetworkSession<'_> {
         let doing = "read the sandbox";
         let (host, filters) = (self.shared.host.netns, self.filters_sources);
         let place = { self.shared.own() }.map_err(|e| ApplyError::new(doing, e))?;
-        // Entering a namespace requires a thread, so both steps share one.
-        let opened = place.netns.run(|| {
+        let opened = place.netns.visit(|| {
             let filter = filters.then(sources::open_here).transpose()?;
             Ok((tuned_here()?, filter))
         });
@@ -374,7 +373,7 @@ pub(super) fn neighbour(message: &NeighbourMessage) -> Option<(IpAddr, Neighbour
 }
 
 pub(crate) fn tuned(netns: &Netns) -> Result<bool, String> {
-    let tuned = netns.run(tuned_here);
+    let tuned = netns.visit(tuned_here);
     tuned.unwrap_or_else(|error| Err(error.to_string()))
 }
 

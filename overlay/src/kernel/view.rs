@@ -57,7 +57,7 @@ impl LinkView {
 
     /// Reads all links.
     pub(crate) fn all(rtnl: &mut Rtnl) -> Result<Vec<Self>, RtnlError> {
-        Ok(rtnl.links(&[])?.into_iter().map(Self::new).collect())
+        rtnl.links(&[], Self::new)
     }
 
     pub(crate) fn new(message: LinkMessage) -> Self {

@@ -63,6 +63,21 @@ fn callers_namespace() {
     let inside = netns.run(|| Netns::current().unwrap().identity()).unwrap();
     assert_eq!(inside, netns.identity());
     assert_eq!(Netns::current().unwrap().identity(), before);
+    let visitor = std::thread::spawn(move || {
+        let here = || {
+            (
+                Netns::current().unwrap().identity(),
+                std::thread::current().id(),
+            )
+        };
+        let (_, thread) = here();
+        assert_eq!(netns.visit(here).unwrap(), (inside, thread));
+        assert_eq!(here(), (before, thread));
+        let unwind = || std::panic::resume_unwind(Box::new(()));
+        assert!(std::panic::catch_unwind(|| netns.visit::<()>(unwind)).is_err());
+        assert_eq!(here(), (before, thread));
+    });
+    visitor.join().unwrap();
     assert_ne!(Netns::anonymous().unwrap().identity(), before);
     assert_eq!(Netns::current().unwrap().identity(), before);
 }

@@ -118,7 +118,7 @@ impl Sockets {
     /// With a one-line reason.
     pub(super) fn open(netns: &Netns) -> Result<Self, String> {
         let at = SocketAddr::from((OWN_ADDRESS, PORT));
-        let opened = netns.run(|| Ok::<_, String>((udp(at)?, tcp(at)?)));
+        let opened = netns.visit(|| Ok::<_, String>((udp(at)?, tcp(at)?)));
         let (udp, tcp) = opened.map_err(|error| error.to_string())??;
         let into_tokio = || -> io::Result<Self> {
             Ok(Self {

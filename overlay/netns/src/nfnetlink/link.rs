@@ -31,7 +31,6 @@ pub(crate) struct NetfilterSocket {
     socket: Socket,
     port: u32,
     sequence: u32,
-    buffer: Vec<u8>,
     /// Whether the ruleset changed during a dump since this flag was last cleared.
     pub(crate) interrupted: bool,
 }
@@ -62,12 +61,10 @@ impl NetfilterSocket {
         let _ = socket.set_cap_ack(true);
         let _ = socket.set_ext_ack(true);
         enlarge(&socket).map_err(NftError::Open)?;
-        let buffer = vec![0; READ_LEN];
         Ok(Self {
             socket,
             port: address.port_number(),
             sequence: 0,
-            buffer,
             interrupted: false,
         })
     }
@@ -78,7 +75,7 @@ impl NetfilterSocket {
     /// As [`open`](Self::open), and if the namespace cannot be entered.
     pub(crate) fn open_in(netns: &Netns) -> Result<Self, NftError> {
         netns
-            .run(Self::open)
+            .visit(Self::open)
             .map_err(|error| NftError::Open(io::Error::other(error)))?
     }
 
@@ -95,11 +92,6 @@ impl NetfilterSocket {
     /// Reserves `count` sequence numbers.
     pub(crate) fn reserve(&mut self, count: u32) {
         self.sequence = self.sequence.wrapping_add(count);
-    }
-
-    /// Returns the last received datagram, given its length.
-    pub(crate) fn datagram(&self, len: usize) -> &[u8] {
-        &self.buffer[..len]
     }
 
     /// Sends a request and reads all responses, up to the end of a dump or the acknowledgement.
@@ -122,8 +114,8 @@ impl NetfilterSocket {
         self.send(operation, &bytes)?;
         let mut count = 0;
         loop {
-            let len = self.receive(operation)?;
-            for message in Messages::new(&self.buffer[..len]) {
+            let datagram = self.receive(operation)?;
+            for message in Messages::new(&datagram) {
                 let message = message.map_err(NftError::malformed(operation))?;
                 if message.sequence != self.sequence {
                     continue;
@@ -160,11 +152,13 @@ impl NetfilterSocket {
         }
     }
 
-    /// Receives one datagram into the buffer. Only the kernel can send to a connected netlink socket.
-    pub(crate) fn receive(&mut self, operation: &str) -> Result<usize, NftError> {
+    /// Receives one datagram. Only the kernel can send to a connected netlink socket.
+    pub(crate) fn receive(&mut self, operation: &str) -> Result<Vec<u8>, NftError> {
+        // Not kept, because each container may have several idle sockets.
+        let mut buffer = Vec::with_capacity(READ_LEN);
         loop {
-            match self.socket.recv(&mut &mut self.buffer[..], 0) {
-                Ok(len) if len <= self.buffer.len() => return Ok(len),
+            match self.socket.recv(&mut buffer, 0) {
+                Ok(len) if len <= READ_LEN => return Ok(buffer),
                 Ok(_) => return Err(NftError::malformed(operation)(Malformed)),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // The receive buffer overflowed. The first responses are still queued.
@@ -182,9 +176,7 @@ impl NetfilterSocket {
     /// Discards queued responses to free the receive buffer.
     pub(crate) fn drain(&mut self) {
         loop {
-            let read = self
-                .socket
-                .recv(&mut &mut self.buffer[..], libc::MSG_DONTWAIT);
+            let read = self.socket.recv(&mut &mut [0_u8][..], libc::MSG_DONTWAIT);
             // The socket reports an earlier overflow once.
             let overflow = |error: &io::Error| error.raw_os_error() == Some(libc::ENOBUFS);
             if read.is_err_and(|error| !overflow(&error)) {

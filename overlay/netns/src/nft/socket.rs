@@ -79,8 +79,8 @@ impl NftSocket {
         self.link.send(operation, &encoded.bytes)?;
         // The kernel has committed or aborted; its responses are queued.
         loop {
-            let len = self.link.receive(operation)?;
-            for message in Messages::new(self.link.datagram(len)) {
+            let datagram = self.link.receive(operation)?;
+            for message in Messages::new(&datagram) {
                 let message = message.map_err(NftError::malformed(operation))?;
                 let index = message.sequence.wrapping_sub(first);
                 // Unknown sequence numbers belong to an earlier transaction that was abandoned.

@@ -35,13 +35,17 @@ impl Rtnl {
         Ok(found.and_then(as_link))
     }
 
-    /// Returns all links, or those that match the attributes.
+    /// Returns the `view` of all links, or of those that match the attributes.
     ///
     /// # Errors
     /// [`RtnlError`].
-    pub fn links(&mut self, attributes: &[LinkAttribute]) -> Result<Vec<LinkMessage>, RtnlError> {
-        let found = self.dump(&RouteNetlinkMessage::GetLink(link_query(attributes)))?;
-        Ok(found.into_iter().filter_map(as_link).collect())
+    pub fn links<T>(
+        &mut self,
+        attributes: &[LinkAttribute],
+        view: fn(LinkMessage) -> T,
+    ) -> Result<Vec<T>, RtnlError> {
+        let query = RouteNetlinkMessage::GetLink(link_query(attributes));
+        self.dump(&query, |object| as_link(object).map(view))
     }
 
     /// Returns the addresses of all interfaces.
@@ -128,11 +132,11 @@ impl Rtnl {
         query: &RouteNetlinkMessage,
         kind: impl Fn(RouteNetlinkMessage) -> Option<T>,
     ) -> Result<Vec<T>, RtnlError> {
-        match self.dump(query) {
+        match self.dump(query, kind) {
             Err(e) if matches!(e.errno(), Some(EAFNOSUPPORT | EOPNOTSUPP | ENOENT)) => {
                 Ok(Vec::new())
             }
-            objects => Ok(objects?.into_iter().filter_map(kind).collect()),
+            objects => objects,
         }
     }
 }

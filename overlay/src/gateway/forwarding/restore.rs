@@ -55,7 +55,7 @@ fn guest_links(host: &Netns) -> Result<Vec<String>, String> {
             .any(|kind| infos.contains(&LinkInfo::Kind(kind))),
         _ => false,
     };
-    let links = Rtnl::open(host)?.links(&[]);
+    let links = Rtnl::open(host)?.links(&[], |link| link);
     let links = links.map_err(|error| error.to_string())?;
     let links = links
         .iter()

@@ -163,9 +163,12 @@ impl SegmentSession<'_> {
         };
         let known = numbers
             .rtnl
-            .dump(&RouteNetlinkMessage::GetNsId(NsidMessage::default()))?;
+            .dump(&RouteNetlinkMessage::GetNsId(NsidMessage::default()), Some)?;
         for container in known.iter().filter_map(number) {
-            let links = match numbers.rtnl.links(&[in_container(container)]) {
+            let links = match numbers
+                .rtnl
+                .links(&[in_container(container)], LinkView::new)
+            {
                 Ok(links) => links,
                 // The namespace is ending, or this process may not access it.
                 Err(error) => {
@@ -174,7 +177,7 @@ impl SegmentSession<'_> {
                 }
             };
             let group = self.group;
-            let ours = links.into_iter().map(LinkView::new).filter(|link| {
+            let ours = links.into_iter().filter(|link| {
                 let slave = matches!(link.kind, Some(InfoKind::MacVlan | InfoKind::IpVlan));
                 slave && link.group == group && !theirs.contains(&(container, link.index))
             });
