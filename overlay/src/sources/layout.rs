@@ -222,6 +222,7 @@ fn discovery() -> Vec<Exprs> {
     let hop_limit = ADDRESS.payload(PayloadBase::NETWORK, 7, 1);
     let dropped = |kind| [is_icmp6(), is_type(kind), vec![Expr::goto(FORGED)]].concat();
     vec![
+        [is_solicited_node_report(), vec![Expr::DROP]].concat(),
         vec![hop_limit, ADDRESS.is_not(&[ON_LINK]), Expr::ACCEPT],
         dropped(ROUTER_ADVERTISEMENT),
         dropped(REDIRECT),
@@ -307,6 +308,19 @@ fn is_protocol(protocol: [u8; 2]) -> Exprs {
 
 fn is_icmp6() -> Exprs {
     vec![ADDRESS.meta(MetaKey::L4PROTO), ADDRESS.is(&[ICMP6])]
+}
+
+/// Matches a multicast listener report whose only record is for a solicited-node group (RFC 3810 section 5.2).
+fn is_solicited_node_report() -> Exprs {
+    const LISTENER_REPORT: u8 = 143;
+    const GROUPS: [u8; 13] = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff];
+    let record = vec![
+        ADDRESS.payload(PayloadBase::TRANSPORT, 6, 2),
+        ADDRESS.is(&1_u16.to_be_bytes()),
+        ADDRESS.payload(PayloadBase::TRANSPORT, 12, 13),
+        ADDRESS.is(&GROUPS),
+    ];
+    [is_icmp6(), is_type(LISTENER_REPORT), record].concat()
 }
 
 fn is_type(kind: u8) -> Exprs {

@@ -34,7 +34,9 @@
 //! - **`resolution`** accepts ARP with the endpoint's addresses as sender, and probes (RFC 5227), whose
 //!   sender address is 0.0.0.0.
 //! - **`discovery`** drops neighbour advertisements for foreign addresses, router advertisements and
-//!   redirects. Receivers ignore messages with a hop limit other than 255 (RFC 4861).
+//!   redirects. Receivers ignore messages with a hop limit other than 255 (RFC 4861). It also drops the listener
+//!   reports that each new interface sends for its solicited-node group. Only snooping switches use them, and the
+//!   bridge would copy them to every container.
 //! - **`other4`, `other6`** accept addresses that the operator reserved with `--aux-address`, which any
 //!   endpoint may use, and packets from an interface without an address: broadcasts from 0.0.0.0, duplicate
 //!   address detection for the endpoint's own addresses, and multicast listener reports.

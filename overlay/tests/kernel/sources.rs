@@ -19,6 +19,7 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("sources_of_routers_are_unrestricted", routers),
     ("sources_are_shared_within_a_container", two_interfaces),
     ("sources_of_older_sandboxes_are_filtered", adopted),
+    ("solicited_node_reports_are_not_flooded", listener_reports),
     ("advertised_routes_are_removed", advertised_routes),
 ];
 
@@ -381,5 +382,27 @@ fn advertised_routes() {
             "{routes}"
         );
         assert!(routes.contains("fd11::/64"), "{routes}");
+    });
+}
+
+fn listener_reports() {
+    run(async {
+        let mut pair = Pair::new();
+        let neighbour = pair.lab.namespace("c3");
+        attach(&mut pair.specs, 1, &neighbour, 4);
+        pair.hosts[0].apply(&pair.spec(0)).await;
+        let report = |group: &str| {
+            let router_alert = [ICMP6, 0, 5, 2, 0, 0, 1, 0];
+            let one_record = [143, 0, 0, 0, 0, 0, 0, 1, 4, 0, 0, 0];
+            let group: Ipv6Addr = group.parse().unwrap();
+            let message = [&router_alert[..], &one_record, &group.octets()].concat();
+            let packet = ipv6(link_local(2), "ff02::16".parse().unwrap(), 1, (0, &message));
+            ethernet(Mac([0x33, 0x33, 0, 0, 0, 0x16]), mac(2), IPV6, &packet)
+        };
+        let frames = ["ff02::1:ff00:102", "ff05::99"].map(report);
+        assert_eq!(
+            exchange(&pair.containers[0], &neighbour, &frames),
+            [false, true]
+        );
     });
 }
