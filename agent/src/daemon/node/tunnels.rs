@@ -59,7 +59,8 @@ impl ExpectedTunnel {
         let local = own.data_path_addr;
         let peers = view.nodes.values().filter(|node| {
             let same_family = node.data_path_addr.is_ipv4() == local.is_ipv4();
-            node.id != this && same_family && node.protocol >= ANSWERS_FROM
+            // During an upgrade this node may be limited to an older protocol. Its peers then ignore its tests.
+            node.id != this && same_family && node.protocol.min(own.protocol) >= ANSWERS_FROM
         });
         let peers: BTreeMap<_, _> = peers.map(|node| (node.data_path_addr, node.id)).collect();
         let mut vnis = view.networks.values().filter_map(|network| network.vni);
