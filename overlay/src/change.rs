@@ -4,10 +4,35 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use crate::diff;
 use crate::spec::{LocalEndpoint, Mac, Remote, SandboxSpec};
 
 /// Maximum number of endpoints to read one by one; reading all of them is faster above.
 const MAX_ENDPOINTS: usize = 64;
+
+/// New specs of some endpoints of a network; `None` removes an endpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EndpointChanges {
+    /// Changes of [`SandboxSpec::locals`].
+    pub locals: BTreeMap<String, Option<LocalEndpoint>>,
+    /// Changes of [`SandboxSpec::remotes`].
+    pub remotes: BTreeMap<Mac, Option<Remote>>,
+}
+
+impl EndpointChanges {
+    /// Applies the changes to a spec.
+    pub fn apply(self, spec: &mut SandboxSpec) {
+        diff::apply(&mut spec.locals, self.locals);
+        diff::apply(&mut spec.remotes, self.remotes);
+    }
+
+    fn between(before: &SandboxSpec, after: &SandboxSpec) -> Self {
+        Self {
+            locals: diff::between(&before.locals, &after.locals),
+            remotes: diff::between(&before.remotes, &after.remotes),
+        }
+    }
+}
 
 /// Difference between two specs of a network that have the same settings. Both are reduced to the endpoints
 /// concerned.
@@ -30,18 +55,28 @@ impl SandboxChange {
         if !has_same_settings(before, after) {
             return None;
         }
-        let locals = concerned(before, after, unsettled);
-        let remotes = differing(&before.remotes, &after.remotes);
-        if locals.len() + remotes.len() > MAX_ENDPOINTS {
+        Self::of(before, EndpointChanges::between(before, after), unsettled)
+    }
+
+    /// Like [`SandboxChange::between`], for known changes of `spec`.
+    pub(crate) fn of(
+        spec: &SandboxSpec,
+        changes: EndpointChanges,
+        unsettled: &BTreeSet<String>,
+    ) -> Option<Self> {
+        let locals = concerned(spec, &changes.locals, unsettled);
+        if locals.len() + changes.remotes.len() > MAX_ENDPOINTS {
             return None;
         }
-        let part = |spec: &SandboxSpec| part(spec, &locals, &remotes);
+        let before = part(spec, &locals, &changes.remotes.keys().copied().collect());
+        let mut after = before.clone();
+        changes.apply(&mut after);
         let change = Self {
-            before: part(before),
-            after: part(after),
-            has_others: after.locals.keys().any(|id| !locals.contains(id)),
+            has_others: spec.locals.len() > before.locals.len(),
+            before,
+            after,
         };
-        (!change.conflicts(after)).then_some(change)
+        (!change.conflicts(spec)).then_some(change)
     }
 
     /// Whether another endpoint has an address of this change. Which one gets the frames then depends on both.
@@ -52,12 +87,12 @@ impl SandboxChange {
             return true;
         }
         let other_local = |(id, local): (&String, &LocalEndpoint)| {
-            !self.after.locals.contains_key(id)
+            !self.before.locals.contains_key(id)
                 && (macs.contains(&local.mac) || { local.addresses.iter() }
                     .any(|net| addresses.contains(&net.addr())))
         };
         let other_remote = |(mac, remote): (&Mac, &Remote)| {
-            !self.after.remotes.contains_key(mac)
+            !self.before.remotes.contains_key(mac)
                 && (macs.contains(mac) || { remote.addresses.iter() }
                     .any(|address| addresses.contains(address)))
         };
@@ -87,18 +122,7 @@ impl SandboxChange {
 
     /// Updates the previous spec of the whole network.
     pub(crate) fn apply(&self, spec: &mut SandboxSpec) {
-        for id in self.before.locals.keys() {
-            spec.locals.remove(id);
-        }
-        for mac in self.before.remotes.keys() {
-            spec.remotes.remove(mac);
-        }
-        let locals = self.after.locals.iter();
-        spec.locals
-            .extend(locals.map(|(id, local)| (id.clone(), local.clone())));
-        let remotes = self.after.remotes.iter();
-        spec.remotes
-            .extend(remotes.map(|(mac, remote)| (*mac, remote.clone())));
+        EndpointChanges::between(&self.before, &self.after).apply(spec);
     }
 }
 
@@ -112,7 +136,11 @@ pub(crate) fn unconcerned(
     if !has_same_settings(before, after) {
         return BTreeSet::new();
     }
-    let concerned = concerned(before, after, unsettled);
+    let concerned = concerned(
+        before,
+        &diff::between(&before.locals, &after.locals),
+        unsettled,
+    );
     let others = after.locals.keys().filter(|id| !concerned.contains(*id));
     others.cloned().collect()
 }
@@ -120,18 +148,17 @@ pub(crate) fn unconcerned(
 /// Returns the endpoints of this node that differ or are unsettled, and all others in their containers.
 fn concerned(
     before: &SandboxSpec,
-    after: &SandboxSpec,
+    changes: &BTreeMap<String, Option<LocalEndpoint>>,
     unsettled: &BTreeSet<String>,
 ) -> BTreeSet<String> {
-    let mut locals = differing(&before.locals, &after.locals);
-    locals.extend(unsettled.iter().cloned());
+    let mut locals: BTreeSet<String> = changes.keys().chain(unsettled).cloned().collect();
     // The interfaces of one container on this network depend on each other.
     let containers: BTreeSet<_> = { locals.iter() }
-        .flat_map(|id| [before.locals.get(id), after.locals.get(id)])
-        .flatten()
+        .filter_map(|id| before.locals.get(id))
+        .chain(changes.values().flatten())
         .map(container)
         .collect();
-    let siblings = { after.locals.iter() }
+    let siblings = { before.locals.iter() }
         .filter(|(_, local)| containers.contains(&container(local)))
         .map(|(id, _)| id.clone());
     locals.extend(siblings);
@@ -155,21 +182,6 @@ fn has_same_settings(before: &SandboxSpec, after: &SandboxSpec) -> bool {
         && before.multicast == *multicast
         && (!multicast || before.flood == *flood)
         && before.reserved == *reserved
-}
-
-/// Returns the keys whose values differ or exist on one side only.
-fn differing<K: Ord + Clone, V: PartialEq>(
-    before: &BTreeMap<K, V>,
-    after: &BTreeMap<K, V>,
-) -> BTreeSet<K> {
-    let changed = after
-        .iter()
-        .filter(|(key, value)| before.get(key) != Some(value));
-    let gone = before.keys().filter(|key| !after.contains_key(key));
-    { changed.map(|(key, _)| key) }
-        .chain(gone)
-        .cloned()
-        .collect()
 }
 
 fn container(local: &LocalEndpoint) -> (u64, u64) {

@@ -5,10 +5,12 @@
 //! list of operations. [`Overlay`] reads the state and applies the operations.
 
 mod change;
+pub mod diff;
 pub mod drift;
 pub mod gateway;
 pub mod guard;
 pub mod host;
+mod job;
 mod kernel;
 mod observed;
 mod op;
@@ -30,7 +32,8 @@ use futures_util::stream;
 use thiserror::Error;
 use weft_netns::Netns;
 
-use change::SandboxChange;
+pub use change::EndpointChanges;
+use job::{AppliedNetwork, NetworkJob};
 use kernel::OverlayContext;
 pub use spec::{
     LocalEndpoint, Mac, NetnsRef, Remote, SandboxSpec, Spec, StaticRoute, Tunnel, Vtep,
@@ -218,21 +221,32 @@ impl Overlay {
         let jobs = networks.into_iter().map(|network| {
             let wanted = spec.get(&network);
             let before = self.applied.remove(&network).filter(|_| only_changes);
-            let job = NetworkJob::new(self.context.clone(), network, before, wanted);
-            async move {
-                let network = job.network.clone();
-                let done = blocking(move || job.execute()).await;
-                let failed = |reason| (ReconcileReport::failure(&network, reason), None);
-                (network.clone(), done.unwrap_or_else(failed))
-            }
+            NetworkJob::new(self.context.clone(), network, before, wanted).run()
         });
         let jobs: Vec<_> = jobs.collect();
         let mut done = stream::iter(jobs).buffer_unordered(NETWORKS_AT_A_TIME);
-        while let Some((network, (one, applied))) = done.next().await {
-            self.applied.extend(applied.map(|spec| (network, spec)));
+        while let Some((one, applied)) = done.next().await {
+            self.applied.extend(applied);
             report.add(one);
         }
         report
+    }
+
+    /// Changes some endpoints of a network whose spec is otherwise that of its last reconciliation. Returns `None`
+    /// without any change if the network needs [`Overlay::reconcile`] instead.
+    ///
+    /// Await the future to completion: dropping it does not stop work in progress.
+    pub async fn change(
+        &mut self,
+        network: &str,
+        changes: EndpointChanges,
+    ) -> Option<ReconcileReport> {
+        let change = self.applied.get(network)?.change(changes)?;
+        let (network, before) = self.applied.remove_entry(network)?;
+        let job = NetworkJob::for_change(self.context.clone(), network, before, change);
+        let (report, applied) = job.run().await;
+        self.applied.extend(applied);
+        Some(report)
     }
 
     /// Makes the next reconciliation of a network read this part of it, because its state in the kernel may have
@@ -305,91 +319,6 @@ pub enum NetworkPart {
     Sandbox,
     /// The container of this endpoint.
     Endpoint(String),
-}
-
-/// State of a network after its last reconciliation.
-#[derive(Debug)]
-struct AppliedNetwork {
-    spec: SandboxSpec,
-    /// Endpoints that may differ from the spec.
-    unsettled: BTreeSet<String>,
-    /// Whether everything outside the containers matches the spec.
-    is_sandbox_known: bool,
-}
-
-/// Reconciliation of one network.
-struct NetworkJob {
-    context: Arc<OverlayContext>,
-    network: String,
-    work: NetworkWork,
-}
-
-enum NetworkWork {
-    /// Read and compare everything, except the containers of these endpoints. Without a spec, remove the
-    /// network.
-    Whole(Option<SandboxSpec>, BTreeSet<String>),
-    /// Read and compare the endpoints that differ from the spec before.
-    Change(SandboxSpec, Box<SandboxChange>),
-}
-
-impl NetworkJob {
-    fn new(
-        context: Arc<OverlayContext>,
-        network: String,
-        before: Option<AppliedNetwork>,
-        wanted: Option<&SandboxSpec>,
-    ) -> Self {
-        let work = match (before, wanted) {
-            (Some(before), Some(wanted)) => NetworkWork::since(before, wanted),
-            (_, wanted) => NetworkWork::Whole(wanted.cloned(), BTreeSet::new()),
-        };
-        Self {
-            context,
-            network,
-            work,
-        }
-    }
-
-    /// Returns the report and the resulting state, if it is known. Blocks.
-    fn execute(self) -> (ReconcileReport, Option<AppliedNetwork>) {
-        let (context, network) = (&self.context, &self.network);
-        let (report, spec) = match self.work {
-            NetworkWork::Whole(spec, settled) => {
-                let report = kernel::reconcile_network(context, network, spec.as_ref(), &settled);
-                (report, spec)
-            }
-            NetworkWork::Change(mut spec, change) => {
-                change.apply(&mut spec);
-                let report = kernel::reconcile_change(context, network, &change, &spec);
-                (report, Some(spec))
-            }
-        };
-        let failed = report.endpoints_failed.keys();
-        let unsettled = failed.chain(&report.endpoints_gone).cloned().collect();
-        let applied = spec.filter(|_| report.failed.is_empty());
-        let applied = applied.map(|spec| AppliedNetwork {
-            spec,
-            unsettled,
-            is_sandbox_known: true,
-        });
-        (report, applied)
-    }
-}
-
-impl NetworkWork {
-    fn since(before: AppliedNetwork, wanted: &SandboxSpec) -> Self {
-        let AppliedNetwork {
-            spec,
-            unsettled,
-            is_sandbox_known,
-        } = before;
-        if is_sandbox_known && let Some(change) = SandboxChange::between(&spec, wanted, &unsettled)
-        {
-            return Self::Change(spec, Box::new(change));
-        }
-        let settled = change::unconcerned(&spec, wanted, &unsettled);
-        Self::Whole(Some(wanted.clone()), settled)
-    }
 }
 
 impl ReconcileReport {

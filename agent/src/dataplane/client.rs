@@ -56,6 +56,11 @@ impl DataplaneClient {
         self.hello.protocol == PROTOCOL
     }
 
+    /// Whether the process runs the same program file as this one.
+    pub(crate) fn is_this_program(&self) -> bool {
+        super::build().is_ok_and(|own| own == self.hello.build)
+    }
+
     /// Sets the tasks of the process and returns its state.
     ///
     /// # Errors

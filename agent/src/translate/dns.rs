@@ -1,6 +1,8 @@
 //! Derives DNS data from the cluster state: the zones of networks, and the containers of a node that use
 //! them.
 
+mod current;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -10,12 +12,13 @@ use weft_raft::model::{
     Change, Endpoint, EndpointMode, Network, NetworkId, Node, NodeId, NodeStatus, Service, View,
 };
 
+pub(crate) use self::current::{ContainerDns, container_key};
 use super::services::{LocalNode, weight};
 use super::{EndpointIndex, netns};
 use crate::dataplane::dns::PlaceSpec;
 
 /// Returns the networks whose zones may be affected by changes to `before`.
-pub(crate) fn affected_networks(before: &View, changes: &[Change]) -> BTreeSet<NetworkId> {
+fn affected_networks(before: &View, changes: &[Change]) -> BTreeSet<NetworkId> {
     let mut networks = BTreeSet::new();
     for change in changes {
         match change {
@@ -63,13 +66,16 @@ fn networks_on(view: &View, node: NodeId) -> BTreeSet<NetworkId> {
     rows.map(|row| row.network).collect()
 }
 
-/// Returns the DNS configuration of this node's containers, by network namespace.
-pub(crate) fn places(view: &View, here: LocalNode<'_>) -> BTreeMap<NamespaceIdentity, PlaceSpec> {
+/// Returns the DNS configuration of the containers of these endpoints, by network namespace.
+fn places<'a>(
+    view: &View,
+    rows: impl Iterator<Item = &'a Endpoint>,
+    here: LocalNode<'_>,
+) -> BTreeMap<NamespaceIdentity, PlaceSpec> {
     let mut places: BTreeMap<NamespaceIdentity, PlaceSpec> = BTreeMap::new();
     let mut zones: BTreeMap<NamespaceIdentity, BTreeSet<(&str, NetworkId)>> = BTreeMap::new();
     let own = |row: &&Endpoint| row.node == here.node && row.attachment.boot_id == here.boot_id;
-    let rows = view.endpoints.values().map(AsRef::as_ref).filter(own);
-    for row in rows {
+    for row in rows.filter(own) {
         let Some(network) = view.networks.get(&row.network).filter(|row| !row.ingress) else {
             continue;
         };
@@ -96,12 +102,7 @@ pub(crate) fn places(view: &View, here: LocalNode<'_>) -> BTreeMap<NamespaceIden
 }
 
 /// Returns the zone of a network as seen from `local`; `None` if the network does not exist.
-pub(crate) fn zone(
-    view: &View,
-    index: &EndpointIndex,
-    network: NetworkId,
-    local: NodeId,
-) -> Option<Zone> {
+fn zone(view: &View, index: &EndpointIndex, network: NetworkId, local: NodeId) -> Option<Zone> {
     let network = view.networks.get(&network)?;
     // On a shared segment, the host's DNS servers know the names of the other machines.
     let subnets = network
@@ -113,17 +114,20 @@ pub(crate) fn zone(
         subnets: subnets.map(|one| one.cidr).collect(),
         ..Zone::default()
     };
-    // With a driver that is local to each node, endpoints on other nodes are unreachable.
-    let alone = network.driver.is_local();
     let rows = index.endpoints(view, network.id);
-    let rows = rows.filter(|row| !alone || row.node == local);
-    let rows: Vec<&Endpoint> = rows.filter(|row| !row.attachment.is_reserved()).collect();
+    let rows: Vec<&Endpoint> = rows.filter(|row| is_listed(network, row, local)).collect();
     endpoints(view, &rows, &mut zone);
     let services = view.services.values().map(AsRef::as_ref);
     for row in services {
         service(view, network, row, &rows, &mut zone);
     }
     Some(zone)
+}
+
+/// Whether an endpoint has records in the zone that `local` serves.
+fn is_listed(network: &Network, row: &Endpoint, local: NodeId) -> bool {
+    // With a driver that is local to each node, endpoints on other nodes are unreachable.
+    (!network.driver.is_local() || row.node == local) && !row.attachment.is_reserved()
 }
 
 /// Adds the names and aliases of endpoints. Endpoints on a node that is down have no address. An endpoint

@@ -135,9 +135,7 @@ fn other_nodes<'a>(
     if view.networks.get(&network)?.ingress {
         return published::mesh_members(view, local);
     }
-    let mut nodes: BTreeSet<NodeId> = { index.endpoints(view, network) }
-        .map(|endpoint| endpoint.node)
-        .collect();
+    let mut nodes: BTreeSet<NodeId> = index.nodes(network).collect();
     if !nodes.remove(&local) {
         return None;
     }

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_raft::model::{
-    BackendState, EndpointId, HealthCheck, NodeId, Probe, Service, SourceMode, View,
+    BackendState, Endpoint, EndpointId, HealthCheck, Probe, Service, SourceMode, View,
 };
 
 use super::netns;
 use crate::health::{self, Check, ProbeTarget};
 
-/// Returns the health checks of `local`: for its members of services with a health check, unless they are
+/// Returns the health checks of these endpoints: for members of services with a health check, unless they are
 /// draining or were attached before this boot.
-pub(crate) fn health_targets(
+pub(crate) fn health_targets<'a>(
     view: &View,
-    local: NodeId,
+    rows: impl Iterator<Item = &'a Endpoint>,
     boot_id: &str,
 ) -> BTreeMap<EndpointId, ProbeTarget> {
-    let rows = view.endpoints.values().filter(|row| {
-        row.node == local
+    let rows = rows.filter(|row| {
+        row.service.is_some()
             && row.backend != BackendState::Draining
             && row.attachment.boot_id == boot_id
     });
@@ -154,7 +154,8 @@ mod tests {
             stranger,
             member(16, 1, 2, BackendState::Starting),
         ]);
-        let targets = health_targets(&view, NodeId::new([1; 10]), BOOT);
+        let index = crate::translate::services::ServiceIndex::of(&view);
+        let targets = health_targets(&view, index.endpoints_on(NodeId::new([1; 10])), BOOT);
         assert_eq!(
             targets.keys().copied().collect::<Vec<_>>(),
             [id(10), id(11)]

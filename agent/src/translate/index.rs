@@ -1,4 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use weft_raft::model::{Change, Endpoint, EndpointId, NetworkId, Node, NodeId, View};
 
@@ -6,8 +7,8 @@ use weft_raft::model::{Change, Endpoint, EndpointId, NetworkId, Node, NodeId, Vi
 /// the cluster. Updated with the changes of a [`View`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EndpointIndex {
-    by_network: BTreeMap<NetworkId, BTreeSet<EndpointId>>,
-    network_of: BTreeMap<EndpointId, NetworkId>,
+    by_network: BTreeMap<NetworkId, BTreeMap<NodeId, BTreeSet<EndpointId>>>,
+    location: BTreeMap<EndpointId, (NetworkId, NodeId)>,
 }
 
 /// Parts of this node's configuration that a change may affect.
@@ -15,8 +16,10 @@ pub(crate) struct EndpointIndex {
 pub(crate) struct Dirty {
     /// Everything: cluster settings or tunnel parameters have changed.
     pub(crate) all: bool,
-    /// Affected networks.
+    /// Networks whose settings or nodes have changed.
     pub(crate) networks: BTreeSet<NetworkId>,
+    /// Endpoints whose interfaces have changed, each with its row before the first change.
+    pub(crate) endpoints: BTreeMap<EndpointId, Option<Arc<Endpoint>>>,
     /// Whether the set of nodes or their data-path addresses have changed.
     pub(crate) members: bool,
 }
@@ -26,14 +29,14 @@ impl Dirty {
     pub(crate) fn everything() -> Self {
         Self {
             all: true,
-            networks: BTreeSet::new(),
             members: true,
+            ..Self::default()
         }
     }
 
     /// Whether nothing is affected.
     pub(crate) fn is_clean(&self) -> bool {
-        !self.all && !self.members && self.networks.is_empty()
+        !self.all && !self.members && self.networks.is_empty() && self.endpoints.is_empty()
     }
 
     /// Adds the effects of another change.
@@ -41,6 +44,9 @@ impl Dirty {
         self.all |= other.all;
         self.members |= other.members;
         self.networks.extend(other.networks);
+        for (id, before) in other.endpoints {
+            self.endpoints.entry(id).or_insert(before);
+        }
     }
 }
 
@@ -63,9 +69,19 @@ impl EndpointIndex {
         self.by_network
             .get(&network)
             .into_iter()
+            .flat_map(BTreeMap::values)
             .flatten()
             .filter_map(|id| view.endpoints.get(id))
             .map(AsRef::as_ref)
+    }
+
+    /// Returns the nodes with endpoints on a network.
+    pub(crate) fn nodes(&self, network: NetworkId) -> impl Iterator<Item = NodeId> {
+        self.by_network
+            .get(&network)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+            .copied()
     }
 
     /// Updates the index for changes to the view `before`, and returns what they affect.
@@ -76,11 +92,11 @@ impl EndpointIndex {
                 Change::Cluster(_) => dirty.all = true,
                 Change::Node(node) => {
                     let old = before.nodes.get(&node.id).map(AsRef::as_ref);
-                    self.node_changed(before, old, Some(node), &mut dirty);
+                    self.node_changed(old, Some(node), &mut dirty);
                 }
                 Change::NodeGone(id) => {
                     let old = before.nodes.get(id).map(AsRef::as_ref);
-                    self.node_changed(before, old, None, &mut dirty);
+                    self.node_changed(old, None, &mut dirty);
                 }
                 Change::Network(network) => {
                     dirty.networks.insert(network.id);
@@ -90,15 +106,23 @@ impl EndpointIndex {
                 }
                 Change::Endpoint(endpoint) => {
                     let old = before.endpoints.get(&endpoint.id);
-                    let known = self.network_of.get(&endpoint.id) == Some(&endpoint.network);
+                    let known =
+                        self.location.get(&endpoint.id) == Some(&(endpoint.network, endpoint.node));
                     if known && old.is_some_and(|old| has_same_interface(old, endpoint)) {
                         continue;
                     }
-                    self.remove(endpoint.id, &mut dirty);
-                    self.insert(endpoint);
-                    dirty.networks.insert(endpoint.network);
+                    dirty.endpoints.insert(endpoint.id, old.cloned());
+                    if !known {
+                        dirty.networks.extend(self.remove(endpoint.id));
+                        dirty.networks.extend(self.insert(endpoint));
+                    }
                 }
-                Change::EndpointGone(id) => self.remove(*id, &mut dirty),
+                Change::EndpointGone(id) => {
+                    if let Some(old) = before.endpoints.get(id) {
+                        dirty.endpoints.insert(*id, Some(old.clone()));
+                    }
+                    dirty.networks.extend(self.remove(*id));
+                }
                 // Tunnels do not depend on services.
                 Change::Service(_) | Change::ServiceGone(_) => {}
             }
@@ -107,44 +131,45 @@ impl EndpointIndex {
     }
 
     /// Considers only the fields that tunnels use, not, for example, the status that heartbeats change.
-    fn node_changed(&self, view: &View, old: Option<&Node>, new: Option<&Node>, dirty: &mut Dirty) {
+    fn node_changed(&self, old: Option<&Node>, new: Option<&Node>, dirty: &mut Dirty) {
         let facts = |node: &'_ Node| (node.data_path_addr, node.underlay_mtu, node.paths.clone());
         if old.map(facts) == new.map(facts) {
             return;
         }
         dirty.members = true;
         if let Some(id) = old.or(new).map(|node| node.id) {
-            dirty.networks.extend(self.networks_of(view, id));
+            dirty.networks.extend(self.networks_of(id));
         }
     }
 
-    fn networks_of(&self, view: &View, node: NodeId) -> BTreeSet<NetworkId> {
-        view.endpoints
-            .values()
-            .filter(|endpoint| endpoint.node == node)
-            .map(|endpoint| endpoint.network)
-            .collect()
+    fn networks_of(&self, node: NodeId) -> impl Iterator<Item = NetworkId> {
+        let networks = self.by_network.iter();
+        networks.filter_map(move |(id, nodes)| nodes.contains_key(&node).then_some(*id))
     }
 
-    fn insert(&mut self, endpoint: &Endpoint) {
-        self.network_of.insert(endpoint.id, endpoint.network);
-        self.by_network
-            .entry(endpoint.network)
-            .or_default()
-            .insert(endpoint.id);
+    /// Adds an endpoint. Returns its network if it is the first one of its node there.
+    fn insert(&mut self, row: &Endpoint) -> Option<NetworkId> {
+        self.location.insert(row.id, (row.network, row.node));
+        let nodes = self.by_network.entry(row.network).or_default();
+        let endpoints = nodes.entry(row.node).or_default();
+        endpoints.insert(row.id);
+        (endpoints.len() == 1).then_some(row.network)
     }
 
-    fn remove(&mut self, id: EndpointId, dirty: &mut Dirty) {
-        let Some(network) = self.network_of.remove(&id) else {
-            return;
-        };
-        dirty.networks.insert(network);
-        if let Some(endpoints) = self.by_network.get_mut(&network) {
-            endpoints.remove(&id);
-            if endpoints.is_empty() {
-                self.by_network.remove(&network);
-            }
+    /// Removes an endpoint. Returns its network if it was the last one of its node there.
+    fn remove(&mut self, id: EndpointId) -> Option<NetworkId> {
+        let (network, node) = self.location.remove(&id)?;
+        let nodes = self.by_network.get_mut(&network)?;
+        let endpoints = nodes.get_mut(&node)?;
+        endpoints.remove(&id);
+        if !endpoints.is_empty() {
+            return None;
         }
+        nodes.remove(&node);
+        if nodes.is_empty() {
+            self.by_network.remove(&network);
+        }
+        Some(network)
     }
 }
 

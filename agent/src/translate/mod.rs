@@ -5,6 +5,7 @@
 mod address_usage;
 pub(crate) mod dns;
 mod encryption;
+mod endpoint_changes;
 mod health;
 pub(crate) mod hosts;
 mod index;
@@ -28,6 +29,7 @@ use weft_raft::state::limits;
 
 pub(crate) use address_usage::{shortage, shortage_changes};
 pub(crate) use encryption::{NodeEncryption, encryption, port};
+pub(crate) use endpoint_changes::endpoint_changes;
 pub(crate) use health::{health_changes, health_targets};
 pub(crate) use index::{Dirty, EndpointIndex};
 pub(crate) use ranges::{hidden_by, hidden_from, overlap_changes};
@@ -64,10 +66,8 @@ pub(crate) fn sandbox(
     }
     let cluster = view.cluster.as_ref()?;
     let here = view.nodes.get(&local)?;
+    index.nodes(network.id).find(|node| *node == local)?;
     let endpoints: Vec<&Endpoint> = index.endpoints(view, network.id).collect();
-    if !endpoints.iter().any(|endpoint| endpoint.node == local) {
-        return None;
-    }
     let mut locals = BTreeMap::new();
     let mut remotes = BTreeMap::new();
     let mut flood = BTreeSet::new();
@@ -75,23 +75,10 @@ pub(crate) fn sandbox(
         if endpoint.node == local {
             let made = local_endpoint(network, endpoint, &endpoints);
             locals.insert(endpoint.id.to_string(), made);
-            continue;
+        } else if let Some(remote) = remote(view, network, endpoint) {
+            flood.insert(remote.vtep);
+            remotes.insert(mac(endpoint.mac), remote);
         }
-        if !network.driver.has_tunnels() {
-            continue;
-        }
-        // Without its node's row, an endpoint has no VTEP yet. The row's arrival adds it.
-        let Some(node) = view.nodes.get(&endpoint.node) else {
-            continue;
-        };
-        flood.insert(node.data_path_addr);
-        remotes.insert(
-            mac(endpoint.mac),
-            Remote {
-                addresses: endpoint.addresses().collect(),
-                vtep: node.data_path_addr,
-            },
-        );
     }
     Some(SandboxSpec {
         vni: network.vni.map_or(0, Vni::get),
@@ -106,6 +93,16 @@ pub(crate) fn sandbox(
         remotes,
         flood,
         reserved: network.aux_addresses.values().copied().collect(),
+    })
+}
+
+/// Tunnel to an endpoint on another node, if its network has tunnels.
+fn remote(view: &View, network: &Network, endpoint: &Endpoint) -> Option<Remote> {
+    // Without its node's row, an endpoint has no VTEP yet. The row's arrival adds it.
+    let node = view.nodes.get(&endpoint.node)?;
+    network.driver.has_tunnels().then(|| Remote {
+        addresses: endpoint.addresses().collect(),
+        vtep: node.data_path_addr,
     })
 }
 
@@ -198,8 +195,7 @@ fn nodes_of<'a>(
     if network.ingress {
         return view.nodes.values().map(AsRef::as_ref).collect();
     }
-    let with_endpoints = index.endpoints(view, network.id).map(|row| row.node);
-    let ids: BTreeSet<NodeId> = with_endpoints.chain(local).collect();
+    let ids: BTreeSet<NodeId> = index.nodes(network.id).chain(local).collect();
     { ids.iter() }
         .filter_map(|id| view.nodes.get(id))
         .map(AsRef::as_ref)

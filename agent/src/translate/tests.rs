@@ -205,7 +205,7 @@ fn service_state_affects_no_network() {
     };
     assert!(change(&row).is_clean());
     row.attachment.inode += 1;
-    assert_eq!(change(&row).networks, BTreeSet::from([row.network]));
+    assert!(change(&row).endpoints.keys().eq([&row.id]));
 }
 
 #[test]

@@ -163,29 +163,54 @@ impl GatewaySpec {
         same.then(|| differing.cloned().collect())
     }
 
+    /// Replaces the legs in `keys` with those of `part`, and returns the legs that changed. Returns `None` without
+    /// any change if the gateway's other objects are affected.
+    pub fn replace_legs(
+        &mut self,
+        keys: &BTreeSet<String>,
+        part: Self,
+    ) -> Option<BTreeSet<String>> {
+        let mut before = Self {
+            source_rules: self.source_rules.clone(),
+            mesh: self.mesh.clone(),
+            ..self.part(keys)
+        };
+        if before.access.is_empty() {
+            before.host.clear();
+        }
+        let differing = before.differing_legs(&part)?;
+        for key in keys {
+            self.legs.remove(key);
+            self.published.remove(key);
+            self.egress.remove(key);
+            self.listening.remove(key);
+            self.udp_ports.remove(key);
+        }
+        self.legs.extend(part.legs);
+        self.published.extend(part.published);
+        self.egress.extend(part.egress);
+        self.listening.extend(part.listening);
+        self.udp_ports.extend(part.udp_ports);
+        Some(differing)
+    }
+
     /// Returns a spec reduced to some legs. It cannot verify that all legs belong to different
     /// containers.
     pub(super) fn part(&self, keys: &BTreeSet<String>) -> Self {
-        let ports = self.udp_ports.iter();
+        fn select<T: Clone>(
+            all: &BTreeMap<String, T>,
+            keys: &BTreeSet<String>,
+        ) -> BTreeMap<String, T> {
+            let entry = |key: &String| Some((key.clone(), all.get(key)?.clone()));
+            keys.iter().filter_map(entry).collect()
+        }
         Self {
-            legs: { self.legs.iter() }
-                .filter(|(key, _)| keys.contains(*key))
-                .map(|(key, netns)| (key.clone(), netns.clone()))
-                .collect(),
+            legs: select(&self.legs, keys),
             published: &self.published & keys,
             egress: &self.egress & keys,
-            listening: { self.listening.iter() }
-                .filter(|(key, _)| keys.contains(*key))
-                .map(|(key, addresses)| (key.clone(), addresses.clone()))
-                .collect(),
-            udp_ports: ports
-                .filter(|(key, _)| keys.contains(*key))
-                .map(|(key, ports)| (key.clone(), ports.clone()))
-                .collect(),
-            access: { self.access.iter() }
-                .filter(|(key, _)| keys.contains(*key))
-                .map(|(key, addresses)| (key.clone(), addresses.clone()))
-                .collect(),
+            listening: select(&self.listening, keys),
+            udp_ports: select(&self.udp_ports, keys),
+            access: select(&self.access, keys),
             host: self.host.clone(),
             source_rules: BTreeSet::new(),
             mesh: None,

@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use weft_overlay::{NetworkPart, Overlay, ReconcileScope, Spec};
+use weft_overlay::{EndpointChanges, NetworkPart, Overlay, ReconcileScope, Spec, diff};
 
 use crate::lab::*;
 
 pub(crate) const CASES: &[(&str, fn())] = &[
     ("changed_endpoints_are_applied_alone", endpoints_change),
+    ("known_changes_need_no_spec", known_changes),
     ("shared_links_are_repaired_with_a_change", shared_links),
     ("attach_time_does_not_grow_with_the_network", attach_time),
 ];
@@ -17,6 +18,37 @@ async fn change(overlay: &mut Overlay, spec: &Spec) -> usize {
     let report = overlay.reconcile(spec, scope).await;
     assert!(report.is_clean(), "{report:?}");
     report.ops
+}
+
+fn known_changes() {
+    run(async {
+        let mut pair = Pair::new();
+        let mut overlays = [pair.hosts[0].overlay().await, pair.hosts[1].overlay().await];
+        for (host, overlay) in overlays.iter_mut().enumerate() {
+            assert!(
+                overlay
+                    .change(NETWORK, EndpointChanges::default())
+                    .await
+                    .is_none()
+            );
+            change(overlay, &pair.spec(host)).await;
+        }
+        let before = pair.specs.clone();
+        let third = pair.lab.namespace("c3");
+        attach(&mut pair.specs, 1, &third, 4);
+        for (host, overlay) in overlays.iter_mut().enumerate() {
+            let changes = EndpointChanges {
+                locals: diff::between(&before[host].locals, &pair.specs[host].locals),
+                remotes: diff::between(&before[host].remotes, &pair.specs[host].remotes),
+            };
+            let report = overlay.change(NETWORK, changes.clone()).await;
+            assert!(report.is_some_and(|report| report.is_clean()));
+            assert_eq!(pair.hosts[host].apply(&pair.spec(host)).await.ops, 0);
+            overlay.recheck(NETWORK, NetworkPart::Sandbox);
+            assert!(overlay.change(NETWORK, changes).await.is_none());
+        }
+        assert!(pings(&third, address(3)));
+    });
 }
 
 fn endpoints_change() {

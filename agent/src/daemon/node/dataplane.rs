@@ -23,7 +23,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for a process to start. It takes some milliseconds on an idle host.
 const START: Duration = Duration::from_secs(30);
 /// Interval between connection attempts during a start.
-const START_POLL: Duration = Duration::from_millis(10);
+const START_POLL: Duration = Duration::from_millis(2);
 /// First and longest pause between two starts, if the first process ended too early.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 /// Run time after which a process counts as stable.

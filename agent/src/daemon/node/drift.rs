@@ -10,7 +10,7 @@ use weft_netns::Sysctls;
 use weft_overlay::NetnsRef;
 use weft_overlay::drift::{DriftLocation, DriftMonitor, HOST_PROTOCOLS};
 use weft_overlay::gateway::{self, ForwardingWatch};
-use weft_raft::model::{EndpointId, NetworkId, NodeId, View};
+use weft_raft::model::{Endpoint, EndpointId, NetworkId, View};
 
 use crate::translate;
 use crate::translate::services::published::MESH_IF;
@@ -110,16 +110,26 @@ impl Drift {
         &mut self.forwarding
     }
 
+    /// Monitors the host, and the containers and sandboxes of exactly these endpoints.
+    pub(super) fn watch<'a>(&mut self, view: &View, rows: impl Iterator<Item = &'a Endpoint>) {
+        self.monitor.watch(&self.places(view, rows));
+    }
+
+    /// Monitors an endpoint's container, or with `None` no longer does.
+    pub(super) fn watch_one(&mut self, id: EndpointId, netns: Option<&NetnsRef>) {
+        self.monitor
+            .set(&DriftLocation::Container(id.to_string()), netns);
+    }
+
     /// Ends a reconciliation. Changes reported during it are checked later, when no further run follows.
-    /// `full`: the run compared everything. `quiet`: the cluster state had not changed, so the set of
-    /// monitored namespaces is the same.
-    pub(super) fn settled(&mut self, view: &View, node: NodeId, full: bool, quiet: bool) {
+    /// `full`: the run compared everything.
+    pub(super) fn settled(&mut self, full: bool) {
         if full {
             self.monitor.compared_all();
         }
-        if full || !quiet {
-            self.monitor.watch(&self.places(view, node));
-        }
+        // The gateway comes and goes independently of networks.
+        self.monitor
+            .set(&DriftLocation::Hub, kept_at(self.hub.clone()).as_ref());
         let before = std::mem::replace(&mut self.switches, switches(&mut self.sysctls));
         let switched = (before != self.switches).then_some(DriftLocation::Host);
         self.monitor.defer(switched);
@@ -130,8 +140,11 @@ impl Drift {
         self.monitor.watch(&BTreeMap::new());
     }
 
-    fn places(&self, view: &View, node: NodeId) -> BTreeMap<DriftLocation, NetnsRef> {
-        let rows = view.endpoints.values().filter(|row| row.node == node);
+    fn places<'a>(
+        &self,
+        view: &View,
+        rows: impl Iterator<Item = &'a Endpoint>,
+    ) -> BTreeMap<DriftLocation, NetnsRef> {
         let host = [DriftLocation::Host, DriftLocation::HostFilter]
             .map(|place| (place, self.host.clone()));
         let mut places = BTreeMap::from(host);

@@ -12,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info};
 use weft_raft::command::Command;
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{EndpointId, NodeId, Revision, View};
+use weft_raft::model::{Endpoint, EndpointId, NodeId, Revision, View};
 use weft_raft::state::limits;
 
 use crate::daemon::health_reasons::{HealthResults, Reasons};
@@ -71,12 +71,18 @@ impl Health {
         self.counters.clone()
     }
 
-    /// Checks the backends that `view` has on `local`.
-    pub(super) fn watch(&mut self, view: &View, local: NodeId, boot_id: &str) {
+    /// Checks the backends among `rows`, the endpoints of `local`.
+    pub(super) fn watch<'a>(
+        &mut self,
+        view: &View,
+        local: NodeId,
+        rows: impl Iterator<Item = &'a Endpoint>,
+        boot_id: &str,
+    ) {
         let now = Some((view.revision, local));
         if self.seen != now {
             self.seen = now;
-            self.set(translate::health_targets(view, local, boot_id));
+            self.set(translate::health_targets(view, rows, boot_id));
         }
     }
 

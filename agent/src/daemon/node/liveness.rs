@@ -3,15 +3,14 @@
 //! The kernel sends no such event to other namespaces. Checking the file of a namespace takes a few
 //! microseconds, so all of them are checked once a second.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::debug;
-use weft_overlay::NetnsRef;
-use weft_raft::model::{EndpointId, NodeId, View};
+use weft_overlay::{NetnsRef, diff};
+use weft_raft::model::{Endpoint, EndpointId};
 
 use crate::translate;
 
@@ -21,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const BACKLOG: usize = 64;
 
 /// Endpoints of this node with their namespaces.
-type Watched = Arc<[(EndpointId, NetnsRef)]>;
+type Watched = BTreeMap<EndpointId, NetnsRef>;
 
 /// Monitors the namespaces of this node's endpoints. It only reports; the receiver verifies and acts.
 #[derive(Debug)]
@@ -38,7 +37,7 @@ impl Liveness {
     }
 
     fn every(interval: Duration) -> Self {
-        let (watched, follow) = watch::channel(Watched::from([]));
+        let (watched, follow) = watch::channel(Watched::new());
         let (tell, gone) = mpsc::channel(BACKLOG);
         Self {
             watched,
@@ -47,11 +46,16 @@ impl Liveness {
         }
     }
 
-    /// Monitors the endpoints that `view` has on `local`.
-    pub(super) fn watch(&self, view: &View, local: NodeId) {
-        let rows = { view.endpoints.values() }
-            .filter(|row| row.node == local && !row.attachment.is_reserved());
+    /// Monitors exactly these endpoints.
+    pub(super) fn watch<'a>(&self, rows: impl Iterator<Item = &'a Endpoint>) {
+        let rows = rows.filter(|row| !row.attachment.is_reserved());
         self.set(rows.map(|row| (row.id, translate::netns(&row.attachment))));
+    }
+
+    /// Monitors an endpoint, or with `None` no longer does.
+    pub(super) fn watch_one(&self, id: EndpointId, netns: Option<NetnsRef>) {
+        self.watched
+            .send_modify(|watched| diff::apply(watched, [(id, netns)].into()));
     }
 
     /// Stops monitoring.
@@ -69,12 +73,7 @@ impl Liveness {
     }
 
     fn set(&self, watched: impl IntoIterator<Item = (EndpointId, NetnsRef)>) {
-        let watched: Watched = watched.into_iter().collect();
-        self.watched.send_if_modified(|now| {
-            let changed = *now != watched;
-            *now = watched;
-            changed
-        });
+        self.watched.send_replace(watched.into_iter().collect());
     }
 }
 
@@ -118,7 +117,7 @@ async fn watch_namespaces(
     }
 }
 
-fn ended_containers(watched: &[(EndpointId, NetnsRef)]) -> BTreeSet<EndpointId> {
+fn ended_containers(watched: &Watched) -> BTreeSet<EndpointId> {
     let gone = watched.iter().filter(|(_, netns)| netns.is_gone());
     gone.map(|(id, _)| *id).collect()
 }

@@ -4,7 +4,7 @@
 //! The desired state is always complete, but shares unchanged parts with the previous one. The process
 //! receives only the parts that differ; a new process receives everything.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +13,16 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, warn};
-use weft_lb::dns::Zone;
-use weft_netns::NamespaceIdentity;
-use weft_raft::model::{Change, EndpointId, NetworkId, View};
+use weft_raft::model::{Change, EndpointId, View};
 
-use super::dataplane::{Dataplane, ProcessNeed};
+use super::dataplane::{Dataplane, DataplaneReport, ProcessNeed};
 use crate::config::Config;
 use crate::dataplane::DataplanePaths;
 use crate::dataplane::client::DataplaneClient;
 use crate::dataplane::dns::{self as dns_server, DnsSpec, DnsState, PlaceSpec};
-use crate::translate::services::LocalNode;
-use crate::translate::{EndpointIndex, dns};
+use crate::translate::EndpointIndex;
+use crate::translate::dns::{ContainerDns, container_key};
+use crate::translate::services::{LocalNode, ServiceIndex, container_of};
 
 /// Lists the host's DNS servers, to which external names are forwarded.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -60,11 +59,7 @@ pub(crate) struct Names {
     report: watch::Receiver<Arc<NamesReport>>,
     task: JoinHandle<()>,
     resolv_conf: PathBuf,
-    /// Zones as last built.
-    zones: BTreeMap<NetworkId, Arc<Zone>>,
-    places: BTreeMap<NamespaceIdentity, PlaceSpec>,
-    dirty: BTreeSet<NetworkId>,
-    all_dirty: bool,
+    dns: ContainerDns,
     /// Containers without working DNS at the last check, with the reason.
     seen: BTreeMap<String, String>,
     /// Whether the process answered in time when last waited for.
@@ -79,6 +74,7 @@ impl Names {
         let updater = DnsConfigTask {
             place: DataplanePaths::new(&config.run_dir),
             need: dataplane.dns_need(),
+            process: dataplane.reports(),
             wanted: follow,
             report: sender,
             last_update: None,
@@ -91,10 +87,7 @@ impl Names {
             report,
             task: crate::task::spawn(updater.run()),
             resolv_conf: PathBuf::from(RESOLV_CONF),
-            zones: BTreeMap::new(),
-            places: BTreeMap::new(),
-            dirty: BTreeSet::new(),
-            all_dirty: true,
+            dns: ContainerDns::default(),
             seen: BTreeMap::new(),
             answers: true,
         }
@@ -120,17 +113,12 @@ impl Names {
 
     /// Marks everything as changed, after the view was replaced.
     pub(super) fn snapshot(&mut self) {
-        self.all_dirty = true;
+        self.dns.snapshot();
     }
 
     /// Marks the zones that these changes affect.
     pub(super) fn changes(&mut self, before: &View, changes: &[Change]) {
-        self.dirty.extend(dns::affected_networks(before, changes));
-    }
-
-    /// Whether nothing has changed since the last reconciliation.
-    pub(super) fn is_clean(&self) -> bool {
-        !self.all_dirty && self.dirty.is_empty()
+        self.dns.changes(before, changes);
     }
 
     /// Sends the current configuration to the process. For new containers, waits until it is applied, because
@@ -138,32 +126,13 @@ impl Names {
     pub(super) async fn reconcile(
         &mut self,
         view: &View,
-        index: &EndpointIndex,
+        indices: (&EndpointIndex, &ServiceIndex),
         here: LocalNode<'_>,
     ) {
-        if self.is_clean() {
+        if self.dns.is_clean() {
             return;
         }
-        let dirty = std::mem::take(&mut self.dirty);
-        let all = std::mem::take(&mut self.all_dirty);
-        let places = dns::places(view, here);
-        let is_new = places.keys().any(|key| !self.places.contains_key(key));
-        let on = places.values().flat_map(|place| &place.zones);
-        let networks: BTreeSet<NetworkId> = on.filter_map(|id| id.parse().ok()).collect();
-        self.zones.retain(|network, _| networks.contains(network));
-        for network in networks {
-            if !all && !dirty.contains(&network) && self.zones.contains_key(&network) {
-                continue;
-            }
-            let Some(zone) = dns::zone(view, index, network, here.node) else {
-                self.zones.remove(&network);
-                continue;
-            };
-            if self.zones.get(&network).is_none_or(|old| **old != zone) {
-                self.zones.insert(network, Arc::new(zone));
-            }
-        }
-        self.places = places;
+        let is_new = self.dns.update(view, indices, here);
         let number = self.want();
         if is_new && self.answers {
             self.answers = self.wait_until_applied(number).await;
@@ -174,9 +143,7 @@ impl Names {
 
     /// Removes all names, for a node that is in no cluster.
     pub(super) fn clear(&mut self) {
-        self.zones.clear();
-        self.places.clear();
-        self.all_dirty = true;
+        self.dns = ContainerDns::default();
         self.want();
     }
 
@@ -192,26 +159,20 @@ impl Names {
         };
         let rows = view.endpoints.values().filter(|row| row.node == here.node);
         rows.filter_map(|row| {
-            let why = state.failed.get(&key(NamespaceIdentity {
-                device: row.attachment.device,
-                inode: row.attachment.inode,
-            }))?;
+            let why = state.failed.get(&container_key(container_of(row).1))?;
             Some((row.id, format!("DNS does not work in its container: {why}")))
         })
         .collect()
     }
 
     fn want(&mut self) -> u64 {
-        let zones = self.zones.iter();
-        let places = self.places.iter();
+        let zones = self.dns.zones.iter();
         let spec = DnsSpec {
             resolv_conf: self.resolv_conf.clone(),
             zones: zones
                 .map(|(id, zone)| (id.to_string(), zone.clone()))
                 .collect(),
-            places: places
-                .map(|(place, spec)| (key(*place), spec.clone()))
-                .collect(),
+            places: self.dns.places.clone(),
         };
         let mut number = 0;
         self.wanted.send_if_modified(|wanted| {
@@ -244,15 +205,11 @@ impl Drop for Names {
     }
 }
 
-/// Key of a container in the process's configuration.
-fn key(place: NamespaceIdentity) -> String {
-    format!("{}-{}", place.device, place.inode)
-}
-
 /// Task that sends the configuration to the process.
 struct DnsConfigTask {
     place: DataplanePaths,
     need: ProcessNeed,
+    process: watch::Receiver<Arc<DataplaneReport>>,
     wanted: watch::Receiver<DnsRequest>,
     report: watch::Sender<Arc<NamesReport>>,
     /// The last update: its process, number and specification.
@@ -271,6 +228,8 @@ impl DnsConfigTask {
                     return;
                 },
                 () = process_exited(self.last_update.as_ref()) => self.release().await,
+                // The first container of a host waits for the start of the process.
+                Ok(()) = self.process.changed(), if self.last_update.is_none() => {}
                 () = sleep_until(self.next_check) => {}
             }
             self.reconcile_once().await;
@@ -285,7 +244,7 @@ impl DnsConfigTask {
         let report = self.report.borrow().clone();
         let keys = report.state.iter().flat_map(|state| &state.to_release);
         let places = keys.filter_map(|key| spec.places.get(key).cloned());
-        let places: Vec<PlaceSpec> = places.collect();
+        let places: Vec<PlaceSpec> = places.map(Arc::unwrap_or_clone).collect();
         if !places.is_empty() {
             // A panic in the task has been logged.
             let _ = spawn_blocking(move || places.iter().for_each(dns_server::release)).await;
@@ -337,7 +296,9 @@ impl DnsConfigTask {
         self.numbers += 1;
         let (mut link, update) = match self.last_update.take() {
             Some((link, number, before)) => {
-                (link, spec.since(Some((number, &*before)), self.numbers))
+                // The process of an earlier release would ignore changes of single records.
+                let before = link.is_this_program().then_some((number, &*before));
+                (link, spec.since(before, self.numbers))
             }
             None => {
                 let link = DataplaneClient::connect(&self.place.current()).await;

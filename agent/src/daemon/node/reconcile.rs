@@ -231,61 +231,47 @@ impl Reconciler {
         }
         let mut next = (**self.state.borrow()).clone();
         next.seen = self.view.revision;
-        if full {
-            match self.overlay.tunnel_ports().await {
-                Ok(ports) => self.guard.learn(&ports, &mut next),
-                Err(error) => warn!(
-                    %error,
-                    "cannot read the source ports of tunnels; local programs may imitate tunnels"
-                ),
-            }
-        }
-        if full || self.dirty.members || self.guard.is_outdated(&self.view, &self.dirty.networks) {
-            let ops = self.guard.keep(&self.view, member.node, &mut next);
-            note_ops(ops, quiet, &mut next);
-        }
         let routes = looks || self.routing.is_due();
-        if routes {
-            self.routing
-                .fence(&self.view, &self.index, member.node, &mut next);
-        }
-        if full {
-            self.last_full = Some(now);
-            self.overlay_pass(member.node, None, quiet, &mut next).await;
-        } else if !self.dirty.networks.is_empty() {
-            let networks = std::mem::take(&mut self.dirty.networks);
-            self.overlay_pass(member.node, Some(networks), quiet, &mut next)
-                .await;
-        }
-        if routes {
-            let routing = &mut self.routing;
-            let ops = routing.reconcile(&self.view, &self.index, member.node, &mut next);
-            note_ops(ops, quiet, &mut next);
-        }
-        if full || !quiet {
-            let all_gone = next.failed.is_empty();
-            self.without_encryption(member.node, all_gone).await;
-        }
+        self.networks_pass(member.node, (full, quiet, routes), &mut next)
+            .await;
         if full || !self.services.is_clean() {
             self.services_pass(member.node, full, quiet, &mut next)
                 .await;
         }
         let here = here(member.node, &self.boot_id, &self.host_netns, self.ipv6);
-        self.names.reconcile(&self.view, &self.index, here).await;
+        self.names
+            .reconcile(&self.view, (&self.index, self.services.index()), here)
+            .await;
         next.names_failed = self.names.failed(&self.view, here);
         self.tell_ready(member.node, &next);
-        if !quiet {
-            self.liveness.watch(&self.view, member.node);
-        }
-        self.health.watch(&self.view, member.node, &self.boot_id);
+        self.watch_containers(member.node, full);
         self.dirty = Dirty::default();
         if looks {
-            self.drift.settled(&self.view, member.node, full, quiet);
+            self.drift.settled(full);
         }
         if full {
+            self.last_full = Some(now);
             self.next_full = outcome::next_full(self.resync, now, Instant::now());
         }
         self.finish(next);
+    }
+
+    /// Updates the monitors of this node's namespaces and backends.
+    fn watch_containers(&mut self, node: NodeId, full: bool) {
+        let local = || self.services.index().endpoints_on(node);
+        self.health.watch(&self.view, node, local(), &self.boot_id);
+        if full || !self.dirty.networks.is_empty() {
+            self.liveness.watch(local());
+            self.drift.watch(&self.view, local());
+            return;
+        }
+        for id in self.dirty.endpoints.keys() {
+            let row = self.view.endpoints.get(id);
+            let row = row.filter(|row| row.node == node && !row.attachment.is_reserved());
+            let netns = row.map(|row| translate::netns(&row.attachment));
+            self.drift.watch_one(*id, netns.as_ref());
+            self.liveness.watch_one(*id, netns);
+        }
     }
 
     /// Schedules a full reconciliation after an external change to weft's objects in the host's namespace. It

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_lb::dns::Zone;
+use weft_overlay::diff;
 
 /// Retention time of a removed name.
 const KEPT: Duration = Duration::from_mins(10);
@@ -45,14 +46,13 @@ impl RecentNames {
             let Some(new) = after.get(id).filter(|new| !Arc::ptr_eq(old, new)) else {
                 continue;
             };
-            let mut gone = old
-                .names
-                .keys()
-                .filter(|name| !new.names.contains_key(*name))
+            let changes = diff::between(&old.names, &new.names).into_iter();
+            let mut gone = changes
+                .filter(|(_, addresses)| addresses.is_none())
                 .peekable();
             if gone.peek().is_some() {
                 let recent = self.networks.entry(id.clone()).or_default();
-                recent.removed.extend(gone.map(|name| (name.clone(), now)));
+                recent.removed.extend(gone.map(|(name, _)| (name, now)));
             }
         }
         let mut changed = false;

@@ -1,12 +1,14 @@
 //! Configuration of container DNS, and incremental updates of it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use weft_lb::dns::{ContainerZones, Zone};
+use weft_lb::dns::{ContainerZones, SrvTarget, Zone};
 use weft_overlay::NetnsRef;
+use weft_overlay::diff::{self, MapChanges};
 
 use super::recent::RecentNames;
 
@@ -18,7 +20,7 @@ pub(crate) struct DnsSpec {
     /// Zones of networks, by network id.
     pub(crate) zones: BTreeMap<String, Arc<Zone>>,
     /// Containers, by namespace.
-    pub(crate) places: BTreeMap<String, PlaceSpec>,
+    pub(crate) places: BTreeMap<String, Arc<PlaceSpec>>,
 }
 
 /// DNS configuration of a container.
@@ -40,8 +42,43 @@ pub(crate) struct DnsUpdate {
     /// Number of this update.
     pub(crate) number: u64,
     resolv_conf: PathBuf,
-    zones: BTreeMap<String, Option<Arc<Zone>>>,
-    places: BTreeMap<String, Option<PlaceSpec>>,
+    zones: MapChanges<String, Arc<Zone>>,
+    /// Zones in which only records differ.
+    #[serde(default)]
+    records: BTreeMap<String, RecordChanges>,
+    places: MapChanges<String, Arc<PlaceSpec>>,
+}
+
+/// Difference between the records of two zones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct RecordChanges {
+    names: MapChanges<String, Vec<IpAddr>>,
+    reverse: MapChanges<IpAddr, String>,
+    services: MapChanges<String, Vec<SrvTarget>>,
+}
+
+impl RecordChanges {
+    /// Returns `None` if more than the records differs.
+    fn between(old: &Zone, new: &Zone) -> Option<Self> {
+        let Zone {
+            name,
+            subnets,
+            names,
+            reverse,
+            services,
+        } = new;
+        (old.name == *name && old.subnets == *subnets).then(|| Self {
+            names: diff::between(&old.names, names),
+            reverse: diff::between(&old.reverse, reverse),
+            services: diff::between(&old.services, services),
+        })
+    }
+
+    fn apply(self, zone: &mut Zone) {
+        diff::apply(&mut zone.names, self.names);
+        diff::apply(&mut zone.reverse, self.reverse);
+        diff::apply(&mut zone.services, self.services);
+    }
 }
 
 impl DnsSpec {
@@ -49,14 +86,20 @@ impl DnsSpec {
     pub(crate) fn since(&self, before: Option<(u64, &Self)>, number: u64) -> DnsUpdate {
         let nothing = Self::default();
         let old = before.map_or(&nothing, |(_, spec)| spec);
-        let same_zone =
-            |one: &Arc<Zone>, other: &Arc<Zone>| Arc::ptr_eq(one, other) || one == other;
+        let mut zones = diff::between(&old.zones, &self.zones);
+        let records = zones.iter().filter_map(|(id, new)| {
+            let changes = RecordChanges::between(old.zones.get(id)?, new.as_ref()?)?;
+            Some((id.clone(), changes))
+        });
+        let records: BTreeMap<_, _> = records.collect();
+        zones.retain(|id, _| !records.contains_key(id));
         DnsUpdate {
             after: before.map(|(number, _)| number),
             number,
             resolv_conf: self.resolv_conf.clone(),
-            zones: difference(&old.zones, &self.zones, same_zone),
-            places: difference(&old.places, &self.places, PartialEq::eq),
+            zones,
+            records,
+            places: diff::between(&old.places, &self.places),
         }
     }
 
@@ -66,8 +109,13 @@ impl DnsSpec {
             *self = Self::default();
         }
         self.resolv_conf = update.resolv_conf;
-        change(&mut self.zones, update.zones);
-        change(&mut self.places, update.places);
+        diff::apply(&mut self.zones, update.zones);
+        diff::apply(&mut self.places, update.places);
+        for (id, changes) in update.records {
+            if let Some(zone) = self.zones.get_mut(&id) {
+                changes.apply(Arc::make_mut(zone));
+            }
+        }
     }
 
     /// Returns the DNS data of a container.
@@ -79,28 +127,6 @@ impl DnsSpec {
             forwards: place.forwards,
             has_other_server: false,
         }
-    }
-}
-
-fn difference<T: Clone>(
-    old: &BTreeMap<String, T>,
-    new: &BTreeMap<String, T>,
-    same: impl Fn(&T, &T) -> bool,
-) -> BTreeMap<String, Option<T>> {
-    let gone = old.keys().filter(|key| !new.contains_key(*key));
-    let gone = gone.map(|key| (key.clone(), None));
-    let kept = |key: &String, value: &T| old.get(key).is_some_and(|before| same(before, value));
-    let changed = new.iter().filter(|(key, value)| !kept(key, value));
-    gone.chain(changed.map(|(key, value)| (key.clone(), Some(value.clone()))))
-        .collect()
-}
-
-fn change<T>(all: &mut BTreeMap<String, T>, changes: BTreeMap<String, Option<T>>) {
-    for (key, value) in changes {
-        match value {
-            Some(value) => all.insert(key, value),
-            None => all.remove(&key),
-        };
     }
 }
 
@@ -127,7 +153,7 @@ mod tests {
                 .map(|(id, name)| ((*id).to_owned(), zone(name)))
                 .collect(),
             places: { places.iter() }
-                .map(|key| ((*key).to_owned(), place(ids())))
+                .map(|key| ((*key).to_owned(), Arc::new(place(ids()))))
                 .collect(),
         }
     }
@@ -157,9 +183,28 @@ mod tests {
     }
 
     #[test]
+    fn update_does_not_grow_with_the_zone() {
+        let with_hosts = |hosts: std::ops::Range<u8>| {
+            let mut spec = spec(&[("1", "web")], &["a"]);
+            let zone = Arc::make_mut(spec.zones.get_mut("1").unwrap());
+            for host in hosts {
+                let address = IpAddr::from([10, 0, 0, host]);
+                zone.names.insert(format!("e{host}"), vec![address]);
+                zone.reverse.insert(address, format!("e{host}"));
+            }
+            spec
+        };
+        let (mut have, wanted) = (with_hosts(1..200), with_hosts(2..201));
+        let text = serde_json::to_string(&wanted.since(Some((1, &have)), 2)).unwrap();
+        assert!(text.len() < 300, "{text}");
+        have.apply(serde_json::from_str(&text).unwrap());
+        assert_eq!(have, wanted);
+    }
+
+    #[test]
     fn container_gets_zones_of_its_networks() {
         let spec = spec(&[("1", "web"), ("2", "db")], &["a"]);
-        let mut place = spec.places["a"].clone();
+        let mut place = PlaceSpec::clone(&spec.places["a"]);
         place.zones = vec!["2".to_owned(), "gone".to_owned()];
         let site = spec.site(&place, &RecentNames::default());
         assert_eq!(site.zones.len(), 1);

@@ -136,7 +136,7 @@ fn internal_only_container_has_no_forwarding() {
         Change::Network(Arc::new(network))
     };
     let ids = |known: &IndexedView| {
-        let places = places(&known.view, HERE);
+        let places = places(&known.view, known.index.endpoints_on(HERE.node), HERE);
         assert_eq!(places.len(), 1);
         let place = places.into_values().next().unwrap();
         (place.zones.len(), place.netns.len(), place.forwards)
@@ -185,5 +185,8 @@ fn reserved_endpoint_has_no_records() {
     let zone = names(&known, 1);
     assert!(zone.names.contains_key("e1") && !zone.names.contains_key("e2"));
     assert_eq!(zone.reverse.len(), 1);
-    assert_eq!(places(&known.view, HERE).len(), 1);
+    assert_eq!(
+        places(&known.view, known.index.endpoints_on(HERE.node), HERE).len(),
+        1
+    );
 }

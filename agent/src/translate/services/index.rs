@@ -21,7 +21,7 @@ pub(crate) struct ServiceIndex {
     members: BTreeMap<ServiceId, BTreeSet<EndpointId>>,
     waiting: BTreeSet<(NodeId, EndpointId)>,
     on_network: BTreeSet<(NetworkId, NodeId, EndpointId)>,
-    at_place: BTreeSet<(NodeId, NamespaceIdentity, EndpointId)>,
+    at_place: BTreeMap<(NodeId, NamespaceIdentity, EndpointId), Arc<Endpoint>>,
     vips: BTreeMap<Vip, ServiceId>,
     vips_of: BTreeMap<ServiceId, BTreeSet<Vip>>,
     by_load: BTreeSet<ServiceId>,
@@ -111,7 +111,7 @@ impl ServiceIndex {
                 Change::Endpoint(endpoint) => self.endpoint_changed(endpoint, &mut dirty),
                 Change::EndpointGone(id) => {
                     if let Some(old) = self.remove_endpoint(*id) {
-                        dirty.places.insert(place(&old));
+                        dirty.places.insert(container_of(&old));
                         if active_weight(&old).is_some() {
                             dirty.vips.extend(self.vips_of_member(&old));
                         }
@@ -174,7 +174,7 @@ impl ServiceIndex {
         let first = (node, FIRST_PLACE, FIRST_ENDPOINT);
         let last = (node, LAST_PLACE, LAST_ENDPOINT);
         let range = self.at_place.range(first..=last);
-        range.map(|(_, place, _)| *place).collect()
+        range.map(|((_, place, _), _)| *place).collect()
     }
 
     /// Returns the containers of a node that are on a network.
@@ -195,24 +195,22 @@ impl ServiceIndex {
     pub(crate) fn endpoints_at(
         &self,
         (node, netns): ContainerKey,
-    ) -> impl Iterator<Item = EndpointId> {
+    ) -> impl Iterator<Item = &Endpoint> {
         let first = (node, netns, FIRST_ENDPOINT);
         let last = (node, netns, LAST_ENDPOINT);
-        self.at_place.range(first..=last).map(|(_, _, id)| *id)
+        self.at_place.range(first..=last).map(|(_, row)| &**row)
     }
 
     /// Returns the endpoints of a node.
     pub(crate) fn endpoints_on(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
         let first = (node, FIRST_PLACE, FIRST_ENDPOINT);
         let last = (node, LAST_PLACE, LAST_ENDPOINT);
-        let ids = self.at_place.range(first..=last);
-        ids.filter_map(|(_, _, id)| self.rows.get(id))
-            .map(AsRef::as_ref)
+        self.at_place.range(first..=last).map(|(_, row)| &**row)
     }
 
     /// Returns the container of an endpoint.
     pub(crate) fn place_of(&self, endpoint: EndpointId) -> Option<ContainerKey> {
-        self.rows.get(&endpoint).map(|row| place(row))
+        self.rows.get(&endpoint).map(|row| container_of(row))
     }
 
     fn vips_of(&self, service: ServiceId) -> impl Iterator<Item = Vip> {
@@ -228,7 +226,7 @@ impl ServiceIndex {
         let old = old.as_deref();
         if !old.is_some_and(|old| same_interface(old, new)) {
             let rows = old.into_iter().chain([new.as_ref()]);
-            dirty.places.extend(rows.map(place));
+            dirty.places.extend(rows.map(container_of));
         }
         let is_same = |old: &&Endpoint| same_backend(old, new) && old.node == new.node;
         if let Some(old) = old.filter(|old| !is_same(old) && active_weight(old).is_some()) {
@@ -287,9 +285,9 @@ impl ServiceIndex {
     }
 
     fn insert_endpoint(&mut self, row: &Arc<Endpoint>) {
-        let (id, (node, netns)) = (row.id, place(row));
+        let (id, (node, netns)) = (row.id, container_of(row));
         self.on_network.insert((row.network, node, id));
-        self.at_place.insert((node, netns, id));
+        self.at_place.insert((node, netns, id), row.clone());
         if let Some(service) = row.service {
             self.members.entry(service).or_default().insert(id);
             if matches!(
@@ -304,7 +302,7 @@ impl ServiceIndex {
 
     fn remove_endpoint(&mut self, id: EndpointId) -> Option<Arc<Endpoint>> {
         let row = self.rows.remove(&id)?;
-        let (node, netns) = place(&row);
+        let (node, netns) = container_of(&row);
         self.on_network.remove(&(row.network, node, id));
         self.at_place.remove(&(node, netns, id));
         self.waiting.remove(&(node, id));
@@ -321,7 +319,7 @@ impl ServiceIndex {
 }
 
 /// Returns the container of an endpoint.
-fn place(row: &Endpoint) -> ContainerKey {
+pub(crate) fn container_of(row: &Endpoint) -> ContainerKey {
     (row.node, identity(&row.attachment))
 }
 

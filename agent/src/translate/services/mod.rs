@@ -17,7 +17,7 @@ use weft_raft::model::{
 };
 
 use index::address_behind;
-pub(crate) use index::{ServiceIndex, ServicesDirty, Vip};
+pub(crate) use index::{ContainerKey, ServiceIndex, ServicesDirty, Vip, container_of};
 
 use super::netns;
 
@@ -50,18 +50,14 @@ pub(crate) type VipBackends = BTreeMap<ServiceKey, BTreeSet<IpAddr>>;
 
 /// Returns the container with this namespace; `None` if it has no endpoint of the current boot.
 pub(crate) fn container(
-    view: &View,
     index: &ServiceIndex,
     here: LocalNode<'_>,
     place: NamespaceIdentity,
 ) -> Option<LocalContainer> {
     let mut container = LocalContainer::default();
-    for id in index.endpoints_at((here.node, place)) {
-        let Some(row) = view.endpoints.get(&id) else {
-            continue;
-        };
+    for row in index.endpoints_at((here.node, place)) {
         if row.attachment.boot_id == here.boot_id {
-            container.endpoints.insert(id);
+            container.endpoints.insert(row.id);
             container.networks.insert(row.network);
             container.netns.insert(netns(&row.attachment));
         }

@@ -116,36 +116,28 @@ pub(crate) fn has_egress(view: &View, row: &Endpoint) -> bool {
     })
 }
 
-/// Containers of this node that need a gateway interface: for published ports, egress or host access.
-pub(crate) fn targets(
+/// Containers of these local endpoints that need a gateway interface: for published ports, egress or host access.
+pub(crate) fn targets<'a>(
     view: &View,
-    index: &ServiceIndex,
+    rows: impl Iterator<Item = &'a Endpoint>,
     here: LocalNode<'_>,
 ) -> BTreeMap<NamespaceIdentity, GatewayContainer> {
     let mut targets: BTreeMap<NamespaceIdentity, GatewayContainer> = BTreeMap::new();
-    let published = { view.services.values() }.filter(|service| !service.ports.is_empty());
-    for service in published {
-        let over_udp = { service.ports.iter() }.filter(|port| port.protocol == Protocol::Udp);
-        let udp_ports: BTreeSet<u16> = over_udp.map(|port| port.target).collect();
-        let members = index.members(service.id);
-        for row in members.filter_map(|id| view.endpoints.get(&id)) {
-            if row.node == here.node && row.attachment.boot_id == here.boot_id {
-                let place = identity(&row.attachment);
-                let target = targets.entry(place).or_default();
-                target.netns.insert(netns(&row.attachment));
-                target.published = true;
-                target.listening.extend(row.addresses());
-                target.udp_ports.extend(&udp_ports);
-            }
-        }
-    }
-    for row in index.endpoints_on(here.node) {
+    for row in rows.filter(|row| row.attachment.boot_id == here.boot_id) {
         let place = identity(&row.attachment);
-        let here = row.attachment.boot_id == here.boot_id && place != here.host;
+        let service = row.service.and_then(|id| view.services.get(&id));
+        if let Some(service) = service.filter(|service| !service.ports.is_empty()) {
+            let over_udp = { service.ports.iter() }.filter(|port| port.protocol == Protocol::Udp);
+            let target = targets.entry(place).or_default();
+            target.netns.insert(netns(&row.attachment));
+            target.published = true;
+            target.listening.extend(row.addresses());
+            target.udp_ports.extend(over_udp.map(|port| port.target));
+        }
         let network = view.networks.get(&row.network);
         let access = network.is_some_and(|network| network.driver.host_access());
         let egress = has_egress(view, row);
-        if here && (egress || access) {
+        if place != here.host && (egress || access) {
             let target = targets.entry(place).or_default();
             target.netns.insert(netns(&row.attachment));
             target.egress |= egress;
@@ -157,8 +149,7 @@ pub(crate) fn targets(
 
 /// This host's interfaces in container networks.
 fn own_devices(index: &ServiceIndex, here: LocalNode<'_>) -> BTreeSet<String> {
-    let rows = index.endpoints_on(here.node);
-    let own = rows.filter(|row| identity(&row.attachment) == here.host);
+    let own = index.endpoints_at((here.node, here.host));
     own.map(|row| row.ifname.clone()).collect()
 }
 

@@ -114,7 +114,7 @@ impl IndexedView {
     }
 
     pub(crate) fn spec(&self, number: u8) -> Spec {
-        let container = container(&self.view, &self.index, HERE, place(number)).unwrap();
+        let container = container(&self.index, HERE, place(number)).unwrap();
         container_services(&self.view, &self.index, &container)
     }
 

@@ -26,7 +26,7 @@ fn container_balances_services_of_its_networks() {
     second.attachment.path = "/run/netns/two".to_owned();
     assert_eq!(known.put(second), dirty(&[], &[(1, 2)]));
     assert_eq!(known.spec(2).len(), 4);
-    let container = container(&known.view, &known.index, HERE, place(2)).unwrap();
+    let container = container(&known.index, HERE, place(2)).unwrap();
     assert_eq!((container.endpoints.len(), container.netns.len()), (2, 2));
 }
 
@@ -36,7 +36,7 @@ fn dnsrr_service_has_no_vip() {
     dns.mode = EndpointMode::DnsRr;
     dns.networks[0].vip = None;
     let known = IndexedView::of(&[dns], &[member(2, 1, 1, 1)]);
-    let container = container(&known.view, &known.index, HERE, place(2)).unwrap();
+    let container = container(&known.index, HERE, place(2)).unwrap();
     assert!(!has_services(&known.index, &container));
     assert!(known.spec(2).is_empty());
 }
@@ -57,7 +57,7 @@ fn vip_uses_backend_addresses_of_its_family() {
         assert_eq!(service.check(&key(vip)), Ok(()));
         assert_eq!(known.backends(2, vip), [(3, 1)]);
     }
-    let found = container(&known.view, &known.index, HERE, place(2)).unwrap();
+    let found = container(&known.index, HERE, place(2)).unwrap();
     let members = container_members(&known.view, &known.index, &found);
     assert_eq!(members[&key(vip6)], [v6(3).into()].into());
     // Flows to both addresses are removed.
@@ -171,7 +171,7 @@ fn change_affects_its_vips_and_containers() {
     assert_eq!(known.spec(2).len(), 1);
     let gone = Change::ServiceGone(ServiceId::new([2; 10]));
     assert_eq!(known.apply(&[gone]), dirty(&[vip(1, 2)], &[]));
-    let container = container(&known.view, &known.index, HERE, place(2)).unwrap();
+    let container = container(&known.index, HERE, place(2)).unwrap();
     assert!(!has_services(&known.index, &container));
     // Another service may get the address immediately.
     let mut heir = service(3, &[1]);
@@ -197,7 +197,7 @@ fn backend_departs_when_service_drops_it() {
     let touched = known.apply(&[Change::Node(Arc::new(down))]);
     assert!(touched.departed.is_empty());
     assert_eq!(known.backends(2, vip(1, 2)), []);
-    let found = container(&known.view, &known.index, HERE, place(2)).unwrap();
+    let found = container(&known.index, HERE, place(2)).unwrap();
     let members = container_members(&known.view, &known.index, &found);
     assert_eq!(members[&key(vip(1, 2))], [address].into());
     assert!(members[&key(vip(1, 1))].is_empty());
@@ -226,8 +226,8 @@ fn container_of_earlier_boot_is_ignored() {
     let mut old = client(2, 1, 1);
     old.attachment.boot_id = "an earlier one".to_owned();
     let known = IndexedView::of(&[service(1, &[1])], &[old]);
-    assert_eq!(container(&known.view, &known.index, HERE, place(2)), None);
-    assert_eq!(container(&known.view, &known.index, HERE, place(9)), None);
+    assert_eq!(container(&known.index, HERE, place(2)), None);
+    assert_eq!(container(&known.index, HERE, place(9)), None);
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn first_overlapping_network_gets_address() {
         &[client(2, 1, 1), second, member(3, 1, 2, 1)],
     );
     assert_eq!(known.backends(2, vip(1, 1)), [(3, 1)]);
-    let found = container(&known.view, &known.index, HERE, place(2)).unwrap();
+    let found = container(&known.index, HERE, place(2)).unwrap();
     let of_second = (NetworkId::new([2; 10]), vip(1, 1).1);
     let one = container_service(&known.view, &known.index, &found, of_second);
     assert_eq!(one.as_ref(), known.spec(2).get(&key(vip(1, 1))));

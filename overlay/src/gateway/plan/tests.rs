@@ -538,5 +538,13 @@ fn partial_change_keeps_other_interfaces() {
         ..spec.clone()
     };
     assert_eq!(spec.differing_legs(&other), None);
+    let mut patched = before;
+    assert_eq!(patched.replace_legs(&keys, other.part(&keys)), None);
+    let legs = GatewaySpec {
+        mesh: spec.mesh.clone(),
+        ..part
+    };
+    assert_eq!(patched.replace_legs(&keys, legs), Some(keys));
+    assert_eq!(patched, spec);
     assert_eq!(spec.differing_legs(&spec), Some(BTreeSet::new()));
 }

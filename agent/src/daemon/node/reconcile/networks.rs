@@ -10,7 +10,7 @@ use weft_overlay::{ReconcileReport, ReconcileScope, SandboxSpec, Spec, Tunnel};
 use weft_raft::command::Command;
 use weft_raft::model::{EndpointId, NetworkId, NodeId};
 
-use super::{Reconciler, note_ops};
+use super::{Reconciler, here, note_ops};
 use crate::daemon::node::kernel_state::KernelState;
 use crate::translate;
 
@@ -18,7 +18,64 @@ use crate::translate;
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Reconciler {
-    pub(super) async fn overlay_pass(
+    /// Programs networks, after their packet filters and before their routes.
+    pub(super) async fn networks_pass(
+        &mut self,
+        node: NodeId,
+        (full, quiet, routes): (bool, bool, bool),
+        next: &mut KernelState,
+    ) {
+        if full {
+            match self.overlay.tunnel_ports().await {
+                Ok(ports) => self.guard.learn(&ports, next),
+                Err(error) => warn!(
+                    %error,
+                    "cannot read the source ports of tunnels; local programs may imitate tunnels"
+                ),
+            }
+        }
+        if full || self.dirty.members || self.guard.is_outdated(&self.view, &self.dirty.networks) {
+            let ops = self.guard.keep(&self.view, node, next);
+            note_ops(ops, quiet, next);
+        }
+        if routes {
+            self.routing.fence(&self.view, &self.index, node, next);
+        }
+        if !full {
+            self.endpoints_pass(node, next).await;
+        }
+        if full || !self.dirty.networks.is_empty() {
+            let only = (!full).then(|| self.dirty.networks.clone());
+            self.overlay_pass(node, only, quiet, next).await;
+        }
+        if routes {
+            let ops = self.routing.reconcile(&self.view, &self.index, node, next);
+            note_ops(ops, quiet, next);
+        }
+        if full || !quiet {
+            self.without_encryption(node, next.failed.is_empty()).await;
+        }
+    }
+
+    /// Programs changed endpoints alone where possible, and marks the remaining networks as dirty.
+    async fn endpoints_pass(&mut self, node: NodeId, next: &mut KernelState) {
+        let here = here(node, &self.boot_id, &self.host_netns, self.ipv6);
+        for (network, changes) in translate::endpoint_changes(&self.view, &mut self.dirty, here) {
+            if !self.index.nodes(network).any(|other| other == node) {
+                continue;
+            }
+            let Some(report) = self.overlay.change(&network.to_string(), changes).await else {
+                self.dirty.networks.insert(network);
+                continue;
+            };
+            if report.ops > 0 {
+                self.encryptor.sandboxes_changed();
+            }
+            self.note(report, false, next);
+        }
+    }
+
+    async fn overlay_pass(
         &mut self,
         node: NodeId,
         only: Option<BTreeSet<NetworkId>>,
@@ -64,7 +121,8 @@ impl Reconciler {
         let in_sandboxes = spec.values().flat_map(|sandbox| sandbox.locals.keys());
         let on_segments = segments.values().flat_map(|segment| segment.locals.keys());
         let looked_at = in_sandboxes.chain(on_segments).collect();
-        self.note(report, &looked_at, only.as_ref(), quiet, next);
+        self.forget_failures(&looked_at, only.as_ref(), next);
+        self.note(report, quiet, next);
         for (network, why) in closed {
             if self.state.borrow().failed.get(&network) != Some(&why) {
                 warn!(%network, %why, "no traffic of this network leaves the node");
@@ -105,15 +163,13 @@ impl Reconciler {
         }
     }
 
-    pub(super) fn note(
-        &mut self,
-        report: ReconcileReport,
+    /// Discards the earlier failures of networks and endpoints that were reconciled again.
+    fn forget_failures(
+        &self,
         looked_at: &BTreeSet<&String>,
         only: Option<&BTreeSet<NetworkId>>,
-        quiet: bool,
         next: &mut KernelState,
     ) {
-        note_ops(report.ops, quiet, next);
         match only {
             None => {
                 next.failed.clear();
@@ -131,6 +187,10 @@ impl Reconciler {
                 });
             }
         }
+    }
+
+    fn note(&mut self, report: ReconcileReport, quiet: bool, next: &mut KernelState) {
+        note_ops(report.ops, quiet, next);
         for (network, error) in report.failed {
             warn!(%network, %error, "cannot program the network; retrying");
             next.failed.insert(network, error.to_string());

@@ -13,12 +13,18 @@ use crate::translate::services::{ServiceIndex, ServicesDirty, Vip};
 /// Maximum delay of a new backend while other changes keep the agent busy.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
+/// Time that the backlog waits for further backends, per container: about that of an update. Backends that start
+/// together then share one update of each table.
+const PAUSE_PER_CONTAINER: Duration = Duration::from_micros(200);
+
 /// Virtual IP addresses to update, by container.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     containers: BTreeMap<NamespaceIdentity, BTreeSet<Vip>>,
     /// Time at which the backlog started.
     since: Option<Instant>,
+    /// Time of the last new backend.
+    grown: Option<Instant>,
 }
 
 impl Backlog {
@@ -39,6 +45,7 @@ impl Backlog {
             let places = index.places_on_network(node, vip.0).into_iter();
             for place in places.filter(|place| !dirty.places.contains(&(node, *place))) {
                 self.containers.entry(place).or_default().insert(*vip);
+                self.grown = Some(now);
             }
         }
         self.since = match self.containers.is_empty() {
@@ -63,6 +70,12 @@ impl Backlog {
 
     pub(super) fn is_empty(&self) -> bool {
         self.containers.is_empty()
+    }
+
+    /// Returns when to start the updates, if there are any.
+    pub(super) fn due(&self) -> Option<Instant> {
+        let containers = u32::try_from(self.containers.len()).unwrap_or(u32::MAX);
+        Some((self.grown? + PAUSE_PER_CONTAINER * containers).min(self.since? + DELAY_MAX))
     }
 
     /// Whether the next reconciliation must complete the backlog.
@@ -103,6 +116,9 @@ mod tests {
         assert!(ready.vips.is_empty() && ready.places.is_empty());
         backlog.add(&known.index, HERE.node, &ready, now);
         assert!(!backlog.is_overdue(now) && backlog.is_overdue(now + DELAY_MAX));
+        assert_eq!(backlog.due(), Some(now + PAUSE_PER_CONTAINER * 3));
+        backlog.add(&known.index, HERE.node, &ready, now + DELAY_MAX);
+        assert_eq!(backlog.due(), Some(now + DELAY_MAX));
         assert_eq!(left(&mut backlog), [(2, 1), (3, 1), (5, 1)]);
         assert!(!backlog.is_overdue(now + DELAY_MAX));
     }

@@ -106,6 +106,9 @@ impl Containers {
 
     /// Adds new backends to the tables in the backlog. Cancel safe.
     pub(super) async fn catch_up(&mut self, wanted: TableInputs<'_>) {
+        if let Some(due) = self.backlog.due() {
+            tokio::time::sleep_until(due).await;
+        }
         loop {
             while self.started.len() < AT_A_TIME
                 && let Some((place, vips)) = self.backlog.pop()

@@ -147,13 +147,11 @@ fn sweeps(
     wanted: TableInputs<'_>,
     counted: &BTreeMap<NamespaceIdentity, CountedContainer>,
 ) -> Vec<CountingJob> {
-    let TableInputs {
-        view, index, here, ..
-    } = wanted;
+    let TableInputs { index, here, .. } = wanted;
     let places = index.places_on(here.node).into_iter();
     let others = places.filter(|place| !counted.contains_key(place));
     let job = |place| {
-        let container = crate::translate::services::container(view, index, here, place)?;
+        let container = crate::translate::services::container(index, here, place)?;
         Some(CountingJob {
             place,
             netns: container.netns,

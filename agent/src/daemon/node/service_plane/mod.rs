@@ -90,6 +90,11 @@ impl ServicePlane {
         }
     }
 
+    /// Returns the index of the current view.
+    pub(super) fn index(&self) -> &ServiceIndex {
+        &self.index
+    }
+
     /// Handles a replacement of the whole view.
     pub(super) fn snapshot(&mut self, view: &View) {
         self.index = ServiceIndex::of(view);
@@ -199,9 +204,14 @@ impl ServicePlane {
         let load = loads.get(&BalancingNamespace::Host);
         let load_dirty = std::mem::take(&mut self.ports_load_dirty);
         let ports = std::mem::take(&mut self.ports_dirty);
-        if std::mem::take(&mut self.egress_dirty) || ports || full {
-            let work = self.ports.reconcile(wanted, load, full, ports);
-            ops += work.await;
+        let egress = std::mem::take(&mut self.egress_dirty);
+        if ports || full {
+            ops += self.ports.reconcile(wanted, load, full, ports).await;
+        } else if egress {
+            ops += match self.ports.change_legs(wanted, &dirty.places).await {
+                Some(ops) => ops,
+                None => self.ports.reconcile(wanted, load, full, ports).await,
+            };
         }
         if load_dirty && !ports && !full {
             ops += self.ports.weigh(load).await;
@@ -218,7 +228,7 @@ impl ServicePlane {
             suspects.insert(FlowNamespace::Host, ports);
         }
         self.lost.set(suspects);
-        next.services_failed = self.failed(view, here);
+        next.services_failed = self.failed(here);
         next.notices = self.notices(view, here);
         next.left_ports = self.ports.yielded_ports();
         next.ports_error = self.ports.error().cloned();
@@ -276,7 +286,6 @@ impl ServicePlane {
                 named.join(" and ")
             );
             let rows = self.index.endpoints_at((here.node, *place));
-            let rows = rows.filter_map(|id| view.endpoints.get(&id));
             let leading = rows.filter(|row| services::published::has_egress(view, row));
             notices.extend(leading.map(|row| (row.id.to_string(), notice.clone())));
         }
@@ -285,10 +294,10 @@ impl ServicePlane {
 
     /// Endpoints whose containers lack their service addresses or are unreachable through published ports,
     /// with the error.
-    fn failed(&self, view: &View, here: LocalNode<'_>) -> BTreeMap<String, String> {
+    fn failed(&self, here: LocalNode<'_>) -> BTreeMap<String, String> {
         let mut failed = BTreeMap::new();
         for (place, why) in self.ports.failed().iter().chain(self.containers.failed()) {
-            let container = services::container(view, &self.index, here, *place);
+            let container = services::container(&self.index, here, *place);
             let endpoints: BTreeSet<EndpointId> = container
                 .map(|container| container.endpoints)
                 .unwrap_or_default();

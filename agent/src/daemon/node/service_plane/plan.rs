@@ -167,12 +167,10 @@ impl ContainerPlanner<'_> {
     }
 
     fn container(&mut self, place: NamespaceIdentity) -> Option<LocalContainer> {
-        let TableInputs {
-            view, index, here, ..
-        } = self.wanted;
+        let TableInputs { index, here, .. } = self.wanted;
         let found = self.containers.entry(place);
         found
-            .or_insert_with(|| services::container(view, index, here, place))
+            .or_insert_with(|| services::container(index, here, place))
             .clone()
     }
 

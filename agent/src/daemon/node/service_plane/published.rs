@@ -124,7 +124,7 @@ impl PublishedPorts {
         let TableInputs {
             view, index, here, ..
         } = wanted;
-        let targets = published::targets(view, index, here);
+        let targets = published::targets(view, index.endpoints_on(here.node), here);
         // The gateway also enables forwarding on this host.
         let forwards = hosts::forwards(view, index.endpoints_on(here.node));
         if targets.is_empty() && !published::is_used(view) && !forwards {

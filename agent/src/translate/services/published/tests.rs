@@ -376,7 +376,7 @@ fn docker_container_gets_no_default_route() {
         of_docker(member(4, 1, 1, 1)),
     ];
     let known = known(&service, &rows);
-    let targets = targets(&known.view, &known.index, HERE);
+    let targets = targets(&known.view, known.index.endpoints_on(HERE.node), HERE);
     let found = { targets.iter() }.map(|(place, one)| (place.inode, one.egress, one.published));
     // Published ports still need a gateway interface.
     assert_eq!(

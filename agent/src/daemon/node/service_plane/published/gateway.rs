@@ -9,9 +9,10 @@ use weft_overlay::gateway::{Gateway, GatewayReport, GatewaySpec, SUBNET6};
 use weft_raft::model::View;
 
 use super::PublishedPorts;
+use crate::daemon::node::service_plane::plan::TableInputs;
 use crate::daemon::node::service_plane::range;
-use crate::translate::services::LocalNode;
 use crate::translate::services::published::{self, GatewayContainer};
+use crate::translate::services::{ContainerKey, LocalNode};
 
 /// Smallest MTU of legs, in bytes: IPv6's (RFC 8200 section 5). A mesh with a smaller MTU reports it by ICMP.
 const LEG_MTU_MIN: u32 = 1280;
@@ -77,9 +78,37 @@ impl PublishedPorts {
     pub(super) async fn make_gateway(&mut self, spec: GatewaySpec, full: bool) -> usize {
         let made = self.made.take();
         let differing = made.as_ref().and_then(|made| made.differing_legs(&spec));
-        let part = differing.filter(|_| !full);
+        self.apply_gateway(spec, differing.filter(|_| !full)).await
+    }
+
+    /// Reconciles only the legs of containers whose endpoints have changed, and returns the number of changes. `None`
+    /// if that does not suffice.
+    pub(in crate::daemon::node::service_plane) async fn change_legs(
+        &mut self,
+        wanted: TableInputs<'_>,
+        places: &BTreeSet<ContainerKey>,
+    ) -> Option<usize> {
+        let TableInputs {
+            view, index, here, ..
+        } = wanted;
+        let local = || places.iter().filter(|(node, _)| *node == here.node);
+        let keys: BTreeSet<String> = local().map(|(_, place)| key(*place)).collect();
+        // The gateway may end with its last leg.
+        let stays = self.made.as_ref()?.legs.len() > keys.len();
+        if !stays || self.error.is_some() || self.said().is_none() {
+            return None;
+        }
+        let rows = local().flat_map(|place| index.endpoints_at(*place));
+        let targets = published::targets(view, rows, here);
+        let part = self.gateway_spec(view, targets, here).await.ok()?;
+        let differing = self.made.as_mut()?.replace_legs(&keys, part)?;
+        let spec = self.made.take()?;
+        Some(self.apply_gateway(spec, Some(differing)).await)
+    }
+
+    async fn apply_gateway(&mut self, spec: GatewaySpec, part: Option<BTreeSet<String>>) -> usize {
         if part.as_ref().is_some_and(BTreeSet::is_empty) {
-            self.made = made;
+            self.made = Some(spec);
             return 0;
         }
         let mut gateway = match self.open_gateway() {
@@ -91,7 +120,8 @@ impl PublishedPorts {
         };
         let report = match part {
             Some(keys) => {
-                self.forget(|place| keys.contains(&key(place)));
+                let places: BTreeSet<_> = keys.iter().filter_map(|key| place(key)).collect();
+                self.forget(|place| places.contains(&place));
                 let taken = self.legs.values().map(|leg| leg.v4).collect();
                 gateway.reconcile_legs(&spec, keys, taken).await
             }
@@ -115,11 +145,6 @@ impl PublishedPorts {
 
     /// Records the results for containers.
     pub(super) fn note(&mut self, spec: GatewaySpec, report: GatewayReport) {
-        let place = |key: &String| {
-            let netns = spec.legs.get(key)?;
-            let (device, inode) = (netns.device, netns.inode);
-            Some(NamespaceIdentity { device, inode })
-        };
         for (key, why) in &report.failed {
             warn!(
                 leg = key,
@@ -164,4 +189,13 @@ fn valid_netns(ways: BTreeSet<NetnsRef>) -> Option<NetnsRef> {
 /// Returns the name of a container's leg.
 fn key(place: NamespaceIdentity) -> String {
     format!("{:x}-{:x}", place.device, place.inode)
+}
+
+/// Returns the container of the leg with this name.
+fn place(key: &str) -> Option<NamespaceIdentity> {
+    let (device, inode) = key.split_once('-')?;
+    Some(NamespaceIdentity {
+        device: u64::from_str_radix(device, 16).ok()?,
+        inode: u64::from_str_radix(inode, 16).ok()?,
+    })
 }

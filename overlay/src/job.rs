@@ -1,0 +1,122 @@
+//! Decides how much of a network to read, and reconciles that part.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::change::{self, EndpointChanges, SandboxChange};
+use crate::kernel::{self, OverlayContext};
+use crate::{ReconcileReport, SandboxSpec, blocking};
+
+/// State of a network after its last reconciliation.
+#[derive(Debug)]
+pub(crate) struct AppliedNetwork {
+    spec: SandboxSpec,
+    /// Endpoints that may differ from the spec.
+    pub(crate) unsettled: BTreeSet<String>,
+    /// Whether everything outside the containers matches the spec.
+    pub(crate) is_sandbox_known: bool,
+}
+
+impl AppliedNetwork {
+    /// Returns the part that these changes concern; `None` if more must be read.
+    pub(crate) fn change(&self, changes: EndpointChanges) -> Option<SandboxChange> {
+        let is_settled = self.is_sandbox_known && self.unsettled.is_empty();
+        is_settled.then(|| SandboxChange::of(&self.spec, changes, &self.unsettled))?
+    }
+}
+
+/// Reconciliation of one network.
+pub(crate) struct NetworkJob {
+    context: Arc<OverlayContext>,
+    network: String,
+    work: NetworkWork,
+}
+
+enum NetworkWork {
+    /// Read and compare everything, except the containers of these endpoints. Without a spec, remove the
+    /// network.
+    Whole(Option<SandboxSpec>, BTreeSet<String>),
+    /// Read and compare the endpoints that differ from the spec before.
+    Change(SandboxSpec, Box<SandboxChange>),
+}
+
+impl NetworkJob {
+    pub(crate) fn new(
+        context: Arc<OverlayContext>,
+        network: String,
+        before: Option<AppliedNetwork>,
+        wanted: Option<&SandboxSpec>,
+    ) -> Self {
+        let work = match (before, wanted) {
+            (Some(before), Some(wanted)) => NetworkWork::since(before, wanted),
+            (_, wanted) => NetworkWork::Whole(wanted.cloned(), BTreeSet::new()),
+        };
+        Self {
+            context,
+            network,
+            work,
+        }
+    }
+
+    pub(crate) fn for_change(
+        context: Arc<OverlayContext>,
+        network: String,
+        before: AppliedNetwork,
+        change: SandboxChange,
+    ) -> Self {
+        Self {
+            context,
+            network,
+            work: NetworkWork::Change(before.spec, Box::new(change)),
+        }
+    }
+
+    /// Returns the report, and the network with its resulting state if that is known.
+    pub(crate) async fn run(self) -> (ReconcileReport, Option<(String, AppliedNetwork)>) {
+        let network = self.network.clone();
+        match blocking(move || self.execute()).await {
+            Ok((report, applied)) => (report, applied.map(|applied| (network, applied))),
+            Err(reason) => (ReconcileReport::failure(&network, reason), None),
+        }
+    }
+
+    fn execute(self) -> (ReconcileReport, Option<AppliedNetwork>) {
+        let (context, network) = (&self.context, &self.network);
+        let (report, spec) = match self.work {
+            NetworkWork::Whole(spec, settled) => {
+                let report = kernel::reconcile_network(context, network, spec.as_ref(), &settled);
+                (report, spec)
+            }
+            NetworkWork::Change(mut spec, change) => {
+                change.apply(&mut spec);
+                let report = kernel::reconcile_change(context, network, &change, &spec);
+                (report, Some(spec))
+            }
+        };
+        let failed = report.endpoints_failed.keys();
+        let unsettled = failed.chain(&report.endpoints_gone).cloned().collect();
+        let applied = spec.filter(|_| report.failed.is_empty());
+        let applied = applied.map(|spec| AppliedNetwork {
+            spec,
+            unsettled,
+            is_sandbox_known: true,
+        });
+        (report, applied)
+    }
+}
+
+impl NetworkWork {
+    fn since(before: AppliedNetwork, wanted: &SandboxSpec) -> Self {
+        let AppliedNetwork {
+            spec,
+            unsettled,
+            is_sandbox_known,
+        } = before;
+        if is_sandbox_known && let Some(change) = SandboxChange::between(&spec, wanted, &unsettled)
+        {
+            return Self::Change(spec, Box::new(change));
+        }
+        let settled = change::unconcerned(&spec, wanted, &unsettled);
+        Self::Whole(Some(wanted.clone()), settled)
+    }
+}
