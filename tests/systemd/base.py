@@ -8,7 +8,7 @@ import tempfile
 from pathlib import Path
 
 SUITE = "bookworm"
-PACKAGES = "systemd-sysv,dbus,iproute2,nftables,iputils-ping,procps,openssh-client,openssh-server"
+PACKAGES = "systemd-sysv,dbus,iproute2,nftables,iputils-ping,procps,openssh-client,openssh-server,sudo"
 # What a fresh installation has enabled.
 SERVICES = "systemd-networkd.service"
 # Further options of mmdebstrap.

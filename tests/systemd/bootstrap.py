@@ -1,11 +1,13 @@
 """Cases of `weft bootstrap` and `weft upgrade`."""
 
+import os
 import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import hosts
+import package
 from desk import Desk
 from hosts import Failure, Host, eventually
 
@@ -16,6 +18,9 @@ QUICK = 30
 OLD_PROTOCOL = 10
 # Without this file, an agent cannot start; other commands do not read it.
 NEEDED = b"/proc/sys/kernel/random/boot_id"
+CONFIGURATION = "/etc/weft/weft.toml"
+# Keeps an agent from starting, unnoticed by the checks before a change.
+OBSTACLE = "/run/systemd/system/weft.service.d/obstacle.conf"
 WEB_SERVER = r"""
 use IO::Socket::INET;
 my $socket = IO::Socket::INET->new(Listen => 99, LocalPort => 80, ReuseAddr => 1) or die $!;
@@ -114,27 +119,15 @@ def upgrade(weft):
     """Reverts a program whose agent does not start, and upgrades all hosts to a new protocol, under traffic."""
     fresh = Fresh(weft, 3)
     desk, (h1, h2, h3) = fresh.desk, fresh.hosts
-    configuration = "/etc/weft/weft.toml"
     for host in fresh.hosts:
-        host.write(configuration, f"protocol = {OLD_PROTOCOL}\n")
+        host.write(CONFIGURATION, f"protocol = {OLD_PROTOCOL}\n")
     desk.sh(f"{WEFT} bootstrap root@h1 root@h2 root@h3")
-    for host in fresh.hosts:
-        host.write(configuration, "")
-    h2.write("/root/server", WEB_SERVER)
-    h1.write("/root/client", WEB_CLIENT)
-    h1.sh("weft network create web")
-    h2.sh("weft run --network web --name site --detach -- perl /root/server", login=True)
-    h1.sh("weft run --network web --name user --detach -- sleep infinity", login=True)
-    eventually("the site answers", lambda: h1.sh("weft exec user -- ping -q -c 1 -W 1 site"))
-    address = next(row["ipv4"] for row in h1.json("endpoint ls") if row["name"] == "site").split("/")[0]
-    for unit, command in {"pings": f"ping -i 0.02 {address}", "requests": f"perl /root/client {address}"}.items():
-        h1.sh(f"systemd-run --quiet --unit {unit} weft exec user -- {command}")
+    remove_protocol_limit(fresh.hosts)
+    start_traffic(h1, h2)
     fresh.report("cluster with traffic")
 
     program = desk.weft.read_bytes()
-    if NEEDED not in program:
-        raise Failure("the program does not read the boot ID")
-    desk.weft.with_name("broken").write_bytes(program.replace(NEEDED, NEEDED[:-2] + b"xx"))
+    desk.weft.with_name("broken").write_bytes(broken(program))
     desk.refused(f"{WEFT} upgrade target/release/broken root@h1 root@h2 root@h3", "the previous version runs again")
     require_program(fresh.hosts, len(program))
     fresh.report("a broken program is reverted")
@@ -143,11 +136,117 @@ def upgrade(weft):
     desk.weft.with_name("next").write_bytes(program + b"next")
     desk.sh(f"{WEFT} upgrade target/release/next root@h1 root@h2 root@h3")
     require_program(fresh.hosts, len(program) + 4)
-    protocols = {row["protocol"] for row in h1.json("node ls")}
-    if len(protocols) != 1 or protocols.pop() <= OLD_PROTOCOL:
-        raise Failure(f"the new protocol is not in use: {h1.sh('weft node ls --format json')}")
+    require_new_protocol(h1)
+    fresh.report(f"upgraded: {end_traffic(h1)}")
+
+
+def earlier(weft):
+    """Upgrades a cluster that was installed by hand, under traffic, after a failure on its last host."""
+    fresh = Fresh(weft, 3)
+    desk, (h1, h2, h3) = fresh.desk, fresh.hosts
+    program = package.earlier_program(desk.weft)
+    for host in fresh.hosts:
+        (host.root / "root/earlier").write_bytes(program)
+        package.install_by_hand(host)
+    token = h1.sh("weft init >/dev/null; weft token manager -q").strip()
+    for host in (h2, h3):
+        host.sh(f"weft join --token {token} h1")
+    if package.EARLIER in os.environ:
+        remove_protocol_limit(fresh.hosts)
+    start_traffic(h1, h2)
+    command = f"{WEFT} upgrade {WEFT} root@h1 root@h2 root@h3"
+    # The leader comes last, so that the other hosts must return to the earlier version.
+    obstruct(h1, "cmp /root/earlier /usr/local/bin/weft")
+    desk.refused(command, "the previous version runs again")
+    require_program(fresh.hosts, len(program))
+    fresh.report("all hosts returned to the earlier version")
+    h1.sh(f"rm {OBSTACLE}; weft network create between")
+    remove_protocol_limit(fresh.hosts)
+    desk.sh(command)
+    require_program(fresh.hosts, desk.weft.stat().st_size)
+    require_new_protocol(h1)
+    h3.sh("weft network inspect between")
+    fresh.report(f"upgraded: {end_traffic(h1)}")
+
+
+def debs(weft):
+    """Installs and upgrades Debian packages as a user of sudo, with a host that fails and with locked managers."""
+    fresh = Fresh(weft, 3)
+    desk, (h1, _, h3) = fresh.desk, fresh.hosts
+    for host in fresh.hosts:
+        host.sh("useradd --create-home op; cp -r /root/.ssh /home/op; chown -R op /home/op")
+    package.build(weft, desk.root / "root")
+    command = f"{WEFT} bootstrap --package weft.deb op@h1 op@h2 op@h3"
+    desk.refused(command, "NOPASSWD", "nothing was changed")
+    for host in fresh.hosts:
+        host.write("/etc/sudoers.d/op", "op ALL=(ALL) NOPASSWD: ALL\n", 0o440)
+    obstruct(h3, "false")
+    h3.sh("runuser -u op -- sudo true")
+    before = package.Observed(h3)
+    desk.refused(command, "h3", "previous state again")
+    before.require(h3, "rolled back")
+    fresh.report("a failed host is rolled back")
+    h3.sh(f"rm {OBSTACLE}")
+    desk.sh(command)
+    h1.sh("weft unlock-key --rotate")
+    fresh.report("cluster completed and locked")
+
+    for host in fresh.hosts:
+        host.write(CONFIGURATION, "# by hand\n")
+    desk.sh("dpkg-deb --raw-extract weft.deb tree")
+    file = desk.root / "root/tree/usr/bin/weft"
+    program = file.read_bytes()
+    command = f"dpkg-deb -Znone --build tree next.deb; {WEFT} upgrade next.deb op@h1 op@h2 op@h3"
+    file.write_bytes(broken(program) + b"broken")
+    desk.refused(command, "the previous version runs again")
+    require_program(fresh.hosts, len(program))
+    fresh.report("a broken package is reverted")
+    file.write_bytes(program + b"next")
+    desk.sh(command)
+    require_program(fresh.hosts, len(program) + 4)
+    for host in fresh.hosts:
+        host.require(f"cat {CONFIGURATION}", "# by hand")
     fresh.report("upgraded")
 
+
+def obstruct(host, condition):
+    """Lets the agent start only if a command succeeds."""
+    host.sh(f"printf '[Service]\\nExecStartPre={condition}\\n' | install -D -m 644 /dev/stdin {OBSTACLE}")
+
+
+def broken(program):
+    """Returns a program whose agent does not start."""
+    if NEEDED not in program:
+        raise Failure("the program does not read the boot ID")
+    return program.replace(NEEDED, NEEDED[:-2] + b"xx")
+
+
+def remove_protocol_limit(machines):
+    for host in machines:
+        host.write(CONFIGURATION, "")
+
+
+def require_new_protocol(host):
+    protocols = {row["protocol"] for row in host.json("node ls")}
+    if len(protocols) != 1 or protocols.pop() <= OLD_PROTOCOL:
+        raise Failure(f"the new protocol is not in use: {host.sh('weft node ls --format json')}")
+
+
+def start_traffic(h1, h2):
+    """Sends pings and HTTP requests from a container on h1 to one on h2."""
+    h2.write("/root/server", WEB_SERVER)
+    h1.write("/root/client", WEB_CLIENT)
+    h1.sh("weft network create web")
+    h2.sh("weft run --network web --name site --detach -- perl /root/server", login=True)
+    h1.sh("weft run --network web --name user --detach -- sleep infinity", login=True)
+    eventually("the site answers", lambda: h1.sh("weft exec user -- bash -c ': </dev/tcp/site/80'"))
+    address = next(row["ipv4"] for row in h1.json("endpoint ls") if row["name"] == "site").split("/")[0]
+    for unit, command in {"pings": f"ping -i 0.02 {address}", "requests": f"perl /root/client {address}"}.items():
+        h1.sh(f"systemd-run --quiet --unit {unit} weft exec user -- {command}")
+
+
+def end_traffic(h1):
+    """Requires that nothing was lost, and returns the numbers."""
     h1.sh("systemctl kill --signal INT pings; systemctl kill --signal TERM requests")
     pings = eventually("ping ends", lambda: h1.require("journalctl --unit pings --output cat", "packet loss"))
     requests = eventually("requests end", lambda: h1.require("journalctl --unit requests --output cat", "failed"))
@@ -156,7 +255,7 @@ def upgrade(weft):
     # The last ping may still be on its way.
     if sent - received > 1 or " 0 failed" not in summary:
         raise Failure(f"lost during the upgrades: {summary}")
-    fresh.report(summary)
+    return summary
 
 
 def require_program(machines, size):
@@ -168,4 +267,4 @@ def require_program(machines, size):
     require_nodes(machines[0], {host.name: "manager" for host in machines})
 
 
-ALL = {case.__name__: case for case in (bootstrap, upgrade)}
+ALL = {case.__name__: case for case in (bootstrap, upgrade, earlier, debs)}

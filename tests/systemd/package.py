@@ -17,6 +17,8 @@ VOLATILE = re.compile(
     r"/(var/log|var/cache|var/lib/(systemd|dpkg|private)|var/tmp|tmp|root|run|home)(/|$)"
     r"|/etc/(\.pwd\.lock|machine-id|resolv.conf)$|/$|/(etc|var|var/lib|usr|usr/local)$"
 )
+# Environment variable with the program of an earlier release.
+EARLIER = "WEFT_EARLIER"
 # Kernel settings that installations before 0.2.0 had.
 FORMER_SETTINGS = "/etc/sysctl.d/60-weft.conf"
 # Everything below /proc/sys/net except statistics and settings that change by themselves.
@@ -104,17 +106,19 @@ def package(weft):
 
 
 def build(weft, directory):
-    """Builds the package, and an earlier version: this one with other bytes, or that in WEFT_EARLIER."""
+    """Writes the package, the program and an earlier version."""
     environment = {**os.environ, "DPKG_DEB_COMPRESSOR_TYPE": "gzip", "DPKG_DEB_COMPRESSOR_LEVEL": "1"}
     command = [sys.executable, str(REPOSITORY / "deploy/release"), "--program", str(weft), "--only", "deb"]
     subprocess.run([*command, str(directory)], check=True, env=environment, stdout=subprocess.DEVNULL)
     (package,) = directory.glob("weft_*.deb")
     package.rename(directory / "weft.deb")
     subprocess.run(["strip", "-o", str(directory / "weft"), str(weft)], check=True)
-    earlier = os.environ.get("WEFT_EARLIER")
-    program = Path(earlier).read_bytes() if earlier else (directory / "weft").read_bytes() + b"earlier"
-    (directory / "earlier").write_bytes(program)
-    (directory / "earlier").chmod(0o755)
+    (directory / "earlier").write_bytes(earlier_program(directory / "weft"))
+
+
+def earlier_program(weft):
+    """Returns an earlier version: the given one, or else this one with other bytes."""
+    return Path(os.environ[EARLIER]).read_bytes() if EARLIER in os.environ else weft.read_bytes() + b"earlier"
 
 
 def install_by_hand(host):

@@ -1,6 +1,4 @@
-# Returns to the version before install-deb.sh, or removes the package if there was none.
-if [ -e old.deb ]; then
-  DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install old.deb >&2
-else
-  dpkg --purge weft >&2
+# Returns to the state before install-deb.sh. Without the file `undo`, that script has changed nothing.
+if [ -s undo ]; then
+  DEBIAN_FRONTEND=noninteractive dpkg --force-confold $(cat undo) >&2
 fi
