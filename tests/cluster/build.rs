@@ -1,6 +1,6 @@
 //! Links the tests without position independence.
 //!
-//! Cases start this binary thousands of times, as `weft` and as a probe. As a position-independent one
+//! Cases start this binary thousands of times, as a probe. As a position-independent one
 //! it spends most of its start on relocations.
 
 fn main() {

@@ -1,8 +1,5 @@
 //! Shared code of cluster tests and benchmarks: labs of real agents, and readers of kernel state
 //! that are independent of weft.
-//!
-//! A test binary contains the agent as a library and acts as `weft` when started by that name, so
-//! tests always run the current build.
 
 pub mod api;
 pub mod backend;
@@ -17,6 +14,7 @@ pub mod ghost;
 pub mod harm;
 pub mod junk;
 pub mod kernel;
+pub mod memory;
 pub mod neighbours;
 pub mod picture;
 pub mod ping;
@@ -37,7 +35,7 @@ use anyhow::{Result, bail};
 
 /// Time limit for a condition: far above the usual time, for machines under load.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Polling interval of a condition.
+/// Shortest polling interval of a condition. It grows with the wait, because most checks start processes.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// Polls `condition` until it succeeds; on timeout, fails with its last error.
@@ -49,7 +47,7 @@ pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Result<T>) -> Re
             Err(error) if started.elapsed() > PATIENCE => {
                 bail!("{what}: not within {PATIENCE:?}: {error:#}")
             }
-            Err(_) => std::thread::sleep(LOOK),
+            Err(_) => std::thread::sleep((started.elapsed() / 10).clamp(LOOK, LOOK * 10)),
         }
     }
 }

@@ -1,12 +1,16 @@
-//! Makes a test binary act as `weft`, as the probe or as `ping`.
+//! Selects the program under test, and makes a test binary act as `weft`, as the probe or as `ping`.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::{LazyLock, Mutex, PoisonError};
+use std::{env, fs};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
+use serde_json::Value;
+
+const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// Roles with a link made by this process. The lock is held while a link is made.
 static LINKED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
@@ -16,7 +20,7 @@ static LINKED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
 ///
 /// Must be the first call in `main`, before any thread starts.
 pub fn act_by_name() -> Option<ExitCode> {
-    let exe = std::env::current_exe().ok()?;
+    let exe = env::current_exe().ok()?;
     match exe.file_name()?.to_str()? {
         "weft" => Some(weft_agent::cli::main()),
         "probe" | "ping" => Some(crate::probe::main()),
@@ -24,9 +28,51 @@ pub fn act_by_name() -> Option<ExitCode> {
     }
 }
 
-/// Returns a path that starts this program as `weft`.
+/// Returns the program under test: the file in `WEFT_PROGRAM`, else the release build, which is brought up to date
+/// first. Unoptimised agents would need several times the processor time. A test binary that cargo has not started
+/// acts as `weft` itself.
 pub fn weft_exe() -> Result<PathBuf> {
-    known_as("weft")
+    static PROGRAM: LazyLock<Result<PathBuf>> =
+        LazyLock::new(
+            || match (env::var_os("WEFT_PROGRAM"), env::var_os("CARGO")) {
+                (Some(file), _) => fs::canonicalize(Path::new(WORKSPACE).join(&file))
+                    .with_context(|| format!("WEFT_PROGRAM={}", file.display())),
+                (None, Some(cargo)) => build_release(&cargo),
+                (None, None) => known_as("weft"),
+            },
+        );
+    PROGRAM
+        .as_ref()
+        .cloned()
+        .map_err(|error| anyhow!("{error:#}"))
+}
+
+fn build_release(cargo: &OsStr) -> Result<PathBuf> {
+    let mut build = Command::new(cargo);
+    build.args([
+        "build",
+        "--release",
+        "--message-format=json-render-diagnostics",
+    ]);
+    // Cargo has set these for the test. Build scripts that watch them would run again.
+    for (name, _) in env::vars_os() {
+        let own = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
+        if own
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
+            build.env_remove(name);
+        }
+    }
+    let output = build
+        .current_dir(WORKSPACE)
+        .stderr(Stdio::inherit())
+        .output()?;
+    ensure!(output.status.success(), "the release build failed");
+    let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+    let mut messages = messages.map_while(Result::ok);
+    let program = messages.find_map(|message| message["executable"].as_str().map(PathBuf::from));
+    program.context("cargo has built no program")
 }
 
 /// Returns a path that starts this program as the probe.
@@ -43,7 +89,7 @@ pub fn ping_exe() -> Result<PathBuf> {
 fn known_as(role: &'static str) -> Result<PathBuf> {
     // Test cases call this in parallel.
     let mut linked = LINKED.lock().unwrap_or_else(PoisonError::into_inner);
-    let exe = std::env::current_exe().context("cannot find this executable")?;
+    let exe = env::current_exe().context("cannot find this executable")?;
     let name = exe
         .file_stem()
         .unwrap_or_default()
@@ -73,10 +119,7 @@ fn known_as(role: &'static str) -> Result<PathBuf> {
 /// Copies a file in a separate process. A process started in parallel by another test case could inherit
 /// a descriptor that is open for writing here, and the copy could not be executed (ETXTBSY, execve(2)).
 fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
-    let copied = std::process::Command::new("cp")
-        .arg(from)
-        .arg(to)
-        .status()?;
+    let copied = Command::new("cp").arg(from).arg(to).status()?;
     match copied.success() {
         true => Ok(()),
         false => Err(std::io::Error::other(format!("cp ended with {copied}"))),

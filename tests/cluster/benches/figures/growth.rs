@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use weft_cluster_tests::cluster::{Cluster, options};
+use weft_cluster_tests::memory::taken;
 
-use crate::memory::taken;
+use crate::memory::many;
 use crate::state::State;
 use crate::table::Table;
 
@@ -14,6 +15,8 @@ use crate::table::Table;
 const SIZES: [usize; 3] = [10, 100, 980];
 /// Members of the service on the host before each measurement.
 const MEMBERS: [usize; 2] = [0, 180];
+/// Endpoints of a large cluster.
+const IN_CLUSTER: usize = 20_000;
 /// Attachments per measurement.
 const ROUNDS: usize = 20;
 /// A release to compare with, if set.
@@ -30,7 +33,7 @@ pub(crate) fn growth(table: &mut Table) -> Result<()> {
             members(table, name, exe)?;
         }
     }
-    Ok(())
+    large_cluster(table)
 }
 
 fn of_release(table: &mut Table, name: &str, exe: Option<&Path>) -> Result<()> {
@@ -78,6 +81,25 @@ fn members(table: &mut Table, name: &str, exe: Option<&Path>) -> Result<()> {
         let times = attach(&cluster, size..present, "web --service site", "")?;
         table.times(
             &format!("{name}weft attach --service, {size} members"),
+            &times,
+        );
+    }
+    Ok(())
+}
+
+/// The other endpoints belong to a simulated node, and to one network.
+fn large_cluster(table: &mut Table) -> Result<()> {
+    let state = State::new()?;
+    let cluster = cluster(&state, None)?;
+    cluster.weft(1, "network create big --subnet 10.128.0.0/16")?;
+    cluster.weft(1, "network create small")?;
+    many(&cluster, &state, IN_CLUSTER)?;
+    for (first, network, place) in [(0, "small", "another"), (ROUNDS, "big", "the same")] {
+        cluster.container(1, network, "first")?;
+        cluster.settle(1)?;
+        let times = attach(&cluster, first..first + ROUNDS, network, "")?;
+        table.times(
+            &format!("weft attach, {IN_CLUSTER} endpoints on {place} network"),
             &times,
         );
     }

@@ -11,6 +11,7 @@ mod alarms;
 mod attach;
 mod commits;
 mod convergence;
+mod docker;
 mod etcd;
 mod failover;
 mod growth;
@@ -32,6 +33,7 @@ type Section = (&'static str, fn(&mut Table) -> anyhow::Result<()>);
 const SECTIONS: &[Section] = &[
     ("attach", attach::attach),
     ("network", attach::network),
+    ("docker", docker::docker),
     ("commits", commits::commits),
     ("etcd", etcd::etcd),
     ("convergence", convergence::convergence),

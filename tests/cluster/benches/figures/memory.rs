@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
+use weft_cluster_tests::memory::{Taken, taken};
 use weft_cluster_tests::weft::probe_exe;
 
 use crate::state::State;
@@ -67,34 +68,6 @@ pub(crate) fn tell(table: &mut Table, name: &str, cluster: &Cluster, host: usize
     let spread = format!("RSS; of which {own:.1} not from files; highest {peak:.1}");
     table.add(name, format!("{all:.1}"), "MB", spread);
     Ok(())
-}
-
-/// Memory of an agent in MB.
-pub(crate) struct Taken {
-    /// Resident memory.
-    pub(crate) all: f64,
-    /// Resident memory that is not backed by files.
-    pub(crate) own: f64,
-    /// Maximum resident memory.
-    pub(crate) peak: f64,
-}
-
-pub(crate) fn taken(cluster: &Cluster, host: usize) -> Result<Taken> {
-    let host = cluster.host(host)?;
-    let status = fs::read_to_string(host.proc_dir(host.agent_pid()?).join("status"))?;
-    let mb = |key: &str| -> Result<f64> {
-        let line = status.lines().find_map(|line| line.strip_prefix(key));
-        let kib: f64 = line
-            .and_then(|line| line.split_whitespace().next())
-            .with_context(|| format!("no {key}"))?
-            .parse()?;
-        Ok(kib * 1024.0 / 1e6)
-    };
-    Ok(Taken {
-        all: mb("VmRSS:")?,
-        own: mb("RssAnon:")?,
-        peak: mb("VmHWM:")?,
-    })
 }
 
 /// Creates endpoints through a simulated node without a kernel. Returns the duration in seconds.

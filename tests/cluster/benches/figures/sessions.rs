@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::crowd::{Crowd, Round, followers, managers};
+use weft_cluster_tests::memory::taken;
 
-use crate::memory::taken;
 use crate::state::State;
 use crate::table::Table;
 

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
-use weft_cluster_tests::weft::act_by_name;
+use weft_cluster_tests::weft::{act_by_name, weft_exe};
 
 /// Defines the `CASES` of a file; the name of each function is the name of its case.
 macro_rules! cases {
@@ -39,6 +39,12 @@ fn main() -> ExitCode {
         return ended;
     }
     let arguments = weft_test_netns::arguments(3);
+    if !arguments.list
+        && let Err(error) = weft_exe()
+    {
+        eprintln!("{error}");
+        return ExitCode::FAILURE;
+    }
     // The slowest folders come first, so that no long case runs alone at the end.
     let folders = [
         control::CASES,

@@ -10,7 +10,10 @@ use super::run::{endpoints, with_web};
 cases![pods_are_attached_and_removed];
 
 const DAEMON: &str = include_str!("containerd/daemon.sh");
-const CRI: &str = include_str!("containerd/cri.py");
+const CRI: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/cluster/containers/containerd/cri.py"
+);
 
 /// Installs the plugin and writes the network's configuration.
 const INSTALL: &str = "ln -s \"$(command -v weft)\" /usr/lib/cni/loopback /usr/lib/cni/portmap /run/containerd-test/bin && \
@@ -20,7 +23,6 @@ const INSTALL: &str = "ln -s \"$(command -v weft)\" /usr/lib/cni/loopback /usr/l
 fn cri(cluster: &Cluster, words: &[&str]) -> Result<String> {
     let client = [
         "/usr/bin/python3",
-        "-c",
         CRI,
         "/run/containerd-test/containerd.sock",
     ];

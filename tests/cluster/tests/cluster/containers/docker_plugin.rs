@@ -18,6 +18,7 @@ cases![
     join_connects_existing_namespace,
 ];
 
+const COMPOSE: &str = include_str!("docker/compose.yaml");
 const RUN: &str = "run --pull never --detach --network app";
 
 /// Requests a page from a host's port, from outside the cluster, and waits until the answer is `wanted`: a
@@ -69,21 +70,18 @@ fn documentation_works(cluster: &Cluster) -> Result<()> {
     docker(cluster, 1, "rm --force api").map(drop)
 }
 
-/// Web server on h1, its API on h2 and the database on h1 again, labelled like Compose's containers.
+/// Web server on h1, its API on h2 and the database on h1 again, started by Docker Compose.
 fn application_spans_hosts() -> Result<()> {
     let cluster = Cluster::up(2)?;
     start(&cluster, &[1, 2])?;
     documentation_works(&cluster)?;
-    let compose = "--label com.docker.compose.service";
-    docker(
-        &cluster,
-        1,
-        &format!("{RUN} --name shop_db_1 --hostname row42 {compose}=db box"),
-    )?;
-    let api = format!("{RUN} --name shop_api_1 --env NEXT=db {compose}=api --publish 8081:80 box");
-    docker(&cluster, 2, &api)?;
-    let web = format!("{RUN} --name shop_web_1 --env NEXT=api {compose}=web --publish 8080:80 box");
-    docker(&cluster, 1, &web)?;
+    for (host, services) in [(1, "db web"), (2, "api")] {
+        // Version 2 of Compose would use `-` in the names of containers.
+        let up = format!(
+            "echo \"$0\" | docker-compose --compatibility -p shop -f - up --detach {services}"
+        );
+        cluster.sh(host, &["sh", "-c", &up, COMPOSE])?;
+    }
     for (host, port) in [(1, 8080), (2, 8081)] {
         until_answers(&cluster, host, port, "answer of row42")?;
     }

@@ -14,6 +14,7 @@ pub(crate) mod crash;
 mod damaged_files;
 mod many_workers;
 mod members;
+mod memory;
 mod recovery;
 mod roles;
 mod stores;
@@ -30,6 +31,7 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     damaged_files::CASES,
     many_workers::CASES,
     members::CASES,
+    memory::CASES,
     recovery::CASES,
     roles::CASES,
     stores::CASES,

@@ -10,70 +10,35 @@ import hashlib
 import io
 import json
 import shutil
+import subprocess
 import sys
 import tarfile
+import tempfile
 
 import grpc
 
-
-def message(*fields):
-    """Encodes (number, value) pairs as a protobuf message; numbers are below 16."""
-    encoded = b""
-    for number, value in fields:
-        if isinstance(value, int):
-            encoded += bytes([number << 3]) + varint(value)
-        else:
-            value = value.encode() if isinstance(value, str) else value
-            encoded += bytes([number << 3 | 2]) + varint(len(value)) + value
-    return encoded
+with tempfile.TemporaryDirectory() as generated:
+    subprocess.run(["protoc", f"--python_out={generated}", "cri.proto"], cwd=sys.path[0], check=True)
+    sys.path.append(generated)
+    import cri_pb2 as cri
 
 
-def varint(value):
-    encoded = b""
-    while value > 127:
-        encoded += bytes([value & 127 | 128])
-        value >>= 7
-    return encoded + bytes([value])
-
-
-def fields(encoded):
-    """Decodes a message into (number, value) pairs."""
-    stream = io.BytesIO(encoded)
-
-    def number():
-        value = shift = 0
-        while True:
-            byte = stream.read(1)[0]
-            value |= (byte & 127) << shift
-            shift += 7
-            if byte < 128:
-                return value
-
-    while stream.tell() < len(encoded):
-        key = number()
-        value = number()
-        yield key >> 3, stream.read(value) if key & 7 == 2 else value
-
-
-def field(encoded, *path):
-    """Returns the first field at a path of numbers."""
-    for wanted in path:
-        encoded = next(value for number, value in fields(encoded) if number == wanted)
-    return encoded.decode()
-
-
-def call(method, request):
+def call(method, request, response=cri.Empty):
     with grpc.insecure_channel("unix://" + sys.argv[1]) as channel:
-        return channel.unary_unary("/runtime.v1.RuntimeService/" + method)(request, timeout=60)
+        send = channel.unary_unary("/runtime.v1.RuntimeService/" + method)
+        return response.FromString(send(request.SerializeToString(), timeout=60))
 
 
-def pod(name, ports):
-    """Encodes RunPodSandboxRequest."""
-    metadata = message((1, name), (2, "uid-" + name), (3, "shop"))
-    published, target = map(int, ports.split(":")) if ports else (0, 0)
-    mapping = [(5, message((1, 0), (2, target), (3, published)))] if ports else []
-    config = [(1, metadata), (2, name), (3, "/run"), *mapping, (7, message((1, "weft.service"), (2, "site")))]
-    return message((1, message(*config, (8, message((2, b""))))))
+def pod(name, *ports):
+    config = {
+        "metadata": {"name": name, "uid": "uid-" + name, "namespace": "shop"},
+        "hostname": name,
+        "logs": "/run",
+        "ports": [dict(zip(("published", "target"), map(int, port.split(":")))) for port in ports],
+        "annotations": {"weft.service": "site"},
+        "linux": {"security": {}},
+    }
+    return cri.NewPod(config=config)
 
 
 def of_root(entry):
@@ -111,12 +76,11 @@ verb, *words = sys.argv[2:]
 if verb == "image":
     image(*words)
 elif verb == "run":
-    print(field(call("RunPodSandbox", pod(words[0], words[1] if words[1:] else None)), 1))
+    print(call("RunPodSandbox", pod(*words), cri.Pod).id)
 elif verb == "ip":
-    print(field(call("PodSandboxStatus", message((1, words[0]))), 1, 5, 1))
+    print(call("PodSandboxStatus", cri.Pod(id=words[0]), cri.PodStatus).status.network.ip)
 elif verb == "ready":
-    conditions = next(value for number, value in fields(call("Status", b"")) if number == 1)
-    met = [field(value, 1) for _, value in fields(conditions) if (2, 1) in fields(value)]
-    print(*(name for name in met if name == "NetworkReady"))
+    conditions = call("Status", cri.Empty(), cri.RuntimeStatus).status.conditions
+    print(*(one.name for one in conditions if one.met and one.name == "NetworkReady"))
 else:
-    call({"stop": "StopPodSandbox", "rm": "RemovePodSandbox"}[verb], message((1, words[0])))
+    call({"stop": "StopPodSandbox", "rm": "RemovePodSandbox"}[verb], cri.Pod(id=words[0]))

@@ -40,7 +40,7 @@ start() {
         --storage-driver vfs --data-root /run/docker/data --exec-root /run/docker/exec --pidfile /run/docker/pid \
         --containerd /run/docker/containerd/socket --add-runtime own=/run/docker/runtime --default-runtime own \
         "$@" >>docker/log 2>&1 &
-    until docker version >/dev/null 2>&1; do
+    until [ -S docker.sock ] && docker version >/dev/null 2>&1; do
         kill -0 $! 2>/dev/null || { tail -n 1 docker/log; exit 1; }
         sleep 0.02
     done
