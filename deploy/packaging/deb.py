@@ -70,11 +70,12 @@ def mit_terms():
 def controls(release, tree):
     """Writes the package's description and scripts."""
     size = sum(file.stat().st_size for file in tree.rglob("*") if file.is_file()) // 1024
-    glibc = ".".join(map(str, release.required_glibc()))
+    glibc = release.required_glibc()
+    depends = "Depends: libc6 (>= {}.{}), libgcc-s1\n".format(*glibc) if glibc else ""
     directory = tree / "DEBIAN"
     directory.mkdir()
     fields = {"version": release.version, "architecture": release.architecture, "maintainer": MAINTAINER}
-    control = (TEMPLATES / "control").read_text().format(**fields, size=size, glibc=glibc)
+    control = (TEMPLATES / "control").read_text().format(**fields, size=size, depends=depends)
     (directory / "control").write_text(control)
     (directory / "conffiles").write_text("/etc/weft/weft.toml\n")
     for script in ("preinst", "postinst", "prerm", "postrm"):

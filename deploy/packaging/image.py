@@ -19,7 +19,7 @@ CONFIG = "application/vnd.oci.image.config.v1+json"
 def write(release, directory):
     layer = Tar(release.time)
     layer.add("usr/bin/weft", release.program.read_bytes(), 0o755)
-    for library in libraries(release.program):
+    for library in libraries(release.program) if release.required_glibc() else []:
         layer.add(str(library).lstrip("/"), library.read_bytes(), 0o755)
     for package in ("libc6", "libgcc-s1"):
         terms = Path("/usr/share/doc", package, "copyright")

@@ -7,7 +7,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from build import REPOSITORY, output, run, version
+from build import output, run, version
 
 COMPLETIONS = {
     "bash": "usr/share/bash-completion/completions/weft",
@@ -19,7 +19,7 @@ COMPLETIONS = {
 class Release:
     """A program without debug symbols, and the files that it generates."""
 
-    def __init__(self, program, machine, architecture, bill):
+    def __init__(self, program, machine, architecture, bill, runnable):
         self.version, self.machine, self.architecture, self.bill = version(), machine, architecture, bill
         self.time = int(os.environ.get("SOURCE_DATE_EPOCH") or commit_time())
         self.directory = Path(tempfile.mkdtemp(prefix="weft-release-"))
@@ -28,7 +28,6 @@ class Release:
         run(strip, "--strip-unneeded", "-o", self.program, program)
         self.manual = self.directory / "man"
         # The generated files do not depend on the machine.
-        runnable = self.program if machine == os.uname().machine else REPOSITORY / "target/release/weft"
         run(runnable, "man", self.manual)
         self.completions = {}
         for shell in COMPLETIONS:
@@ -39,10 +38,10 @@ class Release:
         shutil.rmtree(self.directory)
 
     def required_glibc(self):
-        """Returns the oldest version of glibc that the program runs with."""
-        symbols = output("objdump", "-T", self.program)
+        """Returns the oldest version of glibc that the program runs with; `None` for a static program."""
+        symbols = output("readelf", "--version-info", self.program)
         versions = re.findall(r"GLIBC_(\d+)\.(\d+)", symbols)
-        return max((int(major), int(minor)) for major, minor in versions)
+        return max(((int(major), int(minor)) for major, minor in versions), default=None)
 
 
 def commit_time():

@@ -71,7 +71,13 @@ pub(super) fn ifname(tap: &File) -> io::Result<String> {
 pub(super) fn hardware_address(tap: &File) -> io::Result<[u8; 6]> {
     let mut ifr = request();
     // SAFETY: SIOCGIFHWADDR writes an ifreq, which lives until the call returns.
-    result(unsafe { libc::ioctl(tap.as_raw_fd(), libc::SIOCGIFHWADDR, &raw mut ifr) })?;
+    result(unsafe {
+        libc::ioctl(
+            tap.as_raw_fd(),
+            libc::SIOCGIFHWADDR as libc::Ioctl,
+            &raw mut ifr,
+        )
+    })?;
     // SAFETY: SIOCGIFHWADDR has written this member, and every bit pattern is valid.
     let address = unsafe { ifr.ifr_ifru.ifru_hwaddr.sa_data };
     let [a, b, c, d, e, f, ..] = address.map(|byte| byte as u8);
