@@ -124,14 +124,18 @@ class Host:
         if self.process.poll() is not None:
             raise Failure((self.disk / "console").read_text())
         pid = self.process.pid
-        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-            if Path(f"/proc/{child}/comm").read_text().strip() == "systemd":
-                self.first = child
-                enter = RUN / self.name
-                enter.write_text(f'#!/bin/bash\nexec nsenter --target {child} --all -- "${{@:-bash}}"\n')
-                enter.chmod(0o755)
-                return
-        raise Failure("no systemd yet")
+        try:
+            children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+            names = {Path(f"/proc/{child}/comm").read_text().strip(): child for child in children}
+        except (FileNotFoundError, ProcessLookupError) as error:
+            # nspawn starts a helper first, which can end between the two reads.
+            raise Failure(f"a process has ended: {error}") from None
+        if "systemd" not in names:
+            raise Failure("no systemd yet")
+        self.first = names["systemd"]
+        enter = RUN / self.name
+        enter.write_text(f'#!/bin/bash\nexec nsenter --target {self.first} --all -- "${{@:-bash}}"\n')
+        enter.chmod(0o755)
 
     def require_booted(self):
         said = self.try_to("systemctl is-system-running").stdout.strip()
