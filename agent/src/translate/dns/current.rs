@@ -153,7 +153,6 @@ pub(crate) fn container_key(place: NamespaceIdentity) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
     use weft_raft::model::Attachment;
 
     use super::*;
@@ -173,7 +172,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(64) })]
+        #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
         fn updates_match_a_fresh_start(steps in prop::collection::vec((1..8_u8, 0..8_u8, any::<bool>()), 40)) {
