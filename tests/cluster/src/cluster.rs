@@ -1,7 +1,7 @@
 //! A lab with helpers for tests.
 
 use std::ops::Deref;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -11,7 +11,7 @@ use weft_agent::lab::{AgentStatus, Cable, Host, HostStatus, Lab, LabOptions};
 
 use crate::api::Api;
 use crate::eventually;
-use crate::weft::weft_exe;
+use crate::weft::{on_host, weft_exe};
 
 /// Number of labs that this process has created; makes their names unique.
 static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -117,7 +117,7 @@ impl Cluster {
 
     /// Runs a command on a host.
     pub fn run(&self, host: usize, argv: &[&str]) -> Result<Ran> {
-        Ran::of(self.host(host)?.run(argv)?)
+        self.spawn(host, argv)?.wait()
     }
 
     /// Runs a command on a host and returns its standard output. Fails unless it succeeds.
@@ -134,12 +134,9 @@ impl Cluster {
 
     /// Starts a command on a host and returns while it runs; dropping the result kills it.
     pub fn spawn(&self, host: usize, argv: &[&str]) -> Result<Running> {
-        let Some((program, args)) = argv.split_first() else {
-            bail!("no command")
-        };
-        let mut command: Command = self.host(host)?.command(program);
+        let mut command = on_host(self.lab.name(), self.host(host)?.name())?;
         command
-            .args(args)
+            .args(argv)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());

@@ -1,7 +1,7 @@
 //! Selects the program under test, and makes a test binary act as `weft`, as the probe or as `ping`.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -15,8 +15,8 @@ const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// Roles with a link made by this process. The lock is held while a link is made.
 static LINKED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
 
-/// Runs the program that this process was started as, unless it is the test itself: `weft`, or the
-/// probe that inspects a host from the inside.
+/// Runs the program that this process was started as, unless it is the test itself: `weft`, the probe that
+/// inspects a host from the inside, or the program that enters a host.
 ///
 /// Must be the first call in `main`, before any thread starts.
 pub fn act_by_name() -> Option<ExitCode> {
@@ -24,8 +24,30 @@ pub fn act_by_name() -> Option<ExitCode> {
     match exe.file_name()?.to_str()? {
         "weft" => Some(weft_agent::cli::main()),
         "probe" | "ping" => Some(crate::probe::main()),
+        "enter" => Some(enter()),
         _ => None,
     }
+}
+
+/// Does the work of `weft lab exec`, for the arguments `LAB HOST COMMAND..`.
+fn enter() -> ExitCode {
+    let arguments: Vec<OsString> = env::args_os().skip(1).collect();
+    let [lab, host, command @ ..] = arguments.as_slice() else {
+        return ExitCode::FAILURE;
+    };
+    let ran = weft_agent::lab::exec(&lab.to_string_lossy(), &host.to_string_lossy(), command);
+    ran.unwrap_or_else(|error| {
+        eprintln!("weft: {error}");
+        ExitCode::FAILURE
+    })
+}
+
+/// Builds a command that runs its arguments on a host. It starts faster than `weft lab exec`, which matters for
+/// the suite's thousands of commands.
+pub(crate) fn on_host(lab: &str, host: &str) -> Result<Command> {
+    let mut command = Command::new(known_as("enter")?);
+    command.args([lab, host]);
+    Ok(command)
 }
 
 /// Returns the program under test: the file in `WEFT_PROGRAM`, else the release build, which is brought up to date

@@ -45,14 +45,14 @@ fn main() -> ExitCode {
         eprintln!("{error}");
         return ExitCode::FAILURE;
     }
-    // The slowest folders come first, so that no long case runs alone at the end.
+    // The folders with the slowest cases come first, so that no long case runs alone at the end.
     let folders = [
+        containers::CASES,
         control::CASES,
         services::CASES,
         overlay::CASES,
         encryption::CASES,
         isolation::CASES,
-        containers::CASES,
         operator::CASES,
         names::CASES,
     ];
