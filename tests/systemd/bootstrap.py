@@ -50,11 +50,11 @@ print "$sent requests, $failed failed\n";
 class Fresh:
     """Hosts without weft, and the operator's machine."""
 
-    def __init__(self, weft, count):
+    def __init__(self, weft, count, **desk):
         self.began = time.monotonic()
         hosts.isolate()
         subprocess.run(["strip", "-o", "/run/weft", str(weft)], check=True)
-        self.desk = Desk("/run/weft")
+        self.desk = Desk("/run/weft", **desk)
         self.hosts = [Host(f"h{number}", number) for number in range(1, count + 1)]
         names = "127.0.0.1 localhost\n" + "".join(f"{host.address} {host.name}\n" for host in self.hosts)
         for host in [self.desk, *self.hosts]:
@@ -70,7 +70,8 @@ class Fresh:
 
 def bootstrap(weft):
     """Refuses an unsuitable host, creates a cluster, confirms it, and adds a host."""
-    fresh = Fresh(weft, 4)
+    # The time limit applies to the usual algorithms.
+    fresh = Fresh(weft, 4, ssh_options="")
     desk, (h1, h2, h3, h4) = fresh.desk, fresh.hosts
     command = f"{WEFT} bootstrap root@h1 root@h2 root@h3"
 

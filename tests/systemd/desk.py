@@ -8,12 +8,14 @@ from hosts import ENVIRONMENT, Failure, Host, system
 
 # Host keys of new machines are unknown.
 SSH_CONFIG = "Host *\n  StrictHostKeyChecking accept-new\n"
+# The default algorithms take a quarter of a case's processor time.
+QUICK_SSH = "  KexAlgorithms curve25519-sha256\n  Ciphers aes128-gcm@openssh.com\n"
 
 
 class Desk(Host):
     """A machine that is never booted. Its programs run in the network namespace of the bridge."""
 
-    def __init__(self, weft):
+    def __init__(self, weft, ssh_options=QUICK_SSH):
         super().__init__("desk", 0)
         for special in ("proc", "dev"):
             system("mount", "--rbind", f"/{special}", str(self.root / special))
@@ -22,7 +24,7 @@ class Desk(Host):
         shutil.copy(weft, self.weft)
         keys = self.root / "root/.ssh"
         keys.mkdir(mode=0o700, exist_ok=True)
-        (keys / "config").write_text(SSH_CONFIG)
+        (keys / "config").write_text(SSH_CONFIG + ssh_options)
         self.sh("ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519")
         self.key = (keys / "id_ed25519.pub").read_text()
 

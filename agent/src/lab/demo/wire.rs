@@ -24,7 +24,7 @@ const TARGET: u16 = 80;
 const PINGS: u32 = 50;
 const PING_LENGTH: u16 = 1000;
 /// Length of each transfer in bytes.
-const TRANSFER: u64 = 32 << 20;
+const TRANSFER: u64 = 8 << 20;
 /// Number of hosts, from the first on, whose pairs are checked.
 const HOSTS: usize = 3;
 
