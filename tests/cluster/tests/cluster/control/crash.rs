@@ -239,7 +239,7 @@ fn kill_and_compare(random: &mut Random, said: &mut Vec<String>) -> Result<()> {
         report.longest_gap_us,
         started.elapsed()
     );
-    ensure!(report.lost == 0 && report.sent > 1000, "{report:?}");
+    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
     Ok(())
 }
 

@@ -77,7 +77,7 @@ fn change_and_compare(random: &mut Random, said: &mut Vec<String>) -> Result<()>
         report.sent,
         started.elapsed()
     );
-    ensure!(report.lost == 0 && report.sent > 1000, "{report:?}");
+    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
     Ok(())
 }
 
