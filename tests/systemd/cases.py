@@ -71,7 +71,8 @@ def roles(cluster):
     h2.sh("weft node promote h1")
     at_once(Host.shut_down, cluster.hosts)
     at_once(Host.power_on, cluster.hosts)
-    cluster.settle("three managers rebooted")
+    late = {"a manager does not respond": "the hosts stop and start at different times"}
+    cluster.settle("three managers rebooted", late)
     h2.sh("weft node demote h2 h3")
     cluster.settle("h2 and h3 demoted")
 
