@@ -21,6 +21,8 @@ NEEDED = b"/proc/sys/kernel/random/boot_id"
 CONFIGURATION = "/etc/weft/weft.toml"
 # Keeps an agent from starting, unnoticed by the checks before a change.
 OBSTACLE = "/run/systemd/system/weft.service.d/obstacle.conf"
+# Fails the first time that the installed program has this size.
+FAIL_ONCE = '#!/bin/sh\n[ "$(stat -c %s /usr/bin/weft)" != {size} ] || ! mkdir /run/failed-once\n'
 WEB_SERVER = r"""
 use IO::Socket::INET;
 my $socket = IO::Socket::INET->new(Listen => 99, LocalPort => 80, ReuseAddr => 1) or die $!;
@@ -199,8 +201,14 @@ def debs(weft):
     program = file.read_bytes()
     command = f"dpkg-deb -Znone --build tree next.deb; {WEFT} upgrade next.deb op@h1 op@h2 op@h3"
     file.write_bytes(broken(program) + b"broken")
+    # The previous version starts only at the second attempt, after dpkg has ended, and must still be unlocked.
+    for host in fresh.hosts:
+        host.write("/usr/local/bin/fail-once", FAIL_ONCE.format(size=len(program)), 0o755)
+        obstruct(host, "+/usr/local/bin/fail-once")
     desk.refused(command, "the previous version runs again")
     require_program(fresh.hosts, len(program))
+    for host in fresh.hosts:
+        host.sh(f"rm {OBSTACLE}")
     fresh.report("a broken package is reverted")
     file.write_bytes(program + b"next")
     desk.sh(command)

@@ -243,7 +243,7 @@ async fn verify(hosts: &[&Host], failed: &mut Vec<Finding>) -> Result<Vec<Node>,
             before: None,
             is_current: false,
         };
-        let problems = settle(host, expected).await;
+        let problems = settle(host, expected, None).await;
         if problems.is_empty() {
             progress(&host.name, "reaches all hosts");
         }

@@ -92,11 +92,20 @@ async fn clean(hosts: &[Host]) {
 }
 
 /// Waits until a host works as expected. Returns the problems that remain after [`VERIFY`].
-async fn settle(host: &Host, expected: Expected<'_>) -> Vec<Finding> {
+///
+/// Unlocks the agent with `key` whenever it is locked: after a failed start, systemd starts it again at any time.
+async fn settle(host: &Host, expected: Expected<'_>, key: Option<&str>) -> Vec<Finding> {
     let deadline = Instant::now() + VERIFY;
     loop {
         let problems = match host.report().await {
-            Ok(report) => verify::problems(&report, expected),
+            Ok(report) => {
+                let is_locked = report.status.as_ref().is_some_and(|status| status.locked);
+                if let Some(key) = key.filter(|_| is_locked) {
+                    // The next report shows the result.
+                    let _ = host.weft("unlock", key).await;
+                }
+                verify::problems(&report, expected)
+            }
             Err(reason) => vec![host::problem("ssh", reason, "check the host")],
         };
         if problems.is_empty() || Instant::now() > deadline {

@@ -156,10 +156,6 @@ impl Upgrade {
 
     /// Waits until a host works as before.
     async fn check(&self, host: &Host, is_current: bool) -> Result<(), Vec<Finding>> {
-        if let (Some(key), true) = (&self.key, host.before.is_manager()) {
-            // Fails if the manager is not locked.
-            let _ = host.weft("unlock", key).await;
-        }
         let nodes = host.before.nodes.iter();
         let ready = nodes.filter(|node| node.status == NodeStatus::Ready);
         let members: BTreeSet<String> = ready.map(|node| node.id.clone()).collect();
@@ -168,7 +164,7 @@ impl Upgrade {
             before: Some(&host.before),
             is_current,
         };
-        let problems = settle(host, expected).await;
+        let problems = settle(host, expected, self.key.as_deref()).await;
         match problems.is_empty() {
             true => Ok(()),
             false => Err(problems),
