@@ -15,9 +15,9 @@ use super::client::{PATIENCE, TOLD, name_of, over_udp, request};
 
 /// Number of flows in parallel.
 const AT_A_TIME: u32 = 8;
-/// Maximum number of requests in flight or waiting for their start time. One second of requests
-/// with slow answers may need this many.
-const WORKERS: usize = 300;
+/// Maximum number of requests in flight or waiting for their start time. On an overloaded machine the
+/// rate drops instead: more requests would wait in the servers' queues until they time out.
+const WORKERS: usize = 24;
 /// Stack size of a thread that only sends requests.
 const STACK: usize = 128 << 10;
 /// Duration of a slow request: only a lost first packet delays one this long (RFC 6298, section 2.1).
