@@ -129,6 +129,10 @@ pub(crate) fn load(protocol: &str, to: SocketAddr, per_second: u32, from: IpAddr
             thread.spawn(move || load.work())
         })
         .collect::<std::io::Result<_>>()?;
+    // Cases expect that every backend has received requests before they change anything.
+    while load.finished() < u64::from(per_second / 2) {
+        thread::sleep(load.interval);
+    }
     println!("ready");
     std::io::stdin().lock().read_line(&mut String::new())?;
     load.tell();
@@ -197,6 +201,12 @@ impl Load {
             let waited = self.end.wait_timeout(told, left);
             told = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
+    }
+
+    /// Returns the number of requests that were answered or have failed.
+    fn finished(&self) -> u64 {
+        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.answers.values().sum::<u64>() + seen.failed
     }
 
     fn tell(&self) {
