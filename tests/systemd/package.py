@@ -95,6 +95,9 @@ def package(weft):
     said = host.sh("dpkg --purge weft 2>&1", login=True)
     if "cannot" in said:
         raise Failure(said)
+    if EARLIER in os.environ:
+        # Release 0.1.0 has not recorded that it enabled forwarding, so it stays until a reboot.
+        host.sh("sysctl --quiet net.ipv4.ip_forward=0 net.ipv6.conf.all.forwarding=0")
     before.require(host, "purged")
     steps.done("purged")
 

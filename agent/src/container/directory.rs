@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use nix::unistd::Pid;
 
 use crate::private;
 
@@ -129,6 +130,20 @@ pub(crate) fn running(run_dir: &Path) -> io::Result<usize> {
     Ok(entries.filter(|entry| entry.path().is_dir()).count())
 }
 
+/// Returns the processes that have the lock of a container open.
+pub(crate) fn supervisors(run_dir: &Path) -> io::Result<Vec<Pid>> {
+    let containers = directory_in(run_dir).canonicalize()?;
+    let is_lock = |path: PathBuf| path.starts_with(&containers) && path.ends_with(LOCK);
+    let supervisor = |process: fs::DirEntry| {
+        let pid = process.file_name().to_str()?.parse().ok()?;
+        let descriptors = fs::read_dir(process.path().join("fd")).ok()?.flatten();
+        let mut files = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
+        files.any(is_lock).then_some(Pid::from_raw(pid))
+    };
+    let processes = fs::read_dir("/proc")?.flatten();
+    Ok(processes.filter_map(supervisor).collect())
+}
+
 /// A temporary file in the run directory that can be the source of a bind mount and belongs to no container.
 /// Dropping this value removes the file, but not its bind mounts.
 #[derive(Debug)]
@@ -236,6 +251,15 @@ mod tests {
         let error = Directory::create(run_dir.path(), 7).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
         assert!(first.exists());
+    }
+
+    #[test]
+    fn holder_of_a_lock_is_a_supervisor() {
+        let [used, unused] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let _living = Directory::create(used.path(), 1).unwrap();
+        drop(Directory::create(unused.path(), 1).unwrap());
+        assert!(supervisors(used.path()).unwrap().contains(&Pid::this()));
+        assert_eq!(supervisors(unused.path()).unwrap(), []);
     }
 
     #[test]

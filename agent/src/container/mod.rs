@@ -50,7 +50,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 pub(crate) use check::check_command;
-pub(crate) use directory::{directory_in, running};
+pub(crate) use directory::{directory_in, running, supervisors};
 pub use error::{Failure, RunError};
 pub use namespace::{NamespaceError, NetnsIdentity, boot_id, identify, open_verified};
 pub use program::ProgramError;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use nix::net::if_::if_nameindex;
+use nix::sys::signal::{Signal, kill};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use weft_netns::EntryState;
@@ -18,6 +19,12 @@ use crate::{container, docker};
 
 /// Time limit for the removal. Commands of `weft run` have ten seconds to end.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// Signals for the supervisors of remaining containers, and their delays. Those of release 0.1.0 do not notice the
+/// removal. A supervisor passes `SIGTERM` on, and its command ends with it.
+const SIGNALS: [(Duration, Signal); 2] = [
+    (Duration::from_secs(3), Signal::SIGTERM),
+    (Duration::from_secs(15), Signal::SIGKILL),
+];
 /// Interval between reconciliations, after each of which the host is checked.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 /// Prefix of the tables that remain while forwarding is enabled.
@@ -31,13 +38,20 @@ pub(super) async fn finished(
     config: &Config,
     mut kernel: watch::Receiver<Arc<KernelState>>,
 ) -> Result<(), anyhow::Error> {
-    let deadline = Instant::now() + TIMEOUT;
+    let started = Instant::now();
+    let mut signals = SIGNALS.into_iter().peekable();
     while kernel.changed().await.is_ok() {
         let left = leftovers(config).await?;
         if left.is_empty() {
             return Ok(());
         }
-        if Instant::now() > deadline {
+        if let Some((_, signal)) = signals.next_if(|(delay, _)| started.elapsed() > *delay) {
+            for supervisor in container::supervisors(&config.run_dir)? {
+                // It may have ended in the meantime.
+                let _ = kill(supervisor, signal);
+            }
+        }
+        if started.elapsed() > TIMEOUT {
             bail!("cannot remove {}", left.join(", "));
         }
     }
