@@ -56,6 +56,12 @@ fn device(inside: &Ns) -> Option<String> {
     { output.status.success() }.then(|| String::from_utf8(output.stdout).unwrap())
 }
 
+/// Waits until the device is gone. It ends with its last descriptor, and a child forked by another test case holds a
+/// copy until it calls `exec`.
+fn until_removed(inside: &Ns) {
+    until("the device is removed", || device(inside).is_none());
+}
+
 fn kernel_supports_one_form() {
     let ns = Ns::new();
     let form = ns.run(probe_form).unwrap();
@@ -100,7 +106,7 @@ fn port_changes() {
         spec.ports = both.ports.clone();
         spec.ports.remove(&VNI);
     });
-    assert!(device(&right.inside).is_none());
+    until_removed(&right.inside);
     until("frames without a port are counted", || {
         shout(&left, &right);
         right.path().state().no_port > 2
@@ -111,7 +117,7 @@ fn port_changes() {
     // Restore it, and remove the other one.
     right.path().want(&right.spec).unwrap();
     set_up_port(&right, &PORTS);
-    assert!(device(&other).is_none());
+    until_removed(&other);
     exchange(&left, &right, 2, PAUSE, 100);
     stream(&left, &right, 2_000_000);
 
@@ -164,10 +170,12 @@ fn port_moves() {
     let spec = want(&right, |spec| {
         spec.ports.get_mut(&VNI).unwrap().netns.clone_from(&path);
     });
-    assert!(device(&first).is_some() && device(&right.inside).is_none());
+    assert!(device(&first).is_some());
+    until_removed(&right.inside);
     point(&path, &second);
     right.path().want(&spec).unwrap();
-    assert!(device(&second).is_some() && device(&first).is_none());
+    assert!(device(&second).is_some());
+    until_removed(&first);
     // The namespace is checked even if the specification is unchanged.
     point(&path, &right.inside);
     right.path().want(&spec).unwrap();
@@ -189,7 +197,7 @@ fn port_moves() {
     assert_eq!(wrong.ports.len(), 1);
     let why = state(&right).error.unwrap();
     assert!(why.contains("two endpoints have address"), "{why}");
-    assert!(device(&right.inside).is_none());
+    until_removed(&right.inside);
     right.path().want(&right.spec).unwrap();
     set_up_port(&right, &PORTS);
     exchange(&left, &right, 2, PAUSE, 100);
