@@ -30,19 +30,14 @@ mod tunnels;
 #[path = "kernel/wire.rs"]
 mod wire;
 
-use std::fs;
-
 use libtest_mimic::Trial;
-use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
-use nix::unistd::{getegid, geteuid};
 
 /// Name prefix of cases that need a kernel with ipvlan and 802.1Q.
 const VLANS: &str = "vlans_";
 
 fn main() {
     let arguments = weft_test_netns::arguments(4);
-    enter_own_namespaces();
+    weft_test_netns::isolate();
     let mut cases: Vec<(&'static str, fn())> = [
         changes::CASES,
         drift::CASES,
@@ -73,20 +68,4 @@ fn main() {
         })
         .collect();
     libtest_mimic::run(&arguments, trials).exit();
-}
-
-/// Must run before any thread starts: a process with threads cannot enter a new user namespace.
-fn enter_own_namespaces() {
-    let (uid, gid) = (geteuid(), getegid());
-    let own = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
-    if uid.is_root() {
-        unshare(own).expect("root may unshare");
-    } else {
-        unshare(own | CloneFlags::CLONE_NEWUSER).expect("user namespaces are allowed");
-        fs::write("/proc/self/setgroups", "deny").unwrap();
-        fs::write("/proc/self/uid_map", format!("0 {uid} 1")).unwrap();
-        fs::write("/proc/self/gid_map", format!("0 {gid} 1")).unwrap();
-    }
-    let private = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
-    mount(None::<&str>, "/", None::<&str>, private, None::<&str>).expect("own mount namespace");
 }

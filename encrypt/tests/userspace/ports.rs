@@ -20,7 +20,7 @@ use crate::lab::{
     until,
 };
 use crate::life::hand_over;
-use crate::traffic::{PAUSE, exchange, receive, shout, stream};
+use crate::traffic::{PAUSE, exchange, shout, stream};
 
 pub(crate) const PORT_CASES: &[(&str, fn())] = &[
     ("kernel_supports_one_form", kernel_supports_one_form),
@@ -332,7 +332,7 @@ fn broadcasts_are_copied() {
         spec.ports.get_mut(&VNI).unwrap().multicast = true;
     });
     shout();
-    assert_eq!(receive(&listener), 3);
+    assert_eq!(listener.recv(&mut [0; 10]).unwrap(), 3);
 
     // Nothing is sent to a node that is no peer of the network.
     want(&left, |spec| {
@@ -371,5 +371,5 @@ fn congested_packets_are_dropped() {
     socket.set_tos_v4(2).unwrap();
     let to = listener.local_addr().unwrap();
     socket.send_to(b"marked", &to.into()).unwrap();
-    assert_eq!(receive(&listener), 6);
+    assert_eq!(listener.recv(&mut [0; 10]).unwrap(), 6);
 }

@@ -268,7 +268,7 @@ fn ecn_marks_pass_the_tunnel(shape: &Shape) {
     let to = listener.local_addr().unwrap();
     socket.send_to(PATTERN, &to.into()).unwrap();
     // The datagram has now passed both captures.
-    assert_eq!(receive(&listener), PATTERN.len());
+    assert_eq!(listener.recv(&mut [0; 100]).unwrap(), PATTERN.len());
     let (sent, got) = (on_the_way.finish(), arrived.finish());
     assert!(
         marks(&sent, ESP_PORT).contains(&CAPABLE),
@@ -298,15 +298,4 @@ fn counts_oversized_packets(shape: &Shape) {
     exchange(&left, &right, 2, PAUSE, 1000);
     left.host("ip link set under mtu 1500");
     stream(&left, &right, 2_000_000);
-}
-
-/// Returns the length of the next datagram. The end of another case's child process interrupts a call with a time
-/// limit (signal(7)).
-pub(crate) fn receive(socket: &UdpSocket) -> usize {
-    loop {
-        match socket.recv(&mut [0; 100]) {
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            received => return received.unwrap(),
-        }
-    }
 }

@@ -13,6 +13,7 @@ use libtest_mimic::Arguments;
 use netlink_packet_route::address::AddressHeaderFlags;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{getegid, geteuid};
 use rtnetlink::{Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use weft_netns::Netns;
@@ -30,7 +31,8 @@ pub fn arguments(each: usize) -> Arguments {
     arguments
 }
 
-/// Moves the process into new namespaces. The process must have a single thread.
+/// Moves the process into new namespaces, and shields its cases from each other's signals. The process must
+/// have a single thread.
 pub fn isolate() {
     let (user, group) = (geteuid(), getegid());
     let mut flags = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET;
@@ -45,6 +47,9 @@ pub fn isolate() {
     }
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(None::<&str>, "/", None::<&str>, private, None::<&str>).expect("private mounts");
+    // The end of another case's child would interrupt socket calls that have a time limit (signal(7)).
+    let blocked = SigSet::from(Signal::SIGCHLD).thread_block();
+    blocked.expect("a signal mask");
 }
 
 /// A network namespace that exists for one test case.
