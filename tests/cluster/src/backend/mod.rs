@@ -215,7 +215,9 @@ impl Client<'_> {
         let (port, per_second) = (port.to_string(), per_second.to_string());
         let from = from.unwrap_or(Ipv4Addr::UNSPECIFIED).to_string();
         let args = ["load", protocol, to, &port, &per_second, &from];
-        let talk = Talk::start(self.cluster, self.host, &self.through(), &args)?;
+        // On a busy machine, all threads of the load are runnable and would leave the agents no processor time.
+        let through = [self.through(), vec!["nice", "-n", "15"]].concat();
+        let talk = Talk::start(self.cluster, self.host, &through, &args)?;
         Ok(Loading::of(talk))
     }
 

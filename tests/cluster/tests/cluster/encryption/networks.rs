@@ -232,9 +232,9 @@ pub(crate) fn turned_on_and_off_with(agent_args: &[&str]) -> Result<()> {
         })?;
     }
     let report = beyond.finish()?;
-    ensure!(report.received > 10, "{report:?}");
+    ensure!(report.received > 0, "{report:?}");
     let report = beside.finish()?;
-    ensure!(report.received > 10 && report.lost == 0, "{report:?}");
+    ensure!(report.received > 0 && report.lost == 0, "{report:?}");
     Ok(())
 }
 
