@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::change::{self, EndpointChanges, SandboxChange};
-use crate::kernel::{self, OverlayContext};
+use crate::kernel::{self, OverlayContext, Scope};
 use crate::{ReconcileReport, SandboxSpec, blocking};
 
 /// State of a network after its last reconciliation.
@@ -84,12 +84,14 @@ impl NetworkJob {
         let (context, network) = (&self.context, &self.network);
         let (report, spec) = match self.work {
             NetworkWork::Whole(spec, settled) => {
-                let report = kernel::reconcile_network(context, network, spec.as_ref(), &settled);
+                let wanted = (spec.as_ref(), Scope::Except(&settled));
+                let (report, _) = kernel::reconcile(context, network, wanted, usize::MAX);
                 (report, spec)
             }
             NetworkWork::Change(mut spec, change) => {
                 change.apply(&mut spec);
-                let report = kernel::reconcile_change(context, network, &change, &spec);
+                let wanted = (Some(&spec), Scope::Change(&change));
+                let (report, _) = kernel::reconcile(context, network, wanted, usize::MAX);
                 (report, Some(spec))
             }
         };

@@ -1,8 +1,8 @@
 //! Overlay networks on one node: a sandbox namespace per network with its bridge, VXLAN device, veth
 //! pairs, forwarding and neighbour entries.
 //!
-//! Planners are pure: they turn the desired state ([`Spec`]) and the observed state into an ordered
-//! list of operations. [`Overlay`] reads the state and applies the operations.
+//! Pure functions turn the desired state ([`Spec`]) into kernel objects. [`Overlay`] reads the present objects, and
+//! [`weft_netns::engine`] applies the difference.
 
 mod change;
 pub mod diff;
@@ -12,8 +12,6 @@ pub mod guard;
 pub mod host;
 mod job;
 mod kernel;
-mod observed;
-mod op;
 pub mod plan;
 pub mod reach;
 pub mod router;
@@ -39,6 +37,7 @@ pub use spec::{
     LocalEndpoint, Mac, NetnsRef, Remote, SandboxSpec, Spec, StaticRoute, Tunnel, Vtep,
 };
 pub use tunnels::TunnelPorts;
+pub use weft_netns::engine::ApplyError;
 
 /// Configuration of an [`Overlay`].
 #[derive(Clone, Debug)]
@@ -130,25 +129,6 @@ pub enum OpenError {
     Namespace(String),
 }
 
-/// Failure to reconcile a network.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{doing}: {reason}")]
-pub struct ApplyError {
-    /// Failed operation, such as `create vxlan0`.
-    pub doing: String,
-    /// Reason for the failure.
-    pub reason: String,
-}
-
-impl ApplyError {
-    pub(crate) fn new(doing: &str, reason: impl ToString) -> Self {
-        Self {
-            doing: doing.to_owned(),
-            reason: reason.to_string(),
-        }
-    }
-}
-
 /// Probes the kernel's features, without an [`Overlay`]. Call it as root, inside a tokio runtime.
 ///
 /// # Errors
@@ -191,7 +171,7 @@ impl Overlay {
             }
         }
         let context = OverlayContext {
-            host,
+            host: Arc::new(host),
             netns_dir: config.netns_dir,
             filters_sources: features.has(SOURCE_FILTER),
         };
@@ -278,8 +258,11 @@ impl Overlay {
     pub async fn reconcile_up_to(&mut self, spec: &Spec, network: &str, limit: usize) -> bool {
         let context = self.context.clone();
         let (id, sandbox) = (network.to_owned(), spec.get(network).cloned());
-        let work = move || kernel::first_changes(&context, &id, sandbox.as_ref(), limit);
-        matches!(blocking(work).await, Ok(Ok(true)))
+        let work = move || {
+            let wanted = (sandbox.as_ref(), kernel::Scope::Except(&BTreeSet::new()));
+            kernel::reconcile(&context, &id, wanted, limit)
+        };
+        matches!(blocking(work).await, Ok((report, false)) if report.failed.is_empty())
     }
 
     /// Returns all networks that are desired or present. Also removes leftover links from the host's

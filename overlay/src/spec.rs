@@ -1,13 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
-use std::str::FromStr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+pub use weft_netns::engine::NetnsRef;
+pub use weft_netns::objects::Mac;
 
 /// Desired state of all networks on this node, by network id. Complete: kernel objects with our mark that are
 /// missing here are removed.
@@ -96,85 +93,4 @@ pub struct Remote {
     pub addresses: Vec<IpAddr>,
     /// VTEP of its node.
     pub vtep: IpAddr,
-}
-
-/// A reference to a network namespace that detects if its path now refers to another one.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct NetnsRef {
-    /// Path of the namespace: `/proc/PID/ns/net` or a bind mount.
-    pub path: PathBuf,
-    /// `st_dev` of the namespace file.
-    pub device: u64,
-    /// `st_ino` of the namespace file.
-    pub inode: u64,
-}
-
-impl fmt::Display for StaticRoute {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "route to {}", self.destination)?;
-        match self.via {
-            Some(via) => write!(f, " via {via}"),
-            None => Ok(()),
-        }
-    }
-}
-
-impl NetnsRef {
-    /// Whether the file proves that the namespace no longer exists. Temporary errors, such as missing
-    /// permissions or memory, prove nothing. Blocks if the file system does.
-    pub fn is_gone(&self) -> bool {
-        match std::fs::metadata(&self.path) {
-            Ok(found) => (found.dev(), found.ino()) != (self.device, self.inode),
-            // The links in a process's directory disappear with the process.
-            Err(error) => {
-                error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(libc::ESRCH)
-            }
-        }
-    }
-}
-
-/// An IEEE 802 MAC address.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Mac(pub [u8; 6]);
-
-impl Mac {
-    /// Destination of a VXLAN device's default entry.
-    pub const ZERO: Self = Self([0; 6]);
-
-    /// Whether the address can identify one interface: neither multicast (first bit) nor all zeros.
-    pub fn is_unicast(self) -> bool {
-        self.0[0] & 1 == 0 && self != Self::ZERO
-    }
-}
-
-impl fmt::Display for Mac {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c, d, e, g] = self.0;
-        write!(f, "{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{g:02x}")
-    }
-}
-
-impl fmt::Debug for Mac {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl FromStr for Mac {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let refused = || format!("`{text}` is not a MAC address; write it like 02:42:0a:00:01:02");
-        let mut bytes = [0; 6];
-        let mut parts = text.split(':');
-        for byte in &mut bytes {
-            let part = parts.next().filter(|p| p.len() == 2).ok_or_else(refused)?;
-            *byte = u8::from_str_radix(part, 16).map_err(|_| refused())?;
-        }
-        if parts.next().is_some() {
-            Err(refused())
-        } else {
-            Ok(Self(bytes))
-        }
-    }
 }

@@ -201,7 +201,11 @@ mod tests {
     }
 
     fn shown(routes: &BTreeSet<StaticRoute>) -> Vec<String> {
-        routes.iter().map(ToString::to_string).collect()
+        let show = |route: &StaticRoute| match route.via {
+            Some(via) => format!("route to {} via {via}", route.destination),
+            None => format!("route to {}", route.destination),
+        };
+        routes.iter().map(show).collect()
     }
 
     #[test]

@@ -57,12 +57,14 @@ mod spec;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use weft_netns::Netns;
+use weft_netns::engine::{self, ApplyError, Session};
 use weft_netns::nft::{OwnedTable, TableError};
-use weft_netns::rtnl::Rtnl;
 
 use guard::GuardCounters;
+use kernel::Routing;
 pub use spec::{ALLOWED_MAX, HostSpec, Mode};
 
 /// Device that exchanges frames between the kernel and the user-space path. The data-plane process creates
@@ -83,15 +85,11 @@ pub const ROUTE_TABLE: u32 = 0x7768_0000;
 /// `rtm_protocol` and `FRA_PROTOCOL` of our routes and rules. The gateway uses 119 and 120.
 pub const PROTOCOL: u8 = 121;
 
-/// Attempts per reconciliation: the device may appear or disappear during one.
-const ROUNDS: usize = 3;
-
 /// Reconciles the host's configuration for encrypted networks. Keeps no state: every call reads the kernel's.
 /// Calls block for some milliseconds at most.
 #[derive(Debug)]
 pub struct HostReconciler {
-    netns: Netns,
-    rtnl: Rtnl,
+    session: Session,
     table: OwnedTable,
 }
 
@@ -129,13 +127,8 @@ pub enum HostError {
     #[error("cannot prepare encrypted networks: {0}")]
     Spec(String),
     /// A change failed.
-    #[error("cannot prepare encrypted networks: cannot {doing}: {reason}")]
-    Step {
-        /// The change.
-        doing: String,
-        /// The kernel's reason.
-        reason: String,
-    },
+    #[error("cannot prepare encrypted networks: cannot {0}")]
+    Step(ApplyError),
 }
 
 impl HostReconciler {
@@ -145,10 +138,9 @@ impl HostReconciler {
     /// If the kernel has no nf_tables, or privileges are missing.
     pub fn open() -> Result<Self, HostError> {
         let netns = Netns::current().map_err(|e| HostError::Open(e.to_string()))?;
-        let rtnl = Rtnl::open(&netns).map_err(HostError::Open)?;
-        rtnl.strict().map_err(|e| HostError::Open(e.to_string()))?;
         let table = OwnedTable::open_in(&netns, TABLE)?;
-        Ok(Self { netns, rtnl, table })
+        let session = Session::new(Arc::new(netns)).map_err(HostError::Open)?;
+        Ok(Self { session, table })
     }
 
     /// Configures the host according to `spec`; without one, removes our configuration. A missing device is
@@ -194,8 +186,15 @@ impl HostReconciler {
             report.ops = done.ops;
             left -= usize::from(done.ops > 0);
         }
-        let (done, whole) = self.routes(spec, left, &mut report)?;
+        let mut routing = Routing {
+            spec: spec.filter(|spec| spec.mode == Mode::Userspace),
+            has_tap: false,
+        };
+        let outcome = engine::reconcile(&mut self.session, &mut routing, left);
+        outcome.failed.map(HostError::Step).map_or(Ok(()), Err)?;
+        let (done, whole) = (outcome.done, !outcome.is_cut);
         report.ops += done;
+        report.tap = routing.has_tap;
         if spec.is_none() && done < left {
             let before = self.table.content()?;
             report.ops += usize::from(before.is_some());
@@ -204,34 +203,6 @@ impl HostReconciler {
         }
         report.exclusive = self.table.exclusive();
         Ok((report, whole && (spec.is_some() || done < left)))
-    }
-
-    /// Reconciles links, routes and rules with at most `left` changes. Returns the number of changes, and
-    /// whether those were all.
-    fn routes(
-        &mut self,
-        spec: Option<&HostSpec>,
-        left: usize,
-        report: &mut HostReport,
-    ) -> Result<(usize, bool), HostError> {
-        let mut done = 0;
-        for round in 1.. {
-            let observed = kernel::observe(&mut self.rtnl, &self.netns)?;
-            let ops = plan::plan(spec, &observed)?;
-            report.tap = spec.is_some_and(|spec| plan::uses_tap(spec, &observed));
-            let now = ops.get(..left - done).unwrap_or(&ops);
-            let (performed, failed) = kernel::apply(&mut self.rtnl, &self.netns, now);
-            done += performed;
-            match failed {
-                None => return Ok((done, now.len() == ops.len())),
-                Some(error) if round == ROUNDS => return Err(error),
-                Some(error) => tracing::debug!(
-                    %error,
-                    "the host's configuration changed; reading it again"
-                ),
-            }
-        }
-        Ok((done, true))
     }
 }
 

@@ -1,13 +1,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use weft_netns::Family;
+
 use super::HostError;
 
 /// Limit for pairs of a peer and a network in the guard. In a user namespace, which cannot enlarge socket
 /// buffers, a transaction holds only about 4,000 pairs, and larger ones fail.
 pub const ALLOWED_MAX: usize = 65_536;
 /// Minimum MTU of a device with IPv6 (RFC 8200 section 5).
-pub(super) const LEAST_MTU6: u32 = 1280;
+const LEAST_MTU6: u32 = 1280;
 /// Largest VNI (RFC 7348 section 5: 24 bits).
 const VNI_MAX: u32 = 0x00ff_ffff;
 
@@ -38,6 +40,11 @@ pub struct HostSpec {
 }
 
 impl HostSpec {
+    /// Returns the IP version of the underlay.
+    pub(super) fn family(&self) -> Family {
+        Family::of(self.local.to_canonical())
+    }
+
     pub(super) fn check(&self) -> Result<(), HostError> {
         let count: usize = self.allowed.values().map(BTreeSet::len).sum();
         let reason = if self.inner_port == 0 {

@@ -56,7 +56,7 @@ fn device_carries_inner_port_traffic() {
     assert!(!reconciled(&mut host, &userspace()).tap);
     let tap = Tap::open(&pair.node);
     let report = reconciled(&mut host, &userspace());
-    assert!(report.tap && report.ops == 4, "{report:?}");
+    assert!(report.tap && report.ops == 3, "{report:?}");
     assert_eq!(reconciled(&mut host, &userspace()).ops, 0);
     let link = &ip_json(&pair.node, &["link", "show", "wf-esp"])[0];
     assert_eq!(link["mtu"], 1458);

@@ -4,6 +4,7 @@
 //! of an async runtime stay in the namespace in which the process started.
 
 pub mod conntrack;
+pub mod engine;
 mod family;
 pub mod listeners;
 mod namespace;
@@ -25,3 +26,11 @@ pub use sysctl::{Sysctls, sysctls};
 
 /// Maximum length of an interface name in bytes (`IFNAMSIZ` without the terminating zero).
 pub const IFNAME_MAX: usize = libc::IFNAMSIZ - 1;
+
+/// Returns the 32-bit FNV-1a hash. Unlike std's hashers, it is stable across versions, so names and numbers of
+/// kernel objects can derive from it.
+pub fn fnv1a(bytes: &[u8]) -> u32 {
+    bytes.iter().fold(0x811c_9dc5, |hash, byte| {
+        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+    })
+}

@@ -59,9 +59,6 @@ pub const ANSWERS_NEAR: u32 = LEG_PRIORITY + 1;
 /// Priority of the rules that look up [`LEG_TABLE`] for all other such replies.
 pub const ANSWERS_FAR: u32 = ANSWERS_NEAR + 1;
 
-/// `RT_TABLE_MAIN`.
-pub const MAIN_TABLE: u32 = 254;
-
 /// Metric of a container's default routes through its leg. It is high, so that a third-party default
 /// route takes precedence and is not rejected as a duplicate.
 pub const EGRESS_METRIC: u32 = 0x7767;

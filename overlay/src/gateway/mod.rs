@@ -30,9 +30,6 @@
 mod forwarding;
 mod kernel;
 pub mod layout;
-/// Observed state, read from the kernel.
-pub mod observed;
-mod op;
 pub(crate) mod plan;
 mod record;
 mod sources;
@@ -44,6 +41,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use weft_netns::Family;
 use weft_netns::Netns;
 
 pub use forwarding::{Forwarding, ForwardingReport, ForwardingWatch, restore_forwarding};
@@ -53,6 +51,7 @@ pub use sources::{MarkedRule, SourceRoutes};
 pub use spec::{GatewaySpec, LegAddresses, MeshEntry, MeshSpec, PREFIXES, host_addresses};
 pub use subnet::{choose_subnet, observed_subnet};
 
+use self::kernel::Scope;
 use crate::{ApplyError, OpenError, blocking};
 
 /// Reconciles the gateway with its spec. Stateless: the observed state is read from the kernel every
@@ -76,7 +75,7 @@ pub struct GatewayReport {
     pub gone: BTreeSet<String>,
     /// Address families for which a leg of [`GatewaySpec::egress`] is not the default route, because
     /// the container already has one that weft did not create. Not a failure.
-    pub own_way: BTreeMap<String, BTreeSet<observed::Family>>,
+    pub own_way: BTreeMap<String, BTreeSet<Family>>,
     /// First error that does not belong to a single leg.
     pub error: Option<ApplyError>,
 }
@@ -106,8 +105,7 @@ impl Gateway {
     ///
     /// Await the future to completion: dropping it does not stop work in progress.
     pub async fn reconcile(&mut self, spec: Option<&GatewaySpec>) -> GatewayReport {
-        let (host, hub, spec) = (self.host.clone(), self.hub.clone(), spec.cloned());
-        reported(blocking(move || kernel::reconcile(&host, &hub, spec.as_ref())).await)
+        self.run(spec.cloned(), Scope::All, usize::MAX).await.0
     }
 
     /// Adds the host's missing routes and rules from `spec` and removes nothing. Call it before setting
@@ -116,9 +114,10 @@ impl Gateway {
     /// # Errors
     /// When the gateway cannot be read, or a change fails.
     pub async fn prepare(&self, spec: &GatewaySpec) -> Result<(), ApplyError> {
-        let (host, hub, spec) = (self.host.clone(), self.hub.clone(), spec.clone());
-        let done = blocking(move || kernel::prepare(&host, &hub, &spec)).await;
-        done.unwrap_or_else(|reason| Err(ApplyError::new("prepare routes", reason)))
+        let (report, _) = self
+            .run(Some(spec.clone()), Scope::Preparation, usize::MAX)
+            .await;
+        report.error.map_or(Ok(()), Err)
     }
 
     /// Returns the host's routing rules for its own addresses, which replies of published ports need.
@@ -141,26 +140,36 @@ impl Gateway {
         keys: BTreeSet<String>,
         taken: BTreeSet<Ipv4Addr>,
     ) -> GatewayReport {
-        let (host, hub, part) = (self.host.clone(), self.hub.clone(), spec.part(&keys));
-        let work = move || kernel::reconcile_legs(&host, &hub, &part, &keys, &taken);
-        reported(blocking(work).await)
+        let part = Some(spec.part(&keys));
+        self.run(part, Scope::Legs { keys, taken }, usize::MAX)
+            .await
+            .0
     }
 
     /// Applies only the first `limit` changes, like an agent that is killed at that point. Returns
     /// whether these were all changes. For tests of the next reconciliation.
     #[doc(hidden)]
     pub async fn reconcile_up_to(&mut self, spec: Option<&GatewaySpec>, limit: usize) -> bool {
-        let (host, hub, spec) = (self.host.clone(), self.hub.clone(), spec.cloned());
-        let work = move || kernel::first_changes(&host, &hub, spec.as_ref(), limit);
-        matches!(blocking(work).await, Ok(Ok(true)))
+        let (report, is_cut) = self.run(spec.cloned(), Scope::All, limit).await;
+        !is_cut && report.error.is_none()
     }
-}
 
-fn reported(done: Result<GatewayReport, String>) -> GatewayReport {
-    done.unwrap_or_else(|reason| GatewayReport {
-        error: Some(ApplyError::new("reconcile", reason)),
-        ..GatewayReport::default()
-    })
+    async fn run(
+        &self,
+        spec: Option<GatewaySpec>,
+        scope: Scope,
+        limit: usize,
+    ) -> (GatewayReport, bool) {
+        let (host, hub) = (self.host.clone(), self.hub.clone());
+        let work = move || kernel::reconcile(&host, &hub, (spec.as_ref(), scope), limit);
+        blocking(work).await.unwrap_or_else(|reason| {
+            let report = GatewayReport {
+                error: Some(ApplyError::new("reconcile", reason)),
+                ..GatewayReport::default()
+            };
+            (report, false)
+        })
+    }
 }
 
 impl GatewayReport {

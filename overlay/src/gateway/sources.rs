@@ -10,9 +10,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use weft_netns::Family;
+use weft_netns::objects::{RoutingRule, RuleAction, RuleSelector};
 
-use super::layout::MARK_SOURCES;
-use super::observed::{Family, RoutingRule, RuleAction, RuleSelector};
+use super::layout::{MARK_SOURCES, PROTOCOL};
 
 /// Third-party rule of the host: `from PREFIX lookup TABLE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,19 +89,18 @@ impl MarkedRule {
             table,
             near,
         } = self.lookup;
-        RoutingRule {
-            family: self.family,
+        let (value, mask) = (self.mark, u32::MAX);
+        let action = match near {
+            true => RuleAction::Near(table),
+            false => RuleAction::Table(table),
+        };
+        RoutingRule::new(
+            PROTOCOL,
+            self.family,
             priority,
-            select: RuleSelector::Mark {
-                value: self.mark,
-                mask: u32::MAX,
-            },
-            action: match near {
-                true => RuleAction::Near(table),
-                false => RuleAction::Table(table),
-            },
-            odd: false,
-        }
+            RuleSelector::Mark { value, mask },
+            action,
+        )
     }
 }
 

@@ -1,21 +1,19 @@
 //! Finds VXLAN overlays of other programs.
 
 use std::net::IpAddr;
-use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use weft_netns::Netns;
+use weft_netns::engine::requests;
 use weft_netns::rtnl::Rtnl;
 
 use crate::blocking;
-use crate::kernel::messages::{create_vxlan, delete_link};
+use crate::kernel::test_device;
 use crate::spec::Vtep;
-use crate::tunnels::{UNPRIVILEGED_DEFAULT, source_ports};
 
 /// Name of the probe device.
 const PROBE: &str = "wfprobe";
-const MTU: u32 = 1280;
 /// Maximum time for removing the devices of a cluster that this node has just left.
 const RELEASE: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -48,11 +46,10 @@ fn is_taken(vtep: Vtep, vni: u32) -> bool {
 fn attempt(vtep: Vtep, vni: u32) -> Result<bool, String> {
     let host = Netns::current().map_err(|error| error.to_string())?;
     let aside = Netns::anonymous().map_err(|error| error.to_string())?;
-    let ports = source_ports(UNPRIVILEGED_DEFAULT);
-    let request = create_vxlan(PROBE, MTU, vni, vtep, ports, aside.as_fd().as_raw_fd());
+    let request = requests::create(PROBE, &test_device(vni, vtep), &[requests::inside(&aside)]);
     match Rtnl::open(&host)?.change(&request) {
         Ok(()) => {
-            let removed = Rtnl::open(&aside)?.change(&delete_link(PROBE));
+            let removed = Rtnl::open(&aside)?.change(&requests::delete(PROBE));
             removed.map(|()| false).map_err(|error| error.to_string())
         }
         Err(error) if error.errno() == Some(libc::EEXIST) => Ok(true),

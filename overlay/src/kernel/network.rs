@@ -1,152 +1,224 @@
-//! Sockets and operations of overlay networks.
+//! Reads the state of an overlay network, and changes its source filter.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use netlink_packet_route::link::InfoKind;
+use weft_netns::engine::{
+    ApplyError, Kind, LinkView, Objects, Place, Reconciler, Session, Step, Unavailable,
+};
 use weft_netns::nft::OwnedTable;
-use weft_netns::rtnl::RtnlRequest;
 use weft_netns::{EntryState, Netns};
 
 use super::announce::announce;
-use super::execute::{self, Executor};
-use super::messages;
-use super::session::{NetnsHandle, Session};
+use super::read::{self, Links};
 use super::tunnels::unprivileged_from;
-use crate::ApplyError;
-use crate::op::{InterfaceNamespace, NetworkOp};
-use crate::plan::names;
+use crate::change::SandboxChange;
+use crate::plan::{self, NetworkStep, ObservedNetwork, SourceFilter, names};
 use crate::sources::{self, Sources};
+use crate::spec::{LocalEndpoint, SandboxSpec};
 use crate::tunnels::source_ports;
+
+/// Names of the links that the endpoints of a sandbox share.
+const SHARED: [&str; 3] = [names::BRIDGE, names::VXLAN, names::TAP];
 
 /// Data shared by all networks of an [`Overlay`](crate::Overlay).
 #[derive(Debug)]
 pub(crate) struct OverlayContext {
     /// Namespace that contains the underlay.
-    pub(crate) host: Netns,
+    pub(crate) host: Arc<Netns>,
     /// Directory of the sandboxes' namespace files.
     pub(crate) netns_dir: PathBuf,
     /// Whether this kernel can filter bridged frames.
     pub(crate) filters_sources: bool,
 }
 
-/// Open sockets and namespaces while one network is reconciled.
-pub(crate) struct NetworkSession<'a> {
-    /// The network's own namespace is its sandbox.
-    pub(crate) shared: Session<'a>,
-    /// The network's id.
-    pub(crate) network: String,
-    /// Whether this kernel can filter bridged frames.
-    pub(crate) filters_sources: bool,
+/// Reconciliation of one network.
+pub(super) struct Network<'a> {
+    pub(super) context: &'a OverlayContext,
+    pub(super) id: &'a str,
+    /// `None` removes the network.
+    pub(super) spec: Option<&'a SandboxSpec>,
+    /// What the first attempt reads. After a failure, the second reads everything.
+    pub(super) scope: Option<Scope<'a>>,
+    /// Result of the last attempt's reading.
+    pub(super) observed: ObservedNetwork,
     /// The sandbox's source filter, once opened.
-    pub(crate) source_filter: Option<OwnedTable>,
+    pub(super) filter: Option<OwnedTable>,
 }
 
-impl<'a> NetworkSession<'a> {
-    pub(crate) fn open(network: &str, context: &'a OverlayContext) -> Result<Self, ApplyError> {
-        let path = context.netns_dir.join(network);
-        let port = |place: &InterfaceNamespace| names::port(place.endpoint().unwrap_or_default());
-        let shared = Session::open(&context.host, path, "the sandbox", port);
-        Ok(Self {
-            shared: shared.map_err(|reason| ApplyError::new("open a netlink socket", reason))?,
-            network: network.to_owned(),
-            filters_sources: context.filters_sources,
-            source_filter: None,
+/// Part of a network that may differ from its spec.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    /// Everything except the containers of these endpoints.
+    Except(&'a BTreeSet<String>),
+    /// The endpoints of a change. Reading them does not cost more with the number of others.
+    Change(&'a SandboxChange),
+}
+
+impl Reconciler for Network<'_> {
+    type Custom = NetworkStep;
+
+    fn plan(&mut self, session: &mut Session) -> Result<Vec<Step<NetworkStep>>, ApplyError> {
+        let nothing = BTreeSet::new();
+        let settled = match self.scope.take() {
+            Some(Scope::Except(settled)) => settled,
+            Some(Scope::Change(change)) => {
+                let read = self.read_change(session, change);
+                let steps = read.map(|()| plan::plan_change(self.id, change, &self.observed));
+                match steps {
+                    Ok(Some(steps)) => return Ok(steps),
+                    other => {
+                        let (network, error) = (self.id, other.err());
+                        tracing::debug!(network, error, "reading the whole network");
+                        &nothing
+                    }
+                }
+            }
+            None => &nothing,
+        };
+        let read = self.read(session, settled);
+        read.map_err(|reason| ApplyError::new("read the sandbox", reason))?;
+        Ok(plan::plan(self.id, self.spec, &self.observed))
+    }
+
+    fn perform(&mut self, session: &mut Session, step: &NetworkStep) -> Result<(), String> {
+        let none = Sources::new();
+        match step {
+            NetworkStep::CreateFilter(all) => sources::create(self.filter(session)?, all),
+            NetworkStep::Accept(new) => sources::change(self.filter(session)?, new, &none),
+            NetworkStep::Reject(old) => sources::change(self.filter(session)?, &none, old),
+            NetworkStep::Announce(addresses) => {
+                let bridge = session.index(&Place::Own, names::BRIDGE)?;
+                announce(&*session.netns(&Place::Own)?, bridge, addresses)
+            }
+        }
+    }
+}
+
+impl Network<'_> {
+    fn filter(&mut self, session: &mut Session) -> Result<&mut OwnedTable, String> {
+        Ok(match &mut self.filter {
+            Some(filter) => filter,
+            unopened => unopened.insert(sources::open(&*session.netns(&Place::Own)?)?),
         })
     }
 
-    /// Opens the sandbox, if it exists. Returns the state of its namespace file.
-    pub(crate) fn open_sandbox(&mut self) -> Result<EntryState, ApplyError> {
-        self.source_filter = None;
-        let opened = self.shared.open_own();
-        opened.map_err(|reason| ApplyError::new("open the sandbox's namespace", reason))
+    /// Starts a reading. Returns whether the sandbox exists.
+    fn open(&mut self, session: &mut Session) -> Result<bool, String> {
+        (self.observed, self.filter) = Default::default();
+        if !self.context.filters_sources {
+            self.observed.filter = SourceFilter::Unsupported;
+        }
+        let path = self.context.netns_dir.join(self.id);
+        self.observed.state.namespace = session.open_own(&path)?;
+        Ok(self.observed.state.namespace == EntryState::Namespace)
+    }
+
+    /// Reads the network. Assumes that `settled` endpoints with a port match their spec.
+    fn read(&mut self, session: &mut Session, settled: &BTreeSet<String>) -> Result<(), String> {
+        let mut links = Links::new();
+        if self.open(session)? {
+            links = read::all_links(session)?;
+            let mut own = sandbox(session, &links)?;
+            read::sysctls(session, &mut own)?;
+            session.entries(&mut own)?;
+            *self.observed.state.at(Place::Own) = own;
+            if self.context.filters_sources {
+                let accepted = sources::read(self.filter(session)?)?;
+                self.observed.filter =
+                    accepted.map_or(SourceFilter::Missing, SourceFilter::Accepts);
+            }
+        }
+        self.observed.source_ports = source_ports(unprivileged_from(&self.context.host)?);
+        let left = session.link(&Place::Host, &names::host_vxlan(self.id))?;
+        let host = self.observed.state.at(Place::Host);
+        host.links.extend(left.map(|view| (view.name, view.link)));
+        if let Some(spec) = self.spec {
+            self.read_containers(session, spec, settled, &links);
+        }
+        Ok(())
+    }
+
+    /// Reads the endpoints that a change concerns, and the links that they share. The sysctls belong to the whole
+    /// network, which is read regularly.
+    fn read_change(&mut self, session: &mut Session, change: &SandboxChange) -> Result<(), String> {
+        if !self.open(session)? {
+            return Err("the sandbox does not exist".to_owned());
+        }
+        let specs = [&change.before, &change.after];
+        let ids = specs.iter().flat_map(|spec| spec.locals.keys());
+        let shared = SHARED.map(str::to_owned).into_iter();
+        let links = read::some_links(session, shared.chain(ids.map(|id| names::port(id))))?;
+        let mut own = sandbox(session, &links)?;
+        session.entries_of(&mut own, &change.macs(), &change.addresses())?;
+        *self.observed.state.at(Place::Own) = own;
+        if self.context.filters_sources {
+            let [before, after] = specs.map(sources::sources);
+            let accepted = sources::accepted(self.filter(session)?, &(&before | &after))?;
+            self.observed.filter = SourceFilter::Accepts(accepted);
+        }
+        self.read_containers(session, &change.after, &BTreeSet::new(), &links);
+        Ok(())
+    }
+
+    fn read_containers(
+        &mut self,
+        session: &mut Session,
+        spec: &SandboxSpec,
+        settled: &BTreeSet<String>,
+        links: &Links,
+    ) {
+        let faults = plan::endpoint_faults(&spec.locals);
+        for (id, local) in &spec.locals {
+            let (name, place) = (names::port(id), Place::Container(id.clone()));
+            let mut own = self.observed.state.places.get_mut(&Place::Own);
+            let port = own.as_mut().and_then(|own| own.links.get_mut(&name));
+            if let Some(port) = port.filter(|port| port.kind == Kind::Veth(None))
+                && settled.contains(id)
+                && !faults.contains_key(id)
+            {
+                port.kind = plan::sandbox::veth(id, local);
+                continue;
+            }
+            let read = read::open(session, &place, &local.netns, faults.get(id))
+                .and_then(|()| container(session, own, links.get(&name), &place, local));
+            match read {
+                Ok(objects) => *self.observed.state.at(place) = objects,
+                Err(why) => drop(self.observed.unavailable.insert(id.clone(), why)),
+            }
+        }
     }
 }
 
-/// A failure that affects the whole network stops everything, unless the operation changes a single table entry.
-impl Executor<NetworkOp> for NetworkSession<'_> {
-    fn perform(&mut self, op: &NetworkOp) -> Result<(), String> {
-        match op {
-            NetworkOp::CreateVxlan {
-                name,
-                mtu,
-                vni,
-                vtep,
-            } => {
-                let ports = source_ports(unprivileged_from(self.shared.host.netns)?);
-                let sandbox = self.shared.own()?.descriptor();
-                let request = messages::create_vxlan(name, *mtu, *vni, *vtep, ports, sandbox);
-                self.shared.host.change(&[request])
-            }
-            NetworkOp::SetVxlan { name, local } => {
-                let sandbox = self.shared.own()?;
-                sandbox.change(&[messages::set_vxlan(name, *local)])
-            }
-            NetworkOp::CreateSourceFilter { .. }
-            | NetworkOp::AcceptSources { .. }
-            | NetworkOp::RejectSources { .. } => {
-                let sandbox = self.shared.own()?;
-                let filter = match &mut self.source_filter {
-                    Some(filter) => filter,
-                    unopened => unopened.insert(sources::open(&sandbox.netns)?),
-                };
-                filter_sources(filter, op)
-            }
-            NetworkOp::Announce { addresses } => {
-                let sandbox = self.shared.own()?;
-                let bridge = sandbox.index(names::BRIDGE)?;
-                announce(&sandbox.netns, bridge, addresses)
-            }
-            NetworkOp::CreateNamespace | NetworkOp::DeleteNamespace => {
-                self.source_filter = None;
-                self.shared.perform(op)
-            }
-            shared => self.shared.perform(shared),
+/// Returns the links of a sandbox that belong to the network or conflict with it. Others, such as `lo` and the tunnel
+/// devices that some kernels create in every namespace, stay.
+fn sandbox(session: &mut Session, links: &Links) -> Result<Objects, String> {
+    let mut own = read::bridged(links, |view| {
+        let name = view.name.as_str();
+        SHARED.contains(&name) || names::is_port(name) || view.driver == Some(InfoKind::Vxlan)
+    });
+    if let Some((link, view)) = own.links.get_mut(names::VXLAN).zip(links.get(names::VXLAN)) {
+        let host = session.namespace_id(&Place::Own, &Place::Host)?;
+        if host.is_none() || view.other_namespace != host {
+            link.kind = Kind::Other;
         }
     }
-
-    fn entries(&mut self, ops: &[NetworkOp]) -> Vec<Result<(), String>> {
-        let sandbox = match self.shared.own() {
-            Ok(sandbox) => sandbox,
-            Err(reason) => return vec![Err(reason); ops.len()],
-        };
-        let requests = ops.iter().map(|op| entry_request(sandbox, op)).collect();
-        execute::send(&mut sandbox.rtnl, requests)
-    }
-
-    fn stops(&self, op: &NetworkOp, failed: bool) -> bool {
-        failed && execute::is_required(op)
-    }
+    Ok(own)
 }
 
-fn entry_request(sandbox: &mut NetnsHandle, op: &NetworkOp) -> Result<RtnlRequest, String> {
-    Ok(match op {
-        NetworkOp::SetForward { name, mac, vtep } => {
-            messages::set_forward(sandbox.index(name)?, *mac, *vtep)
-        }
-        NetworkOp::AddFlood { name, vtep } => messages::add_flood(sandbox.index(name)?, *vtep),
-        NetworkOp::RemoveForward { name, forward } => {
-            messages::remove_forward(sandbox.index(name)?, forward)
-        }
-        NetworkOp::SetStation { port, mac, .. } => {
-            messages::set_station(sandbox.index(port)?, *mac)
-        }
-        NetworkOp::RemoveStation { port, mac } => {
-            messages::remove_station(sandbox.index(port)?, *mac)
-        }
-        NetworkOp::SetNeighbour { name, address, mac } => {
-            messages::set_neighbour(sandbox.index(name)?, *address, *mac)
-        }
-        NetworkOp::RemoveNeighbour { name, address } => {
-            messages::remove_neighbour(sandbox.index(name)?, *address)
-        }
-        other => return Err(format!("not a change of a forwarding entry: {other}")),
-    })
-}
-
-fn filter_sources(filter: &mut OwnedTable, op: &NetworkOp) -> Result<(), String> {
-    match op {
-        NetworkOp::CreateSourceFilter { sources } => sources::create(filter, sources),
-        NetworkOp::AcceptSources { sources } => sources::change(filter, sources, &Sources::new()),
-        NetworkOp::RejectSources { sources } => sources::change(filter, &Sources::new(), sources),
-        other => Err(format!("not a change of the source filter: {other}")),
+fn container(
+    session: &mut Session,
+    own: Option<&mut Objects>,
+    port: Option<&LinkView>,
+    place: &Place,
+    local: &LocalEndpoint,
+) -> Result<Objects, Unavailable> {
+    let ours = read::far_end(session, own, port, place)?;
+    if read::rival(session, place, &local.ifname, ours.as_ref())?.is_some() {
+        return Err(read::endpoint_taken(local));
     }
+    let ours = ours.map(|view| (view, Kind::Borrowed));
+    Ok(read::container(session, place, local, ours)?)
 }

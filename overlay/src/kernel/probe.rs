@@ -1,18 +1,17 @@
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use libc::{EAFNOSUPPORT, EOPNOTSUPP};
 use weft_netns::Netns;
+use weft_netns::engine::{Kind, Link, requests};
+use weft_netns::rtnl::{Rtnl, RtnlError};
 
-use super::messages::{self, VethEnds};
+use super::test_device;
 use crate::gateway::plan::switches::FORWARD6;
 use crate::plan::names;
-use crate::spec::{Mac, Vtep};
-use crate::tunnels::{UNPRIVILEGED_DEFAULT, source_ports};
+use crate::spec::Vtep;
 use crate::{Feature, Features, IPV6, SOURCE_FILTER, sources};
-use weft_netns::rtnl::{Rtnl, RtnlError, RtnlRequest};
 
-const MTU: u32 = 1450;
 const SOURCE_FILTER_OPTION: &str = "CONFIG_NF_TABLES_BRIDGE";
 
 /// Tests the kernel features that networks need.
@@ -69,34 +68,29 @@ fn probe_devices() -> Features {
             return Features { list };
         }
     };
-    let bridge = messages::create_bridge(names::BRIDGE, MTU);
     let vtep = Vtep {
         local: IpAddr::V4(Ipv4Addr::LOCALHOST),
         port: 4789,
     };
-    let target = here.0.as_fd().as_raw_fd();
-    let ports = source_ports(UNPRIVILEGED_DEFAULT);
-    let vxlan = messages::create_vxlan(names::VXLAN, MTU, 1, vtep, ports, target);
-    let veth = VethEnds {
-        port: "wfprobe",
-        bridge: 0,
-        mtu: MTU,
-        ifname: "eth0",
-        mac: Mac([2, 0x42, 0, 0, 0, 1]),
-        container: there.as_fd().as_raw_fd(),
-    };
-    let veth = messages::create_veth(&veth, None);
-    let mut attempt = |request: &RtnlRequest, option| {
-        let result = here.1.change(request);
-        result.err().map(|error| explain(&error, option))
-    };
-    for (name, option, request) in [
-        ("bridge", "CONFIG_BRIDGE", bridge),
-        ("vxlan", "CONFIG_VXLAN", vxlan),
-        ("veth", "CONFIG_VETH", veth),
+    let (bridge, vxlan) = (Link::new(Kind::Bridge, []), test_device(1, vtep));
+    let none = BTreeSet::new();
+    let veth = requests::create_veth(("wfprobe", &none), None, ("eth0", &none), &there);
+    for (name, request, kind) in [
+        (
+            "bridge",
+            requests::create(names::BRIDGE, &bridge, &[]),
+            &bridge.kind,
+        ),
+        (
+            "vxlan",
+            requests::create(names::VXLAN, &vxlan, &[]),
+            &vxlan.kind,
+        ),
+        ("veth", veth, &Kind::Veth(None)),
     ] {
-        let missing = attempt(&request, option);
-        note(name, option, missing);
+        let missing = here.1.change(&request).err();
+        let missing = missing.map(|error| explain(kind, &error));
+        note(name, requests::kernel_option(kind), missing);
     }
     note(SOURCE_FILTER, SOURCE_FILTER_OPTION, sources::probe(&here.0));
     Features { list }
@@ -108,14 +102,9 @@ fn place() -> Result<(Netns, Rtnl), String> {
     Ok((netns, rtnl))
 }
 
-/// Describes a feature that the kernel lacks.
-pub(crate) fn missing_option(option: &str) -> String {
-    format!("this kernel has no {option}; load the module or use a kernel that has it")
-}
-
-fn explain(error: &RtnlError, option: &str) -> String {
+fn explain(kind: &Kind, error: &RtnlError) -> String {
     match error.errno() {
-        Some(EOPNOTSUPP | EAFNOSUPPORT) => missing_option(option),
+        Some(EOPNOTSUPP | EAFNOSUPPORT) => requests::explain(kind, error),
         _ => format!("{error}; this needs CAP_NET_ADMIN"),
     }
 }

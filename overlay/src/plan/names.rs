@@ -1,6 +1,6 @@
 //! Link names and aliases, by which weft recognises its own links.
 
-use weft_netns::IFNAME_MAX;
+use weft_netns::{IFNAME_MAX, fnv1a};
 
 /// Name prefix of all our interfaces outside containers.
 pub const PREFIX: &str = "wf";
@@ -25,6 +25,11 @@ const ID_CHARACTERS: usize = 13;
 pub fn port(endpoint: &str) -> String {
     let id: String = endpoint.chars().take(ID_CHARACTERS).collect();
     format!("{PREFIX}{id}")
+}
+
+/// Whether a link in a sandbox has the name of an endpoint's port.
+pub(crate) fn is_port(name: &str) -> bool {
+    name.starts_with(PREFIX)
 }
 
 /// Returns the alias that assigns a link to an endpoint or network.
@@ -56,13 +61,6 @@ pub fn is_host_vxlan(name: &str) -> bool {
         .is_some_and(|hash| {
             hash.len() == HASH_DIGITS && hash.bytes().all(|b| b.is_ascii_hexdigit())
         })
-}
-
-/// 32-bit FNV-1a. Unlike std's hashers, it is stable across versions.
-fn fnv1a(bytes: &[u8]) -> u32 {
-    bytes.iter().fold(0x811c_9dc5, |hash, byte| {
-        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
-    })
 }
 
 /// Whether an id is valid in names of files and interfaces.

@@ -1,17 +1,14 @@
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
+use weft_netns::EntryState;
+use weft_netns::engine::{Link, Setting};
+use weft_netns::objects::Forward;
 
-use super::model::apply;
-use super::{endpoint_faults, names, plan, plan_change};
-use crate::change::SandboxChange;
-use crate::observed::*;
-use crate::op::NetworkOp;
-use crate::sources::{SourceSet, sources};
+use super::*;
 use crate::spec::*;
 
 const NETWORK: &str = "networkaaaaaaaaa";
@@ -123,230 +120,90 @@ prop_compose! {
     }
 }
 
-prop_compose! {
-    fn any_link()(mtu in any_mtu(), up: bool, quiet: bool, alias in option::of(any_endpoint()))
-        -> LinkAttributes {
-        LinkAttributes { mtu, up, quiet, alias: alias.map(|id| names::alias(&id)) }
+/// Returns the state of a host without the network, with empty containers for all endpoints.
+fn fresh() -> ObservedNetwork {
+    let mut kernel = ObservedNetwork::default();
+    for n in 1..8 {
+        kernel.state.at(Place::Container(endpoint(n)));
+    }
+    kernel
+}
+
+/// Creates the TAP device, as the data-plane process does.
+fn open_tap(kernel: &mut ObservedNetwork) {
+    let tap = Link::new(Kind::Tap, [Setting::Bridge(None)]);
+    let links = &mut kernel.state.at(Place::Own).links;
+    links.insert(names::TAP.to_owned(), tap);
+}
+
+fn apply(kernel: &mut ObservedNetwork, step: &Step<NetworkStep>) {
+    match (step, &mut kernel.filter) {
+        (Step::Engine(op), filter) => {
+            let is_port =
+                matches!(&op.change, Change::CreateLink { name, .. } if names::is_port(name));
+            assert!(!is_port || *filter != SourceFilter::Missing, "unfiltered");
+            kernel.state.apply(op);
+        }
+        (Step::Custom(NetworkStep::CreateFilter(all)), filter) => {
+            assert_eq!(kernel.state.namespace, EntryState::Namespace);
+            *filter = SourceFilter::Accepts(all.clone());
+        }
+        (Step::Custom(NetworkStep::Accept(new)), SourceFilter::Accepts(all)) => *all = &*all | new,
+        (Step::Custom(NetworkStep::Reject(old)), SourceFilter::Accepts(all)) => *all = &*all - old,
+        (Step::Custom(step), _) => assert!(matches!(step, NetworkStep::Announce(_)), "{step}"),
     }
 }
 
-prop_compose! {
-    fn any_member()(bridged: bool, learning: bool) -> BridgeMembership {
-        BridgeMembership { bridged, learning: bridged && learning, isolated: false }
+/// Returns the descriptions of the steps.
+fn settle(spec: Option<&SandboxSpec>, kernel: &mut ObservedNetwork) -> Vec<String> {
+    for (id, fault) in spec.iter().flat_map(|spec| endpoint_faults(&spec.locals)) {
+        kernel.unavailable.entry(id).or_insert(fault.into());
     }
-}
-
-prop_compose! {
-    fn any_forward()(zero in prop::bool::weighted(0.2), mac in any_mac(),
-                     vtep in option::weighted(0.9, any_vtep()),
-                     port in option::weighted(0.1, Just(9u16)),
-                     vni in option::weighted(0.1, Just(7u32)),
-                     permanent in prop::bool::weighted(0.8)) -> Forward {
-        Forward { mac: if zero { Mac::ZERO } else { mac }, vtep, port, vni, permanent }
-    }
-}
-
-prop_compose! {
-    fn any_vxlan()(
-        link in any_link(),
-        member in any_member(),
-        vni in 4096u32..4098,
-        host_underlay in prop::bool::weighted(0.9),
-        usual in prop::bool::weighted(0.9),
-        local in option::weighted(0.9, any_vtep()),
-        learning: bool,
-        ttl in prop_oneof![Just(64u8), Just(0)],
-        forwards in btree_set(any_forward(), 0..6),
-        neighbours in btree_map(any_address(), (any_mac(), any::<bool>()), 0..5),
-    ) -> Vxlan {
-        let neighbours = neighbours
-            .into_iter()
-            .filter(|_| link.up)
-            .map(|(address, (mac, permanent))| (address, Neighbour { mac, permanent }))
-            .collect();
-        let fixed = VxlanFixed { vni, port: 4789, host_underlay, usual };
-        Vxlan { link, member, fixed, local, learning, ttl, forwards, neighbours }
-    }
-}
-
-prop_compose! {
-    fn any_inner()(ifname in any_ifname(), mac in any_mac(), mtu in any_mtu(), up: bool,
-                   gso_max_segs in prop_oneof![Just(31u32), Just(65_535)],
-                   gso_max_size in prop_oneof![Just(65_500u32), Just(65_536)], ipv6_off: bool,
-                   (apart, fixed_routes, plain_link_local) in any::<(bool, bool, bool)>(),
-                   alias in option::of(any_endpoint()),
-                   addresses in btree_set(any_net(), 0..4),
-                   routes in btree_set(any_route(), 0..3)) -> ContainerInterface {
-        let routes = routes.into_iter().filter(|_| up).collect();
-        let addresses =
-            addresses.into_iter().filter(|net| net.addr().is_ipv4() || !ipv6_off).collect();
-        ContainerInterface { ifname, mac, mtu, up, gso_max_segs, gso_max_size, ipv6_off, apart, fixed_routes,
-                plain_link_local, addresses, routes,
-                alias: alias.map(|id| names::alias(&id)) }
-    }
-}
-
-prop_compose! {
-    fn any_port()(link in any_link(), member in any_member(),
-                  home in option::weighted(0.7, any_inner())) -> SandboxPort {
-        SandboxPort { link, member, peer: home.map_or(VethPeer::Elsewhere, VethPeer::Home) }
-    }
-}
-
-fn any_source() -> impl Strategy<Value = (SourceSet, Vec<u8>)> {
-    let reserved = any_address().prop_map(|address| match address {
-        IpAddr::V4(v4) => (SourceSet::Reserved4, v4.octets().to_vec()),
-        IpAddr::V6(v6) => (SourceSet::Reserved6, v6.octets().to_vec()),
-    });
-    prop_oneof![reserved, Just((SourceSet::Senders, vec![0; 16]))]
-}
-
-prop_compose! {
-    fn any_sandbox()(
-        tuned: bool,
-        bridge in option::weighted(0.8, (any_link(), any::<bool>())),
-        vxlan in option::weighted(0.8, any_vxlan()),
-        tap in option::of((any_link(), any_member())),
-        ports in btree_map(any_endpoint(), any_port(), 0..4),
-        strays in btree_set(prop_oneof![Just("vxlan0"), Just("br0"), Just("esp0"), Just("vx9")], 0..2),
-        stations in btree_map(any_mac(), prop_oneof![
-            any_endpoint().prop_map(|id| names::port(&id)), Just("vxlan0".to_owned()),
-            Just("esp0".to_owned())], 0..5),
-        sources in option::weighted(0.7, btree_set(any_source(), 0..4)),
-    ) -> Sandbox {
-        let mut sandbox = Sandbox {
-            tuned,
-            bridge: bridge.map(|(link, plain)| Bridge { link, plain }),
-            vxlan,
-            tap: tap.map(|(link, member)| BridgeTap { link, member }),
-            ports: ports.into_iter().map(|(id, port)| (names::port(&id), port)).collect(),
-            strays: strays.into_iter().map(str::to_owned).collect(),
-            stations,
-            sources,
-        };
-        make_possible(&mut sandbox);
-        sandbox
-    }
-}
-
-/// Removes combinations that no kernel can report.
-fn make_possible(sandbox: &mut Sandbox) {
-    if sandbox.bridge.is_some() {
-        sandbox.strays.remove(names::BRIDGE);
-    }
-    if sandbox.vxlan.is_some() {
-        sandbox.strays.remove(names::VXLAN);
-    }
-    if sandbox.tap.is_some() {
-        sandbox.strays.remove(names::TAP);
-    }
-    let bridged = sandbox.bridge.is_some();
-    let members = sandbox.ports.values_mut().map(|port| &mut port.member);
-    let members = members.chain(sandbox.vxlan.as_mut().map(|v| &mut v.member));
-    for member in members.chain(sandbox.tap.as_mut().map(|t| &mut t.member)) {
-        member.bridged &= bridged;
-        member.learning &= member.bridged;
-    }
-    let is_port = |name: &String| {
-        let port = sandbox.ports.get(name).is_some_and(|p| p.member.bridged);
-        let vxlan = sandbox.vxlan.as_ref().is_some_and(|v| v.member.bridged);
-        let tap = sandbox.tap.as_ref().is_some_and(|t| t.member.bridged);
-        port || (name == names::VXLAN && vxlan) || (name == names::TAP && tap)
+    let steps = plan(NETWORK, spec, kernel);
+    steps.iter().for_each(|step| apply(kernel, step));
+    let describe = |step: &Step<NetworkStep>| match step {
+        Step::Engine(op) => op.to_string(),
+        Step::Custom(step) => step.to_string(),
     };
-    sandbox.stations.retain(|_, port| is_port(port));
-    if let Some(vxlan) = &mut sandbox.vxlan {
-        // One destination per MAC address, except for the flood list.
-        let mut seen = BTreeSet::new();
-        vxlan
-            .forwards
-            .retain(|f| f.mac == Mac::ZERO || seen.insert(f.mac));
-    }
-}
-
-fn any_endpoint_namespace() -> impl Strategy<Value = EndpointNamespace> {
-    prop_oneof![
-        6 => any::<bool>().prop_map(|loopback_up| EndpointNamespace::Here {
-            loopback_up, taken: false }),
-        1 => Just(EndpointNamespace::Here { loopback_up: true, taken: true }),
-        1 => Just(EndpointNamespace::Gone),
-        1 => Just(EndpointNamespace::Unusable("no".to_owned())),
-    ]
+    steps.iter().map(describe).collect()
 }
 
 prop_compose! {
+    /// Returns the state that an earlier spec has left, with some containers unavailable since.
     fn any_observed()(
-        host in prop::bool::weighted(0.2),
-        namespace in prop_oneof![
-            1 => Just(SandboxNamespace::Absent),
-            1 => Just(SandboxNamespace::Stale),
-            8 => any_sandbox().prop_map(|s| SandboxNamespace::Present(Box::new(s))),
-        ],
-        endpoints in btree_map(any_endpoint(), any_endpoint_namespace(), 4),
+        before in option::weighted(0.9, any_spec()),
+        has_tap: bool,
+        unavailable in btree_map(any_endpoint(), any::<bool>(), 0..2),
     ) -> ObservedNetwork {
-        let host_links = host.then(|| names::host_vxlan(NETWORK)).into_iter().collect();
-        ObservedNetwork { host_links, namespace, endpoints, no_source_filter: false }
+        let mut kernel = fresh();
+        if let Some(before) = &before {
+            settle(Some(before), &mut kernel);
+            if has_tap {
+                open_tap(&mut kernel);
+                settle(Some(before), &mut kernel);
+            }
+        }
+        let why = |is_gone| if is_gone { Unavailable::Gone } else { "no".to_owned().into() };
+        kernel.unavailable = unavailable.into_iter().map(|(id, is_gone)| (id, why(is_gone))).collect();
+        kernel
     }
-}
-
-fn settle(spec: Option<&SandboxSpec>, kernel: &mut ObservedNetwork) -> Vec<NetworkOp> {
-    let ops = plan(NETWORK, spec, kernel);
-    for op in &ops {
-        apply(kernel, op);
-    }
-    ops
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_000))]
+    #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn any_state_converges_in_one_round(
-        spec in any_spec(), mut kernel in any_observed(),
-    ) {
+    fn any_state_converges_in_one_round(spec in any_spec(), mut kernel in any_observed()) {
         settle(Some(&spec), &mut kernel);
-        prop_assert_eq!(plan(NETWORK, Some(&spec), &kernel), vec![]);
+        prop_assert_eq!(plan(NETWORK, Some(&spec), &kernel), []);
         check(&spec, &kernel);
-    }
-
-    #[test]
-    fn crash_after_any_op_is_repaired(
-        spec in any_spec(), mut kernel in any_observed(), at in any::<prop::sample::Index>(),
-    ) {
-        let ops = plan(NETWORK, Some(&spec), &kernel);
-        let done = at.index(ops.len() + 1);
-        for op in ops.iter().take(done) {
-            apply(&mut kernel, op);
-        }
-        let mut whole = kernel.clone();
-        settle(Some(&spec), &mut whole);
-        prop_assert_eq!(plan(NETWORK, Some(&spec), &whole), vec![]);
-        check(&spec, &whole);
-    }
-
-    #[test]
-    fn result_is_independent_of_history(
-        before in any_spec(), mut after in any_spec(),
-    ) {
-        // Endpoints that cannot be attached keep their earlier state.
-        let faults = endpoint_faults(&after.locals);
-        after.locals.retain(|id, _| !faults.contains_key(id));
-        let endpoints: BTreeMap<String, EndpointNamespace> = (1..5)
-            .map(|n| (endpoint(n), EndpointNamespace::Here { loopback_up: true, taken: false }))
-            .collect();
-        let mut fresh = ObservedNetwork { endpoints, ..ObservedNetwork::default() };
-        let mut changed = fresh.clone();
-        settle(Some(&after), &mut fresh);
-        settle(Some(&before), &mut changed);
-        settle(Some(&after), &mut changed);
-        prop_assert_eq!(without_own_addresses(changed), without_own_addresses(fresh));
     }
 
     #[test]
     fn missing_spec_removes_everything(mut kernel in any_observed()) {
         settle(None, &mut kernel);
-        prop_assert_eq!(&kernel.namespace, &SandboxNamespace::Absent);
-        prop_assert!(kernel.host_links.is_empty());
-        prop_assert_eq!(plan(NETWORK, None, &kernel), vec![]);
+        prop_assert_eq!(kernel.state.namespace, EntryState::Absent);
+        prop_assert!(kernel.state.places.values().all(|objects| objects.links.is_empty()));
     }
 }
 
@@ -390,10 +247,7 @@ fn distinct_endpoints(
 
 /// Reduces a network's state to what the agent reads for a change.
 fn part(kernel: &ObservedNetwork, change: &SandboxChange) -> ObservedNetwork {
-    let SandboxNamespace::Present(whole) = &kernel.namespace else {
-        panic!("{:?}", kernel.namespace);
-    };
-    let mut sandbox = whole.clone();
+    let mut part = kernel.clone();
     let (macs, addresses) = (change.macs(), change.addresses());
     let ids = change
         .before
@@ -401,30 +255,22 @@ fn part(kernel: &ObservedNetwork, change: &SandboxChange) -> ObservedNetwork {
         .keys()
         .chain(change.after.locals.keys());
     let ports: BTreeSet<String> = ids.map(|id| names::port(id)).collect();
-    sandbox.ports.retain(|name, _| ports.contains(name));
-    sandbox.stations.retain(|mac, _| macs.contains(mac));
-    if let Some(vxlan) = &mut sandbox.vxlan {
-        vxlan.forwards.retain(|forward| macs.contains(&forward.mac));
-        vxlan
-            .neighbours
-            .retain(|address, _| addresses.contains(address));
+    let own = part.state.at(Place::Own);
+    own.links
+        .retain(|name, _| !names::is_port(name) || ports.contains(name));
+    own.stations.retain(|mac, _| macs.contains(mac));
+    for link in own.links.values_mut() {
+        link.forwards.retain(|forward| macs.contains(&forward.mac));
+        link.neighbours.retain(|ip, _| addresses.contains(ip));
     }
-    let known = &sources(&change.before) | &sources(&change.after);
-    let present = sandbox.sources.iter().flatten();
-    sandbox.sources = Some(
-        present
-            .filter(|source| known.contains(source))
-            .cloned()
-            .collect(),
-    );
-    ObservedNetwork {
-        namespace: SandboxNamespace::Present(sandbox),
-        ..kernel.clone()
+    if let SourceFilter::Accepts(all) = &mut part.filter {
+        *all = &*all & &(&sources(&change.before) | &sources(&change.after));
     }
+    part
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_000))]
+    #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
     fn change_of_endpoints_has_the_same_result_as_a_full_comparison(
@@ -435,12 +281,10 @@ proptest! {
     ) {
         let (before, after) =
             (distinct_endpoints(&spec, &before), distinct_endpoints(&spec, &after));
-        let here = EndpointNamespace::Here { loopback_up: true, taken: false };
-        let endpoints = (2..8).map(|n| (endpoint(n), here.clone())).collect();
-        let mut kernel = ObservedNetwork { endpoints, ..ObservedNetwork::default() };
+        let mut kernel = fresh();
         settle(Some(&before), &mut kernel);
-        if let (true, SandboxNamespace::Present(sandbox)) = (tap, &mut kernel.namespace) {
-            sandbox.tap = Some(BridgeTap::default());
+        if tap {
+            open_tap(&mut kernel);
             settle(Some(&before), &mut kernel);
         }
         let change = SandboxChange::between(&before, &after, &BTreeSet::new()).expect("few endpoints");
@@ -512,114 +356,73 @@ fn other_differences_need_a_full_comparison() {
     let after = spec(&|spec| drop(spec.remotes.insert(mac(3), remote(3))));
     let change = SandboxChange::between(&before, &after, &BTreeSet::new()).unwrap();
     assert!(plan_change(NETWORK, &change, &part(&kernel, &change)).is_some());
-    if let SandboxNamespace::Present(sandbox) = &mut kernel.namespace {
-        sandbox.bridge.as_mut().unwrap().link.up = false;
-    }
+    let bridge = kernel.state.at(Place::Own).links.get_mut(names::BRIDGE);
+    bridge.unwrap().settings.remove(&Setting::Up);
     assert_eq!(plan_change(NETWORK, &change, &part(&kernel, &change)), None);
-}
-
-/// Clears state that an endpoint may keep from an earlier spec: addresses, IPv6, and the sysctls that
-/// separate two interfaces on one network; see `NetworkPlanner::inner`.
-fn without_own_addresses(mut kernel: ObservedNetwork) -> ObservedNetwork {
-    if let SandboxNamespace::Present(sandbox) = &mut kernel.namespace {
-        for port in sandbox.ports.values_mut() {
-            if let VethPeer::Home(inner) = &mut port.peer {
-                inner.addresses.clear();
-                inner.ipv6_off = false;
-                inner.apart = false;
-            }
-        }
-    }
-    kernel
 }
 
 /// Checks a configured network independently of the planner.
 fn check(spec: &SandboxSpec, kernel: &ObservedNetwork) {
-    let SandboxNamespace::Present(sandbox) = &kernel.namespace else {
-        panic!("{:?}", kernel.namespace);
-    };
-    assert!(sandbox.tuned && sandbox.strays.is_empty() && kernel.host_links.is_empty());
-    assert_eq!(sandbox.sources, Some(sources(spec)));
-    assert_eq!(sandbox.vxlan.is_some(), spec.tunnel == Tunnel::Vxlan);
-    if let Some(vxlan) = &sandbox.vxlan {
-        check_tunnel(spec, sandbox, vxlan);
-    }
-    if let Some(tap) = &sandbox.tap {
-        check_tap(spec, sandbox, tap);
-    }
-    check_locals(spec, kernel, sandbox);
-}
-
-fn check_tunnel(spec: &SandboxSpec, sandbox: &Sandbox, vxlan: &Vxlan) {
-    assert_eq!(
-        (vxlan.fixed.vni, vxlan.fixed.port, vxlan.local),
-        (spec.vni, spec.vtep.port, Some(spec.vtep.local))
-    );
-    assert!(vxlan.member.bridged && !vxlan.member.learning && !vxlan.learning && vxlan.link.up);
-    let local_macs: BTreeSet<Mac> = spec.locals.values().map(|l| l.mac).collect();
-    for forward in &vxlan.forwards {
-        let wanted = if forward.mac == Mac::ZERO {
-            spec.multicast && forward.vtep.is_some_and(|v| spec.flood.contains(&v))
-        } else {
-            spec.remotes.get(&forward.mac).map(|r| r.vtep) == forward.vtep
-        };
-        assert!(wanted && forward.permanent, "{forward:?}");
-    }
-    for (mac, remote) in spec.remotes.iter().filter(|(m, _)| !local_macs.contains(m)) {
-        assert!(vxlan.forwards.contains(&Forward::to(*mac, remote.vtep)));
-        assert_eq!(
-            sandbox.stations.get(mac).map(String::as_str),
-            Some(names::VXLAN)
-        );
-    }
-}
-
-fn check_tap(spec: &SandboxSpec, sandbox: &Sandbox, tap: &BridgeTap) {
-    assert_eq!(tap.member.bridged, spec.tunnel == Tunnel::Port);
-    if !tap.member.bridged {
-        return;
-    }
-    assert!(!tap.member.learning && tap.link.up && tap.link.quiet && tap.link.mtu == spec.mtu);
-    let local_macs: BTreeSet<Mac> = spec.locals.values().map(|l| l.mac).collect();
-    let behind: BTreeSet<Mac> = { sandbox.stations.iter() }
-        .filter(|(_, port)| *port == names::TAP)
-        .map(|(mac, _)| *mac)
-        .collect();
-    let remotes: BTreeSet<Mac> = spec.remotes.keys().copied().collect();
-    assert_eq!(behind, &remotes - &local_macs);
-}
-
-fn check_locals(spec: &SandboxSpec, kernel: &ObservedNetwork, sandbox: &Sandbox) {
-    let faults = endpoint_faults(&spec.locals);
-    for (id, local) in &spec.locals {
-        let here = matches!(
-            kernel.endpoints.get(id),
-            Some(EndpointNamespace::Here {
-                loopback_up: true,
-                taken: false
-            })
-        );
-        if !here || faults.contains_key(id) {
-            continue;
-        }
-        let port = &sandbox.ports[&names::port(id)];
-        assert!(port.link.up && port.member.bridged && !port.member.learning);
-        let VethPeer::Home(inner) = &port.peer else {
-            panic!("{port:?}");
-        };
-        assert_eq!(
-            (inner.mac, inner.mtu, inner.up),
-            (local.mac, spec.mtu, true)
-        );
-        assert!(local.addresses.iter().all(|a| inner.addresses.contains(a)));
-        assert_eq!(sandbox.stations.get(&local.mac), Some(&names::port(id)));
-    }
-    for name in sandbox.ports.keys() {
+    let own = &kernel.state.places[&Place::Own];
+    assert_eq!(kernel.filter, SourceFilter::Accepts(sources(spec)));
+    let vxlan = own.links.get(names::VXLAN);
+    assert_eq!(vxlan.is_some(), spec.tunnel == Tunnel::Vxlan);
+    let locals: BTreeSet<Mac> = spec.locals.values().map(|local| local.mac).collect();
+    let remotes = || spec.remotes.iter().filter(|(mac, _)| !locals.contains(mac));
+    if let Some(vxlan) = vxlan {
         assert!(
-            spec.locals.keys().any(|id| names::port(id) == *name),
-            "{name}"
+            matches!(vxlan.kind, Kind::Vxlan { vni, port, .. } if (vni, port) == (spec.vni, spec.vtep.port))
         );
+        assert!(vxlan.has(&Setting::Tunnel(spec.vtep.local)));
+        let flood = spec.flood.iter().filter(|_| spec.multicast);
+        let flood = flood.map(|vtep| Forward::to(Mac::ZERO, *vtep));
+        let unicast = remotes().map(|(mac, remote)| Forward::to(*mac, remote.vtep));
+        assert_eq!(vxlan.forwards, unicast.chain(flood).collect());
+        let mut local = spec.locals.values().flat_map(|local| &local.addresses);
+        assert!(local.all(|net| !vxlan.neighbours.contains_key(&net.addr())));
     }
+    for (name, tunnel) in [(names::VXLAN, Tunnel::Vxlan), (names::TAP, Tunnel::Port)] {
+        let Some(link) = own.links.get(name) else {
+            continue;
+        };
+        assert_eq!(is_port(link, spec), spec.tunnel == tunnel, "{link:?}");
+        let behind = own.stations.iter().filter(|(_, port)| *port == name);
+        let wanted = remotes().filter(|_| spec.tunnel == tunnel);
+        assert!(behind.map(|(mac, _)| mac).eq(wanted.map(|(mac, _)| mac)));
+    }
+    check_locals(spec, kernel);
+}
+
+fn is_port(link: &Link, spec: &SandboxSpec) -> bool {
+    let bridge = Setting::Bridge(Some(names::BRIDGE.to_owned()));
+    let settings = [
+        bridge,
+        Setting::NoLearning,
+        Setting::NoLinkLocal,
+        Setting::Up,
+    ];
+    settings.iter().all(|setting| link.has(setting)) && link.mtu() == Some(spec.mtu)
+}
+
+fn check_locals(spec: &SandboxSpec, kernel: &ObservedNetwork) {
+    let own = &kernel.state.places[&Place::Own];
+    let available = { spec.locals.iter() }.filter(|(id, _)| !kernel.unavailable.contains_key(*id));
+    for (id, local) in available {
+        assert!(is_port(&own.links[&names::port(id)], spec));
+        assert_eq!(own.stations.get(&local.mac), Some(&names::port(id)));
+        let container = &kernel.state.places[&Place::Container(id.clone())];
+        let end = &container.links[&local.ifname];
+        assert_eq!((end.mac(), end.mtu()), (Some(local.mac), Some(spec.mtu)));
+        assert_eq!(end.addresses, local.addresses.iter().copied().collect());
+        assert!(end.has(&Setting::Up) && container.routes.len() == local.routes.len());
+    }
+    let stays = |id: &&String| kernel.unavailable.get(*id) != Some(&Unavailable::Gone);
+    let ports = BTreeSet::from_iter(spec.locals.keys().filter(stays).map(|id| names::port(id)));
+    assert!(
+        own.links
+            .keys()
+            .all(|name| !names::is_port(name) || ports.contains(name))
+    );
 }
 
 fn large() -> SandboxSpec {
@@ -647,11 +450,15 @@ fn large() -> SandboxSpec {
     }
 }
 
+fn settled() -> (SandboxSpec, ObservedNetwork) {
+    let (spec, mut kernel) = (large(), fresh());
+    settle(Some(&spec), &mut kernel);
+    (spec, kernel)
+}
+
 #[test]
 fn cost_depends_on_the_change() {
-    let mut spec = large();
-    let mut kernel = ObservedNetwork::default();
-    settle(Some(&spec), &mut kernel);
+    let (mut spec, mut kernel) = settled();
     let moved = *spec.remotes.keys().nth(77).unwrap();
     spec.remotes.get_mut(&moved).unwrap().vtep = vtep(200);
     let ops = settle(Some(&spec), &mut kernel);
@@ -663,56 +470,40 @@ fn cost_depends_on_the_change() {
 
 #[test]
 fn tunnel_address_changes_in_place() {
-    let mut spec = large();
-    let mut kernel = ObservedNetwork::default();
-    settle(Some(&spec), &mut kernel);
+    let (mut spec, mut kernel) = settled();
     spec.vtep.local = vtep(100);
-    let ops = settle(Some(&spec), &mut kernel);
-    let [NetworkOp::SetVxlan { local, .. }] = ops.as_slice() else {
-        panic!("{ops:?}");
-    };
-    assert_eq!(*local, vtep(100));
+    assert_eq!(settle(Some(&spec), &mut kernel), ["configure vxlan0"]);
+    check(&spec, &kernel);
+}
+
+#[test]
+fn existing_tunnel_keeps_its_source_ports() {
+    let (spec, mut kernel) = settled();
+    kernel.source_ports = (512, 1023);
+    assert_eq!(plan(NETWORK, Some(&spec), &kernel), []);
 }
 
 #[test]
 fn removed_network_frees_its_vni_first() {
-    let spec = large();
-    let mut kernel = ObservedNetwork::default();
-    settle(Some(&spec), &mut kernel);
-    let ops = settle(None, &mut kernel);
-    let first = NetworkOp::DeleteLink {
-        name: names::VXLAN.to_owned(),
-    };
-    assert_eq!(ops, [first, NetworkOp::DeleteNamespace]);
+    let ops = settle(None, &mut settled().1);
+    assert_eq!(ops, ["delete vxlan0", "delete the network namespace"]);
 }
 
-/// A change of port must remove the old device before it creates the new one, which gets the complete
-/// configuration of the old one.
 #[test]
 fn old_port_closes_before_new_one_opens() {
-    let mut spec = large();
-    let mut kernel = ObservedNetwork::default();
-    settle(Some(&spec), &mut kernel);
+    let (mut spec, mut kernel) = settled();
     spec.vtep.port = 4790;
     let ops = settle(Some(&spec), &mut kernel);
-    let at = |wanted: fn(&NetworkOp) -> bool| ops.iter().position(wanted);
-    let deleted = at(|op| matches!(op, NetworkOp::DeleteLink { name } if name == names::VXLAN));
-    let made = at(|op| matches!(op, NetworkOp::CreateVxlan { vtep, .. } if vtep.port == 4790));
-    assert!(deleted.is_some() && deleted < made, "{ops:?}");
+    let create = "create VXLAN device vxlan0 (VNI 4097, UDP port 4790)";
+    assert_eq!(ops[..2], ["delete vxlan0", create]);
     check(&spec, &kernel);
 }
 
 #[test]
 fn closed_tunnel_keeps_endpoints() {
-    let mut spec = large();
-    let mut kernel = ObservedNetwork::default();
-    settle(Some(&spec), &mut kernel);
+    let (mut spec, mut kernel) = settled();
     spec.tunnel = Tunnel::Closed;
-    let ops = settle(Some(&spec), &mut kernel);
-    let gone = NetworkOp::DeleteLink {
-        name: names::VXLAN.to_owned(),
-    };
-    assert_eq!(ops, [gone]);
+    assert_eq!(settle(Some(&spec), &mut kernel), ["delete vxlan0"]);
     spec.tunnel = Tunnel::Vxlan;
     settle(Some(&spec), &mut kernel);
     check(&spec, &kernel);
@@ -722,41 +513,22 @@ fn closed_tunnel_keeps_endpoints() {
 /// one opens. A missing TAP device is no drift.
 #[test]
 fn tunnel_closes_before_tap_opens() {
-    let mut spec = large();
-    let mut kernel = ObservedNetwork::default();
-    settle(Some(&spec), &mut kernel);
+    let (mut spec, mut kernel) = settled();
     spec.tunnel = Tunnel::Port;
     let mut without = kernel.clone();
-    let ops = settle(Some(&spec), &mut without);
-    let gone = NetworkOp::DeleteLink {
-        name: names::VXLAN.to_owned(),
-    };
-    assert_eq!(ops, std::slice::from_ref(&gone));
-    assert_eq!(plan(NETWORK, Some(&spec), &without), vec![]);
-    check(&spec, &without);
+    assert_eq!(settle(Some(&spec), &mut without), ["delete vxlan0"]);
+    assert_eq!(plan(NETWORK, Some(&spec), &without), []);
 
-    let opened = |kernel: &mut ObservedNetwork| {
-        let SandboxNamespace::Present(sandbox) = &mut kernel.namespace else {
-            panic!("no sandbox");
-        };
-        sandbox.tap = Some(BridgeTap::default());
-    };
-    opened(&mut kernel);
+    open_tap(&mut kernel);
     let ops = settle(Some(&spec), &mut kernel);
-    assert_eq!(ops.first(), Some(&gone));
+    assert_eq!(ops[..2], ["delete vxlan0", "configure esp0"]);
     check(&spec, &kernel);
-    opened(&mut without);
+    open_tap(&mut without);
     settle(Some(&spec), &mut without);
     assert_eq!(without, kernel);
 
     spec.tunnel = Tunnel::Vxlan;
-    let ops = settle(Some(&spec), &mut kernel);
-    let leaves = matches!(&ops[0], NetworkOp::SetLink { name, change, .. }
-        if name == names::TAP && change.leave);
-    assert!(leaves, "{:?}", ops[0]);
+    assert_eq!(settle(Some(&spec), &mut kernel)[0], "configure esp0");
     check(&spec, &kernel);
-    let ops = settle(None, &mut kernel);
-    assert!(ops.contains(&NetworkOp::DeleteLink {
-        name: names::TAP.to_owned()
-    }));
+    assert!(settle(None, &mut kernel).contains(&"delete esp0".to_owned()));
 }

@@ -10,29 +10,26 @@ mod message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ipnet::IpNet;
+use netlink_packet_route::RouteNetlinkMessage;
 use nix::net::if_::if_nametoindex;
 use socket2::{Domain, Protocol, Type};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
+use weft_netns::engine::{Setting, requests};
+use weft_netns::objects::{Entry, Forward, Route};
 use weft_netns::rtnl::{Rtnl, RtnlRequest};
-use weft_netns::{Family, Netns};
+use weft_netns::{Family, Netns, fnv1a};
 
-use crate::kernel::messages::{
-    add_route, create_vxlan, delete_link, raise, set_forward, set_inner, set_neighbour,
-};
-use crate::op::InnerChange;
-use crate::spec::{Mac, StaticRoute, Vtep};
-use crate::tunnels::{UNPRIVILEGED_DEFAULT, source_ports};
+use crate::kernel::test_device;
+use crate::plan::interface::{ROUTE_METRIC, ROUTE_PROTOCOL};
+use crate::spec::{Mac, Vtep};
 
 /// VNI of the test device: the highest one, which the cluster only assigns to a network on request.
 pub const TEST_VNI: u32 = (1 << 24) - 1;
 const DEVICE: &str = "wftest";
-/// Minimum MTU of every path (RFC 8200 section 5).
-const MTU: u32 = 1280;
 /// Number of requests to an unresponsive host, and the timeout of each.
 const ATTEMPTS: usize = 4;
 const PATIENCE: Duration = Duration::from_millis(400);
@@ -57,9 +54,9 @@ impl TunnelTest {
         let text = |error: weft_netns::NetnsError| error.to_string();
         let host = Netns::current().map_err(text)?;
         let netns = Netns::anonymous().map_err(text)?;
-        let ports = source_ports(UNPRIVILEGED_DEFAULT);
-        let target = netns.as_fd().as_raw_fd();
-        let make = create_vxlan(DEVICE, MTU, TEST_VNI, vtep, ports, target);
+        let mut device = test_device(TEST_VNI, vtep);
+        device.settings.insert(Setting::Mac(mac(vtep.local)));
+        let make = requests::create(DEVICE, &device, &[requests::inside(&netns)]);
         let made = Rtnl::open(&host)?.change(&make);
         made.map_err(|error| error.to_string())?;
         // These sysctls are inherited from the host.
@@ -70,10 +67,6 @@ impl TunnelTest {
         netns.set_sysctls(&quiet).map_err(text)?;
         let index = netns.run(|| if_nametoindex(DEVICE)).map_err(text)?;
         let index = index.map_err(|error| error.to_string())?;
-        let mac = InnerChange {
-            mac: Some(mac(vtep.local)),
-            ..InnerChange::default()
-        };
         let mut test = Self {
             vtep,
             peers: BTreeSet::new(),
@@ -82,9 +75,8 @@ impl TunnelTest {
             index,
         };
         test.change(&[
-            set_inner(index, &mac),
             RtnlRequest::add_address(index, IpNet::from(vtep.local)),
-            raise(DEVICE),
+            requests::raise(index),
         ])?;
         Ok(test)
     }
@@ -104,15 +96,12 @@ impl TunnelTest {
     /// # Errors
     /// When the kernel rejects a request, with a description.
     pub fn add(&mut self, peer: IpAddr) -> Result<(), String> {
-        let route = StaticRoute {
-            destination: IpNet::from(peer),
-            via: None,
-        };
+        let route = Route::<u32>::new(ROUTE_PROTOCOL, IpNet::from(peer), ROUTE_METRIC);
         let (index, mac) = (self.index, mac(peer));
         self.change(&[
-            set_forward(index, mac, peer),
-            set_neighbour(index, peer, mac),
-            add_route(index, &route),
+            Entry::Forward(Forward::to(mac, peer)).set(index),
+            Entry::Neighbour(peer, Some(mac)).set(index),
+            RtnlRequest::ensure(RouteNetlinkMessage::NewRoute(route.message(Some(index)))),
         ])?;
         self.peers.insert(peer);
         Ok(())
@@ -144,7 +133,7 @@ impl TunnelTest {
 impl Drop for TunnelTest {
     /// Deletes the device to free the VNI immediately; the namespace's cleanup would do so later.
     fn drop(&mut self) {
-        let _ = self.rtnl.change(&delete_link(DEVICE));
+        let _ = self.rtnl.change(&requests::delete(DEVICE));
     }
 }
 
@@ -215,12 +204,7 @@ fn now_ms() -> u32 {
 fn mac(address: IpAddr) -> Mac {
     let [a, b, c, d] = match address {
         IpAddr::V4(address) => address.octets(),
-        // FNV-1a.
-        IpAddr::V6(address) => {
-            let add = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-            let hash = address.octets().into_iter().fold(0x811c_9dc5, add);
-            hash.to_be_bytes()
-        }
+        IpAddr::V6(address) => fnv1a(&address.octets()).to_be_bytes(),
     };
     Mac([0x02, 0x77, a, b, c, d])
 }

@@ -1,62 +1,64 @@
-//! Reads and changes the host's routes and addresses over netlink.
+//! Reads the host's routes and addresses.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::net::IpAddr;
 
-use ipnet::{IpNet, Ipv6Net};
-use netlink_packet_route::RouteNetlinkMessage;
-use weft_netns::rtnl::{Rtnl, RtnlError, RtnlRequest};
+use weft_netns::engine::{self, ApplyError, Objects, Place, Reconciler, Session, State, Step};
 
-use super::plan::{ObservedRoutes, RouteOp};
-use super::{PROTOCOL, link_local};
+use super::plan::{Uplink, objects};
+use super::{PROTOCOL, RouterSpec, link_local};
 
-const LINK_LOCAL_PREFIX: u8 = 64;
-
-pub(super) fn observe(rtnl: &mut Rtnl, local: Option<IpAddr>) -> Result<ObservedRoutes, RtnlError> {
-    let addresses = rtnl.interface_addresses()?;
-    let device = { addresses.iter() }.find(|(_, net)| Some(net.addr()) == local);
-    let device = device.map(|(index, _)| *index);
-    let on_link = { addresses.iter() }
-        .filter(|(index, net)| Some(*index) == device && net.prefix_len() < net.max_prefix_len());
-    Ok(ObservedRoutes {
-        device,
-        on_link: on_link.map(|(_, net)| net.trunc()).collect(),
-        own: { addresses.iter() }
-            .filter_map(|(index, net)| Some((*index, own(net.addr())?)))
-            .collect(),
-        routes: rtnl.routes_by(PROTOCOL)?.into_iter().collect(),
-    })
+/// Reconciliation of the host's routes.
+pub(super) struct Routes<'a> {
+    pub(super) spec: &'a RouterSpec,
+    /// Nodes outside this host's segment.
+    pub(super) apart: BTreeSet<IpAddr>,
 }
 
-/// Returns an address if [`link_local`] generated it.
-fn own(address: IpAddr) -> Option<Ipv6Addr> {
-    let IpAddr::V6(address) = address else {
-        return None;
-    };
-    let [.., a, b, c, d] = address.octets();
-    Some(address).filter(|address| link_local([a, b, c, d].into()) == *address)
+impl Reconciler for Routes<'_> {
+    type Custom = Infallible;
+
+    fn plan(&mut self, session: &mut Session) -> Result<Vec<Step<Infallible>>, ApplyError> {
+        let read = read(session, self.spec.local);
+        let (observed, uplink) = read.map_err(|e| ApplyError::new("read the host's routes", e))?;
+        let wanted;
+        (wanted, self.apart) = objects(self.spec, uplink.as_ref());
+        let ops = engine::plan(&State::of_host(wanted), &State::of_host(observed));
+        Ok(ops.into_iter().map(Step::Engine).collect())
+    }
 }
 
-pub(super) fn apply(rtnl: &mut Rtnl, ops: &[RouteOp]) -> Result<(), String> {
-    let requests: Vec<RtnlRequest> = ops.iter().map(|op| request(*op)).collect();
-    let mut failed = { rtnl.change_all(&requests).into_iter().zip(ops) }
-        .filter_map(|(done, op)| done.err().map(|error| format!("{op:?}: {error}")));
-    failed.next().map_or(Ok(()), Err)
-}
-
-fn request(op: RouteOp) -> RtnlRequest {
-    let net = |address| IpNet::from(Ipv6Net::new_assert(address, LINK_LOCAL_PREFIX));
-    match op {
-        RouteOp::AddAddress(device, address) => RtnlRequest::add_address(device, net(address)),
-        RouteOp::RemoveAddress(device, address) => {
-            RtnlRequest::remove_address(device, net(address))
-        }
-        RouteOp::SetRoute(route) => {
-            let message = route.message(PROTOCOL, route.device);
-            RtnlRequest::replace(RouteNetlinkMessage::NewRoute(message))
-        }
-        RouteOp::RemoveRoute(route) => {
-            let message = route.removal(PROTOCOL, route.device);
-            RtnlRequest::delete(RouteNetlinkMessage::DelRoute(message))
+/// Reads the router's objects, and the interface that has the address `local`.
+fn read(session: &mut Session, local: Option<IpAddr>) -> Result<(Objects, Option<Uplink>), String> {
+    let addresses = session.rtnl(&Place::Host)?.interface_addresses();
+    let addresses = addresses.map_err(|e| e.to_string())?;
+    let (mut objects, mut uplink) = (Objects::default(), None);
+    for (index, net) in &addresses {
+        let is_uplink = uplink.is_none() && Some(net.addr()) == local;
+        if (is_uplink || is_ours(net.addr()))
+            && let Some(view) = session.link_at(&Place::Host, *index)?
+        {
+            let link = objects.links.entry(view.name.clone()).or_default();
+            link.addresses.extend(is_ours(net.addr()).then_some(net));
+            if is_uplink {
+                let prefixes = { addresses.iter() }
+                    .filter(|(at, net)| at == index && net.prefix_len() < net.max_prefix_len())
+                    .map(|(_, net)| net.trunc());
+                let (name, prefixes) = (view.name, prefixes.collect());
+                uplink = Some(Uplink { name, prefixes });
+            }
         }
     }
+    objects.routes = session.routes(&Place::Host, PROTOCOL)?;
+    Ok((objects, uplink))
+}
+
+/// Whether [`link_local`] generated an address.
+fn is_ours(address: IpAddr) -> bool {
+    let IpAddr::V6(address) = address else {
+        return false;
+    };
+    let [.., a, b, c, d] = address.octets();
+    link_local([a, b, c, d].into()) == address
 }

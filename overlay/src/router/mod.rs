@@ -19,11 +19,12 @@ mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_netns::Netns;
+use weft_netns::engine;
 use weft_netns::nft::OwnedTable;
-use weft_netns::rtnl::Rtnl;
 
 use crate::ApplyError;
 
@@ -78,23 +79,22 @@ impl Router {
     /// Makes the calling thread's network namespace match `spec`. Blocks for some milliseconds.
     ///
     /// # Errors
-    /// The first failed change; the remaining ones were attempted.
+    /// The first failed change. A failed route does not prevent the others.
     pub fn reconcile(&mut self, spec: &RouterSpec) -> Result<RouterReport, ApplyError> {
         // The filter comes first, so that no packet passes unfiltered.
         let fenced = self.fence(spec)?;
         let failed = |reason: String| ApplyError::new("route to other nodes' endpoints", reason);
         let host = Netns::current().map_err(|e| failed(e.to_string()))?;
-        let mut rtnl = Rtnl::open(&host).map_err(failed)?;
-        // Without strict checking the kernel also returns unrelated routes, which are skipped.
-        let _ = rtnl.strict();
-        let observed = kernel::observe(&mut rtnl, spec.local);
-        let observed = observed.map_err(|e| failed(e.to_string()))?;
-        let plan = plan::plan(spec, &observed);
-        kernel::apply(&mut rtnl, &plan.ops).map_err(failed)?;
-        Ok(RouterReport {
-            ops: fenced + plan.ops.len(),
-            apart: plan.apart,
-        })
+        let apart = BTreeSet::new();
+        let mut routes = kernel::Routes { spec, apart };
+        let outcome = crate::kernel::run(&Arc::new(host), None, |session| {
+            engine::reconcile(session, &mut routes, usize::MAX)
+        });
+        let report = RouterReport {
+            ops: fenced + outcome.done,
+            apart: routes.apart,
+        };
+        { outcome.failed }.map_or(Ok(report), |error| Err(failed(error.to_string())))
     }
 
     /// Applies the packet filter of `spec` only; call this before the interfaces exist. Returns the number of

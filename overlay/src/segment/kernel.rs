@@ -1,181 +1,210 @@
-//! Reads and changes the kernel's state over netlink.
+//! Reads and changes the kernel's state of segments.
 
-mod apply;
-mod observe;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use std::path::Path;
+use libc::{EAFNOSUPPORT, EOPNOTSUPP};
+use netlink_packet_route::link::InfoKind;
+use weft_netns::engine::{
+    self, Kind, Link, LinkView, Objects, Place, Reconciler, Session, Step, Unavailable, requests,
+};
+use weft_netns::{EntryState, Netns};
 
-use libc::{EAFNOSUPPORT, EBUSY, EEXIST, EINVAL, EOPNOTSUPP};
-use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::{InfoData, InfoIpVlan, InfoKind, InfoMacVlan, InfoVlan};
-use rtnetlink::{LinkMessageBuilder, LinkUnspec};
-use weft_netns::Netns;
-use weft_netns::rtnl::{Rtnl, RtnlError, RtnlRequest};
-
-use super::plan::{parent_fault, plan};
+use super::plan::{self, ObservedSegment, Parent};
 use super::{SegmentDevice, SegmentSpec};
-use crate::kernel::execute::apply;
-use crate::kernel::session::Session;
-use crate::kernel::{missing_option, note_endpoints};
-use crate::op::InterfaceNamespace;
-use crate::plan::names;
+use crate::kernel::{self, read};
+use crate::plan::{endpoint_faults, names};
+use crate::spec::LocalEndpoint;
 use crate::{ApplyError, ReconcileReport};
-
-/// Attempts to reconcile a network after a failure, as for a sandbox.
-const ROUNDS: usize = 2;
 
 /// Makes one network's state in the kernel match its spec, or removes it. Blocks.
 pub(super) fn reconcile(
-    host: &Netns,
+    host: &Arc<Netns>,
     dir: &Path,
-    network: &str,
+    id: &str,
     spec: Option<&SegmentSpec>,
 ) -> ReconcileReport {
-    let mut report = ReconcileReport::default();
-    if let Err(error) = rounds(host, dir, network, spec, &mut report) {
-        report.failed.insert(network.to_owned(), error);
+    let mut segment = Segment {
+        path: dir.join(id),
+        id,
+        spec,
+        observed: None,
+    };
+    let mut outcome = kernel::run(host, kernel::id_fault(id), |session| {
+        engine::reconcile(session, &mut segment, usize::MAX)
+    });
+    if let Some((spec, observed)) = spec.zip(segment.observed.as_ref())
+        && let Some(reason) = observed.parent.fault()
+    {
+        outcome.failed = Some(ApplyError::new(&spec.parent, reason));
     }
-    report
-}
-
-fn rounds(
-    host: &Netns,
-    dir: &Path,
-    network: &str,
-    spec: Option<&SegmentSpec>,
-    report: &mut ReconcileReport,
-) -> Result<(), ApplyError> {
-    let mut session = SegmentSession::open(host, dir, network)?;
-    let mut trouble = None;
-    for _ in 0..ROUNDS {
-        let observed = session.observe(spec)?;
-        if let Some(spec) = spec {
-            let namespaces = observed.endpoints.iter();
-            let namespaces = namespaces.map(|(id, seen)| (id, &seen.namespace));
-            note_endpoints(&spec.locals, namespaces, report);
-        }
-        let applied = apply(&mut session, &plan(network, spec, &observed));
-        report.ops += applied.done;
-        let again = !applied.is_complete();
-        let fault = spec.and_then(|spec| Some((spec, parent_fault(&observed.parent)?)));
-        let fault = fault.map(|(spec, reason)| ApplyError::new(&spec.parent, reason));
-        trouble = fault.or(applied.failed);
-        for (endpoint, why) in applied.endpoints {
-            report.endpoints_failed.entry(endpoint).or_insert(why);
-        }
-        if !again {
-            break;
-        }
-    }
-    trouble.map_or(Ok(()), Err)
+    let observed = segment.observed.unwrap_or_default();
+    kernel::report(id, outcome, observed.unavailable)
 }
 
 /// See [`fault`](super::fault).
-pub(super) fn fault(parent: &str, device: SegmentDevice, tagged: bool) -> Option<String> {
-    let look = || {
+pub(super) fn fault(name: &str, device: SegmentDevice, tagged: bool) -> Option<String> {
+    let check = || {
         let host = Netns::current().map_err(|e| e.to_string())?;
-        let mut rtnl = Rtnl::open(&host)?;
-        let seen = observe::parent(&mut rtnl, parent).map_err(|e| e.to_string())?;
-        Ok((rtnl, seen))
-    };
-    let (mut rtnl, parent) = match look() {
-        Ok(found) => found,
-        Err(error) => return Some(error),
-    };
-    parent_fault(&parent).or_else(|| {
-        // Without a parent, no device is created. A kernel that lacks the device kind reports that first.
-        let mut missing = |link: LinkMessageBuilder<LinkUnspec>| {
-            let message = RouteNetlinkMessage::NewLink(link.build());
-            let error = rtnl.change(&RtnlRequest::create(message)).err()?;
-            matches!(error.errno(), Some(EOPNOTSUPP | EAFNOSUPPORT)).then_some(error)
-        };
-        let vlan = tagged.then(|| missing(create_vlan(PROBE, 1))).flatten();
-        let vlan = vlan.map(|error| explain_vlan(&error));
-        vlan.or_else(|| Some(explain(&missing(create(device, PROBE))?, device)))
-    })
-}
-
-const PROBE: &str = "wfprobe";
-
-/// Builds a VLAN device without a parent.
-fn create_vlan(name: &str, id: u16) -> LinkMessageBuilder<LinkUnspec> {
-    let builder = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Vlan);
-    let data = InfoData::Vlan(vec![InfoVlan::Id(id)]);
-    builder.set_info_data(data).name(name)
-}
-
-fn explain_vlan(error: &RtnlError) -> String {
-    match error.errno() {
-        Some(EOPNOTSUPP | EAFNOSUPPORT) => missing_option("CONFIG_VLAN_8021Q"),
-        Some(EEXIST) => format!(
-            "{error}: another interface of this host already uses that VLAN; keep it, and use \
-             --driver macvlan with --opt parent= and its name"
-        ),
-        _ => error.to_string(),
-    }
-}
-
-/// Builds a device without a parent and a namespace.
-fn create(device: SegmentDevice, ifname: &str) -> LinkMessageBuilder<LinkUnspec> {
-    let (kind, data) = match device {
-        SegmentDevice::Macvlan(mode) => (
-            InfoKind::MacVlan,
-            InfoData::MacVlan(vec![InfoMacVlan::Mode(mode)]),
-        ),
-        SegmentDevice::Ipvlan(mode) => (
-            InfoKind::IpVlan,
-            InfoData::IpVlan(vec![InfoIpVlan::Mode(mode)]),
-        ),
-    };
-    let builder = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(kind);
-    builder.set_info_data(data).name(ifname)
-}
-
-/// Describes a failed device creation, with its remedy.
-fn explain(error: &RtnlError, device: SegmentDevice) -> String {
-    match error.errno() {
-        Some(EOPNOTSUPP | EAFNOSUPPORT) => missing_option(device.option()),
-        Some(EBUSY) => format!(
-            "{error}: the parent is already in use by another kind of device, such as a bridge, a \
-             bond, or {}",
-            match device {
-                SegmentDevice::Macvlan(_) => "ipvlan",
-                SegmentDevice::Ipvlan(_) => "macvlan",
+        let mut session = Session::new(Arc::new(host))?;
+        parent(&mut session, name)?.0.fault().map_or(Ok(()), Err)?;
+        let (parent, id, group) = (String::new, 1, 0);
+        let vlan = tagged.then(|| Kind::Vlan {
+            parent: parent(),
+            id,
+        });
+        let parent = parent();
+        for kind in vlan.into_iter().chain([Kind::Segment {
+            parent,
+            device,
+            group,
+        }]) {
+            // Without a parent, no device is created. A kernel that lacks the driver reports that first.
+            let link = Link::new(kind, []);
+            let request = requests::create("wfprobe", &link, &[]);
+            if let Err(error) = session.rtnl(&Place::Host)?.change(&request)
+                && matches!(error.errno(), Some(EOPNOTSUPP | EAFNOSUPPORT))
+            {
+                return Err(requests::explain(&link.kind, &error));
             }
-        ),
-        Some(EINVAL) if matches!(device, SegmentDevice::Macvlan(_)) => {
-            format!(
-                "{error}: an interface in mode passthru cannot share its parent with other \
-                 interfaces"
-            )
         }
-        _ => error.to_string(),
+        Ok(())
+    };
+    check().err()
+}
+
+/// Reconciliation of one network.
+struct Segment<'a> {
+    /// File of the namespace that holds the ids of the containers' namespaces.
+    path: PathBuf,
+    id: &'a str,
+    spec: Option<&'a SegmentSpec>,
+    /// Result of the last reading.
+    observed: Option<ObservedSegment>,
+}
+
+impl Reconciler for Segment<'_> {
+    type Custom = Infallible;
+
+    fn plan(&mut self, session: &mut Session) -> Result<Vec<Step<Infallible>>, ApplyError> {
+        let observed = self.read(session);
+        let observed = observed.map_err(|reason| ApplyError::new("read the network", reason))?;
+        let wanted = plan::objects(self.id, self.spec, &observed);
+        let ops = engine::plan(&wanted, &self.observed.insert(observed).state);
+        Ok(ops.into_iter().map(Step::Engine).collect())
     }
 }
 
-/// Open sockets and namespaces while one network is reconciled.
-struct SegmentSession<'a> {
-    /// The network's own namespace holds the ids of its containers' namespaces.
-    shared: Session<'a>,
-    /// Group of the network's links.
-    group: u32,
-    /// Name of the network's VLAN device.
-    vlan: String,
-}
+/// Interfaces of endpoints, each by the id of its namespace and its index.
+type Attached = BTreeSet<(i32, u32)>;
 
-impl<'a> SegmentSession<'a> {
-    fn open(host: &'a Netns, dir: &Path, network: &str) -> Result<Self, ApplyError> {
-        let failed = |reason| ApplyError::new("open the network", reason);
-        if !names::is_id(network) {
-            return Err(failed(format!("invalid network id `{network}`")));
+impl Segment<'_> {
+    fn read(&self, session: &mut Session) -> Result<ObservedSegment, String> {
+        let mut observed = ObservedSegment::default();
+        observed.state.namespace = session.open_own(&self.path)?;
+        let is_open = observed.state.namespace == EntryState::Namespace;
+        let mut vlan = session.link(&Place::Host, &names::vlan(self.id))?;
+        let mut attached = Attached::new();
+        if let Some(spec) = self.spec {
+            let mut lower;
+            (observed.parent, lower) = parent(session, &spec.parent)?;
+            if let Some(kind) = plan::vlan_kind(spec) {
+                let is_right = |view: &&mut LinkView| view.vlan == spec.vlan && view.peer == lower;
+                lower = vlan.as_mut().filter(is_right).map(|view| {
+                    view.link.kind = kind;
+                    view.index
+                });
+            }
+            let faults = endpoint_faults(&spec.locals);
+            for (id, local) in &spec.locals {
+                let place = Place::Container(id.clone());
+                let wanted = (spec, lower, is_open);
+                let read = read::open(session, &place, &local.netns, faults.get(id))
+                    .and_then(|()| self.container(session, (id, local), wanted, &mut attached));
+                match read {
+                    Ok(objects) => *observed.state.at(place) = objects,
+                    Err(why) => drop(observed.unavailable.insert(id.clone(), why)),
+                }
+            }
         }
-        // The containers' interfaces have no other end.
-        let port = |_: &InterfaceNamespace| String::new();
-        let shared = Session::open(host, dir.join(network), "the network", port);
-        Ok(Self {
-            shared: shared.map_err(failed)?,
-            group: names::group(network),
-            vlan: names::vlan(network),
+        let host = observed.state.at(Place::Host);
+        host.links.extend(vlan.map(|view| (view.name, view.link)));
+        if is_open {
+            for number in session.numbered()? {
+                let strays = self.strays(session, number, &attached);
+                *observed.state.at(Place::Numbered(number)) = strays;
+            }
+        }
+        Ok(observed)
+    }
+
+    /// Reads an endpoint's container, and adds its interface to `attached`. `lower` is the index of the link below the
+    /// interfaces; `is_open` means that the network's namespace exists.
+    fn container(
+        &self,
+        session: &mut Session,
+        (id, local): (&str, &LocalEndpoint),
+        (spec, lower, is_open): (&SegmentSpec, Option<u32>, bool),
+        attached: &mut Attached,
+    ) -> Result<Objects, Unavailable> {
+        let place = &Place::Container(id.to_owned());
+        let number = is_open.then(|| session.namespace_id(&Place::Own, place));
+        let number = number.transpose()?.flatten();
+        let holder = session.link(place, &local.ifname)?;
+        let host = session.namespace_id(place, &Place::Host)?;
+        let (group, alias) = (names::group(self.id), names::alias(id));
+        // Kernels before 6.2 do not report the parent's namespace for ipvlan devices.
+        let is_ours = |view: &LinkView| {
+            (view.group, view.device) == (group, Some(spec.device))
+                && (view.peer.is_none() || view.peer == lower)
+                && (view.other_namespace.is_none() || view.other_namespace == host)
+                && view.link.alias().is_none_or(|found| found == alias)
+        };
+        let ours = match holder {
+            Some(view) if is_ours(&view) => Some((view, plan::interface_kind(self.id, spec))),
+            // It belongs to this network, and is removed as a stray.
+            Some(view) if view.group == group && number.is_some() => None,
+            Some(_) => return Err(read::endpoint_taken(local)),
+            None => None,
+        };
+        attached.extend(number.zip(ours.as_ref().map(|(view, _)| view.index)));
+        Ok(Objects {
+            is_numbered: number.is_some(),
+            ..read::container(session, place, local, ours)?
         })
     }
+
+    /// Reads the network's interfaces in a namespace that belong to no endpoint.
+    fn strays(&self, session: &mut Session, number: i32, attached: &Attached) -> Objects {
+        let links = session.links(&Place::Numbered(number));
+        // The namespace is ending, or this process may not access it.
+        let links = links.inspect_err(|error| tracing::debug!(number, error, "cannot read links"));
+        let strays = links.unwrap_or_default().into_iter().filter(|view| {
+            matches!(view.driver, Some(InfoKind::MacVlan | InfoKind::IpVlan))
+                && view.group == names::group(self.id)
+                && !attached.contains(&(number, view.index))
+        });
+        Objects {
+            links: strays.map(|view| (view.name, view.link)).collect(),
+            ..Objects::default()
+        }
+    }
+}
+
+/// Reads the state and index of a host interface.
+fn parent(session: &mut Session, name: &str) -> Result<(Parent, Option<u32>), String> {
+    let Some(view) = session.link(&Place::Host, name)? else {
+        return Ok((Parent::Missing, None));
+    };
+    let controller = view.controller.map(|at| session.link_at(&Place::Host, at));
+    let parent = match controller.transpose()?.flatten() {
+        // Membership in a VRF does not restrict an interface.
+        Some(other) if other.driver != Some(InfoKind::Vrf) => Parent::PortOf(other.name),
+        _ => Parent::Here {
+            mtu: view.link.mtu().unwrap_or_default(),
+        },
+    };
+    Ok((parent, Some(view.index)))
 }

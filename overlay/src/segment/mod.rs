@@ -14,8 +14,6 @@
 //! the namespace alive. A link's group identifies its network.
 
 mod kernel;
-mod observed;
-mod op;
 mod plan;
 mod spec;
 
@@ -27,7 +25,8 @@ use std::sync::Arc;
 use weft_netns::Netns;
 
 pub use netlink_packet_route::link::{IpVlanMode, MacVlanMode};
-pub use spec::{SegmentDevice, SegmentSpec, SegmentsSpec};
+pub use spec::{SegmentSpec, SegmentsSpec};
+pub use weft_netns::engine::SegmentDevice;
 
 use crate::{OpenError, ReconcileReport, ReconcileScope, blocking};
 

@@ -1,208 +1,127 @@
-//! Computes the operations that turn the observed state of a segment into the desired one.
+//! Describes the kernel objects of a segment.
 #![deny(clippy::disallowed_methods, reason = "planners are pure")]
-
-use weft_netns::EntryState;
-
-use super::observed::{ObservedAttachment, ObservedSegment, ObservedVlan, Parent};
-use super::op::SegmentOp;
-use super::spec::SegmentSpec;
-use crate::observed::{ContainerInterface, EndpointNamespace, LinkAttributes};
-use crate::op::{InnerChange, LinkChange, NetworkOp};
-use crate::plan::{Shape, endpoint_faults, inner_changes, link_change, missing_namespace, names};
-use crate::spec::LocalEndpoint;
-
-/// Returns the operations that make a segment match its spec, in an applicable order; none if it already
-/// does. Without a spec the whole segment is removed.
-///
-/// Pure. Applied to the observed state, the operations lead to a state that needs no further ones. Endpoints
-/// that cannot be attached are skipped. So are endpoints without an interface while the parent is unusable
-/// (see [`parent_fault`]).
-pub(super) fn plan(
-    network: &str,
-    spec: Option<&SegmentSpec>,
-    observed: &ObservedSegment,
-) -> Vec<SegmentOp> {
-    let strays = observed.strays.iter().cloned();
-    let mut ops: Vec<SegmentOp> = strays.map(SegmentOp::Remove).collect();
-    let Some(spec) = spec else {
-        let name = names::vlan(network);
-        ops.extend({ observed.vlan.iter() }.map(|_| SegmentOp::RemoveVlan { name: name.clone() }));
-        let there = observed.namespace != EntryState::Absent;
-        ops.extend(there.then_some(SegmentOp::Shared(NetworkOp::DeleteNamespace)));
-        return ops;
-    };
-    ops.extend(
-        missing_namespace(observed.namespace)
-            .into_iter()
-            .map(SegmentOp::Shared),
-    );
-    vlan(&mut ops, network, spec, observed);
-    let parent = match spec.vlan {
-        Some(_) => names::vlan(network),
-        None => spec.parent.clone(),
-    };
-    let faults = endpoint_faults(&spec.locals);
-    let locals = spec.locals.iter();
-    for (id, local) in locals.filter(|(id, _)| !faults.contains_key(*id)) {
-        if let Some(seen) = observed.endpoints.get(id) {
-            endpoint(
-                &mut ops,
-                (id, local),
-                spec,
-                (&parent, &observed.parent),
-                seen,
-            );
-        }
-    }
-    ops
-}
-
-/// Creates or replaces the VLAN device of the network.
-fn vlan(ops: &mut Vec<SegmentOp>, network: &str, spec: &SegmentSpec, observed: &ObservedSegment) {
-    let name = || names::vlan(network);
-    let right = |vlan: &&ObservedVlan| vlan.on_parent && Some(vlan.id) == spec.vlan;
-    let there = observed.vlan.as_ref().filter(right);
-    if observed.vlan.is_some() && there.is_none() {
-        ops.push(SegmentOp::RemoveVlan { name: name() });
-    }
-    let (Some(id), Parent::Here { mtu }) = (spec.vlan, &observed.parent) else {
-        return;
-    };
-    let fresh = LinkAttributes::new(*mtu);
-    let link = there.map_or(&fresh, |vlan| &vlan.link);
-    if there.is_none() {
-        ops.push(SegmentOp::CreateVlan {
-            name: name(),
-            parent: spec.parent.clone(),
-            id,
-        });
-    }
-    let change = link_change(*mtu, Some(names::alias(network)), link);
-    if change != LinkChange::default() {
-        let name = name();
-        ops.push(SegmentOp::SetVlan { name, change });
-    }
-}
-
-/// Returns the reason why a parent is unusable, if it is: one line without the parent's name.
-pub(super) fn parent_fault(parent: &Parent) -> Option<String> {
-    match parent {
-        Parent::Here { .. } => None,
-        Parent::Missing => Some(
-            "there is no such interface on this node; attach on nodes that have it, or create the \
-             network with --opt parent=INTERFACE that all nodes have"
-                .to_owned(),
-        ),
-        Parent::PortOf(other) => Some(format!(
-            "it is a port of {other} on this node; use --opt parent={other}"
-        )),
-    }
-}
-
-fn endpoint(
-    ops: &mut Vec<SegmentOp>,
-    (id, local): (&str, &LocalEndpoint),
-    spec: &SegmentSpec,
-    (name, parent): (&str, &Parent),
-    seen: &ObservedAttachment,
-) {
-    let EndpointNamespace::Here {
-        loopback_up,
-        taken: false,
-    } = seen.namespace
-    else {
-        return;
-    };
-    let endpoint = || id.to_owned();
-    let mtu = match parent {
-        Parent::Here { mtu } => spec.mtu.min(*mtu),
-        // Existing interfaces keep their MTU.
-        _ => seen.interface.as_ref().map_or(spec.mtu, |inner| inner.mtu),
-    };
-    let own_mac = spec.device.has_mac().then_some(local.mac);
-    let fresh = ContainerInterface::new(&local.ifname, own_mac.unwrap_or_default(), mtu);
-    if !seen.numbered {
-        let endpoint = endpoint();
-        ops.push(SegmentOp::Number { endpoint });
-    }
-    let inner = match (&seen.interface, parent) {
-        (Some(inner), _) => inner,
-        (None, Parent::Here { .. }) => {
-            ops.push(SegmentOp::Create {
-                endpoint: endpoint(),
-                parent: name.to_owned(),
-                device: spec.device,
-                ifname: local.ifname.clone(),
-                mac: own_mac,
-                mtu,
-            });
-            &fresh
-        }
-        (None, _) => return,
-    };
-    if !inner.up {
-        ops.push(SegmentOp::Settle {
-            endpoint: endpoint(),
-            ifname: local.ifname.clone(),
-        });
-    }
-    if !loopback_up {
-        let endpoint = endpoint();
-        ops.push(SegmentOp::Shared(NetworkOp::RaiseLoopback { endpoint }));
-    }
-    let shape = Shape {
-        mac: own_mac.unwrap_or(inner.mac),
-        mtu,
-        // Inherited from the parent.
-        gso_max_segs: inner.gso_max_segs,
-        gso_max_size: inner.gso_max_size,
-        apart: false,
-        plain_link_local: false,
-    };
-    let changes = inner_changes(id, local, &shape, inner);
-    ops.extend(raised_late(changes).into_iter().map(SegmentOp::Shared));
-}
-
-/// Sets an interface up after it has its addresses, because that is when it announces them. Routes need an
-/// interface that is up.
-fn raised_late(mut changes: Vec<NetworkOp>) -> Vec<NetworkOp> {
-    let Some(NetworkOp::SetInner {
-        place,
-        ifname,
-        change,
-    }) = changes.first_mut()
-    else {
-        return changes;
-    };
-    if std::mem::take(&mut change.raise) {
-        let raise = NetworkOp::SetInner {
-            place: place.clone(),
-            ifname: ifname.clone(),
-            change: InnerChange {
-                raise: true,
-                ..InnerChange::default()
-            },
-        };
-        let is_address = |change: &NetworkOp| {
-            matches!(
-                change,
-                NetworkOp::SetInner { .. }
-                    | NetworkOp::AddAddress { .. }
-                    | NetworkOp::RemoveAddress { .. }
-            )
-        };
-        let nothing = *change == InnerChange::default();
-        let at = changes
-            .iter()
-            .take_while(|change| is_address(change))
-            .count();
-        changes.insert(at, raise);
-        if nothing {
-            changes.remove(0);
-        }
-    }
-    changes
-}
 
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeMap;
+
+use weft_netns::EntryState;
+use weft_netns::engine::{Kind, Link, Objects, Place, Setting, State, Unavailable};
+
+use super::spec::SegmentSpec;
+use crate::plan::{interface, names, sandbox};
+use crate::spec::LocalEndpoint;
+
+/// Observed state of one segment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ObservedSegment {
+    /// The network's objects. Its interfaces that belong to no endpoint are in [`Place::Numbered`].
+    pub(super) state: State,
+    /// Endpoints that cannot be attached, by id.
+    pub(super) unavailable: BTreeMap<String, Unavailable>,
+    /// The host's interface.
+    pub(super) parent: Parent,
+}
+
+/// The host's interface on a segment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Parent {
+    /// The interface does not exist.
+    #[default]
+    Missing,
+    /// The interface is a port of the named device, such as a bridge or bond.
+    PortOf(String),
+    /// The interface is usable.
+    Here {
+        /// MTU in bytes.
+        mtu: u32,
+    },
+}
+
+impl Parent {
+    /// Returns the reason why the interface is unusable, if it is: one line without its name.
+    pub(super) fn fault(&self) -> Option<String> {
+        match self {
+            Self::Here { .. } => None,
+            Self::Missing => Some(
+                "there is no such interface on this node; attach on nodes that have it, or create \
+                 the network with --opt parent=INTERFACE that all nodes have"
+                    .to_owned(),
+            ),
+            Self::PortOf(other) => Some(format!(
+                "it is a port of {other} on this node; use --opt parent={other}"
+            )),
+        }
+    }
+}
+
+/// Returns the objects of a segment; none without a spec. While the parent is unusable, existing interfaces stay and
+/// no new ones are created.
+pub(super) fn objects(id: &str, spec: Option<&SegmentSpec>, observed: &ObservedSegment) -> State {
+    let mut state = observed.state.emptied();
+    let Some(spec) = spec else {
+        return state;
+    };
+    state.namespace = EntryState::Namespace;
+    let name = names::vlan(id);
+    let vlan = vlan(id, spec, observed).map(|link| (name, link));
+    state.at(Place::Host).links.extend(vlan);
+    for (endpoint, local) in &spec.locals {
+        let place = Place::Container(endpoint.clone());
+        if let Some(objects) = state.places.get_mut(&place) {
+            let present = observed.state.link(&place, &local.ifname);
+            let link = link(id, spec, local, (&observed.parent, present));
+            let wanted = link.map(|link| interface::objects(endpoint, local, link));
+            *objects = Objects {
+                is_numbered: true,
+                ..wanted.unwrap_or_default()
+            };
+        }
+    }
+    state
+}
+
+/// Returns the kind of the network's VLAN device, if it has one.
+pub(super) fn vlan_kind(spec: &SegmentSpec) -> Option<Kind> {
+    let parent = spec.parent.clone();
+    spec.vlan.map(|id| Kind::Vlan { parent, id })
+}
+
+/// Returns the kind of the endpoints' interfaces.
+pub(super) fn interface_kind(id: &str, spec: &SegmentSpec) -> Kind {
+    Kind::Segment {
+        parent: spec.vlan.map_or(spec.parent.clone(), |_| names::vlan(id)),
+        device: spec.device,
+        group: names::group(id),
+    }
+}
+
+fn vlan(id: &str, spec: &SegmentSpec, observed: &ObservedSegment) -> Option<Link> {
+    let kind = vlan_kind(spec)?;
+    let Parent::Here { mtu } = observed.parent else {
+        let present = observed.state.link(&Place::Host, &names::vlan(id))?;
+        return (present.kind == kind).then(|| present.unchanged());
+    };
+    let mut link = sandbox::quiet(kind, mtu);
+    link.settings.insert(Setting::Alias(names::alias(id)));
+    Some(link)
+}
+
+fn link(
+    id: &str,
+    spec: &SegmentSpec,
+    local: &LocalEndpoint,
+    (parent, present): (&Parent, Option<&Link>),
+) -> Option<Link> {
+    let mtu = match parent {
+        Parent::Here { mtu } => spec.mtu.min(*mtu),
+        _ => present?.mtu()?,
+    };
+    let mac = spec.device.has_mac().then_some(Setting::Mac(local.mac));
+    // Neighbours may have cached its addresses with another MAC address.
+    let is_up = present.is_some_and(|link| link.has(&Setting::Up));
+    let announces = (!is_up).then_some(Setting::Announces);
+    let settings = [Setting::Mtu(mtu)].into_iter().chain(mac).chain(announces);
+    Some(Link::new(interface_kind(id, spec), settings))
+}

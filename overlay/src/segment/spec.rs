@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use super::{IpVlanMode, MacVlanMode};
+use super::SegmentDevice;
 use crate::spec::LocalEndpoint;
 
 /// Desired state of all segments with endpoints on this node, by network id. Complete: kernel objects with
@@ -21,36 +21,4 @@ pub struct SegmentSpec {
     /// Endpoints on this node, by endpoint id. Their MAC address only matters if the device [has its
     /// own](SegmentDevice::has_mac).
     pub locals: BTreeMap<String, LocalEndpoint>,
-}
-
-/// Kind of interface on top of a parent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SegmentDevice {
-    /// Has its own MAC address in all modes except `passthru`.
-    Macvlan(MacVlanMode),
-    /// Shares the parent's MAC address.
-    Ipvlan(IpVlanMode),
-}
-
-impl SegmentDevice {
-    /// Whether the interface has its own MAC address instead of the parent's.
-    pub fn has_mac(self) -> bool {
-        matches!(self, Self::Macvlan(mode) if mode != MacVlanMode::Passthrough)
-    }
-
-    /// Returns the kind as `ip link` names it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Macvlan(_) => "macvlan",
-            Self::Ipvlan(_) => "ipvlan",
-        }
-    }
-
-    /// Returns the kernel's build option.
-    pub fn option(self) -> &'static str {
-        match self {
-            Self::Macvlan(_) => "CONFIG_MACVLAN",
-            Self::Ipvlan(_) => "CONFIG_IPVLAN",
-        }
-    }
 }

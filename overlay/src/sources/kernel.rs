@@ -144,11 +144,6 @@ pub(crate) fn open(netns: &Netns) -> Result<OwnedTable, String> {
     open_table(netns).map_err(text)
 }
 
-/// As [`open`], in the calling thread's namespace.
-pub(crate) fn open_here() -> Result<OwnedTable, String> {
-    OwnedTable::open(TABLE).map(shared).map_err(text)
-}
-
 fn open_table(netns: &Netns) -> Result<OwnedTable, TableError> {
     OwnedTable::open_in(netns, TABLE).map(shared)
 }

@@ -49,16 +49,16 @@ mod kernel;
 mod layout;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use weft_netns::nft::device_key;
 use weft_netns::octets;
 
 use crate::plan::names;
-use crate::spec::{LocalEndpoint, Mac, SandboxSpec};
+use crate::spec::{LocalEndpoint, SandboxSpec};
 
 pub use kernel::{ForgedFrames, forged};
-pub(crate) use kernel::{accepted, change, create, open, open_here, probe, read};
+pub(crate) use kernel::{accepted, change, create, open, probe, read};
 
 /// Name of the table.
 pub const TABLE: &str = "weft-sources";
@@ -105,7 +105,7 @@ pub(crate) fn sources(spec: &SandboxSpec) -> Sources {
         let own = containers.get(&container(local)).into_iter().flatten();
         // A container with several interfaces on the network may respond through the first, regardless of the
         // destination address.
-        for address in own.copied().chain([link_local(local.mac).into()]) {
+        for address in own.copied().chain([local.mac.link_local().into()]) {
             let set = match address {
                 IpAddr::V4(_) => SourceSet::Addresses4,
                 IpAddr::V6(_) => SourceSet::Addresses6,
@@ -119,22 +119,4 @@ pub(crate) fn sources(spec: &SandboxSpec) -> Sources {
         sources.insert((SourceSet::Senders, port));
     }
     sources
-}
-
-/// Returns the link-local address that the kernel derives from a MAC address (RFC 4291 appendix A).
-pub(crate) fn link_local(Mac([a, b, c, d, e, f]): Mac) -> Ipv6Addr {
-    const UNIVERSAL: u8 = 0x02;
-    let interface = [a ^ UNIVERSAL, b, c, 0xff, 0xfe, d, e, f];
-    Ipv6Addr::from_bits(0xfe80 << 112 | u128::from(u64::from_be_bytes(interface)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn link_local_address_derives_from_mac() {
-        let address = link_local(Mac([0x02, 0x42, 10, 0, 1, 2]));
-        assert_eq!(address.to_string(), "fe80::42:aff:fe00:102");
-    }
 }

@@ -25,13 +25,6 @@ impl RtnlRequest {
         Self::ensure(RouteNetlinkMessage::NewAddress(addition(index, address)))
     }
 
-    /// As [`add_address`](Self::add_address), for an address that the kernel never selects as a source.
-    pub fn add_local_address(index: u32, address: IpNet) -> Self {
-        let mut message = addition(index, address);
-        message.header.scope = AddressScope::Host;
-        Self::ensure(RouteNetlinkMessage::NewAddress(message))
-    }
-
     /// Removes an address from an interface, if it has it.
     pub fn remove_address(index: u32, address: IpNet) -> Self {
         let message = RouteNetlinkMessage::DelAddress(message(index, address));
@@ -54,6 +47,10 @@ fn message(index: u32, address: IpNet) -> AddressMessage {
 fn addition(index: u32, address: IpNet) -> AddressMessage {
     const POINT_TO_POINT: u8 = 31;
     let mut message = message(index, address);
+    // The kernel never selects an address of this scope as a source.
+    if address.addr().is_loopback() {
+        message.header.scope = AddressScope::Host;
+    }
     message.attributes.extend(match address {
         IpNet::V4(net) if net.prefix_len() < POINT_TO_POINT => {
             Some(AddressAttribute::Broadcast(net.broadcast()))
@@ -78,4 +75,9 @@ pub fn interface_address(message: &AddressMessage) -> Option<IpNet> {
         }
     }
     IpNet::new(found?, message.header.prefix_len).ok()
+}
+
+/// Whether this is an IPv6 link-local address, which the kernel usually generates itself.
+pub fn is_link_local(address: &IpNet) -> bool {
+    matches!(address, IpNet::V6(net) if net.addr().is_unicast_link_local())
 }

@@ -1,10 +1,13 @@
-//! Addresses, routes and routing rules as plain values: conversion from and to netlink messages, and the changes
-//! from observed to desired ones.
+//! Addresses, routes, routing rules and table entries as plain values, converted from and to netlink messages.
 
 mod address;
+mod entry;
+mod mac;
 mod route;
 mod rule;
 
-pub use address::interface_address;
-pub use route::{Route, RouteChanges, RouteKind, route_address};
+pub use address::{interface_address, is_link_local};
+pub use entry::{Entry, Forward};
+pub use mac::Mac;
+pub use route::{MAIN_TABLE, Route, RouteKind, route_address};
 pub use rule::{RoutingRule, RuleAction, RuleSelector};

@@ -1,18 +1,23 @@
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteScope, RouteType, RouteVia,
+    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteVia,
 };
 
 use crate::Family;
 use crate::rtnl::{Rtnl, RtnlError};
 
+/// `RT_TABLE_MAIN`.
+pub const MAIN_TABLE: u32 = 254;
+
 /// Route. `Device` is the index of its interface, or the name where the interface may not exist yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route<Device> {
+    /// `rtm_protocol`, which identifies the owner.
+    pub protocol: u8,
     /// Routing table.
     pub table: u32,
     /// Destination prefix.
@@ -40,40 +45,6 @@ pub enum RouteKind {
     Local,
     /// They are dropped.
     Blackhole,
-}
-
-/// Changes from observed to desired routes, in order.
-#[derive(Debug)]
-pub struct RouteChanges<'a, Device> {
-    /// Duplicates to remove first. The kernel replaces the first route to a destination, so only one may remain.
-    pub surplus: Vec<&'a Route<Device>>,
-    /// Routes to set, each with whether it replaces another. Replacing in place means that a route is never
-    /// missing.
-    pub set: Vec<(&'a Route<Device>, bool)>,
-    /// Routes to remove last.
-    pub unwanted: Vec<&'a Route<Device>>,
-}
-
-impl<'a, Device: Ord> RouteChanges<'a, Device> {
-    /// Compares sets of routes.
-    pub fn new(wanted: &'a BTreeSet<Route<Device>>, there: &'a BTreeSet<Route<Device>>) -> Self {
-        let key = |route: &Route<Device>| (route.table, route.destination, route.metric);
-        let mut unwanted: BTreeMap<_, Vec<&Route<Device>>> = BTreeMap::new();
-        for route in there.difference(wanted) {
-            unwanted.entry(key(route)).or_default().push(route);
-        }
-        let (mut surplus, mut set) = (Vec::new(), Vec::new());
-        for route in wanted.difference(there) {
-            let replaced = unwanted.remove(&key(route)).unwrap_or_default();
-            surplus.extend(replaced.iter().skip(1));
-            set.push((route, !replaced.is_empty()));
-        }
-        Self {
-            surplus,
-            set,
-            unwanted: unwanted.into_values().flatten().collect(),
-        }
-    }
 }
 
 impl Route<u32> {
@@ -108,6 +79,7 @@ impl Route<u32> {
             }
         }
         Some(Self {
+            protocol: header.protocol.into(),
             table,
             destination: IpNet::new(destination, header.destination_prefix_length).ok()?,
             metric,
@@ -121,9 +93,30 @@ impl Route<u32> {
 }
 
 impl<Device> Route<Device> {
+    /// Returns a unicast route of the main table without next hop and interface.
+    pub fn new(protocol: u8, destination: IpNet, metric: u32) -> Self {
+        Self {
+            protocol,
+            table: MAIN_TABLE,
+            destination,
+            metric,
+            via: None,
+            device: None,
+            source: None,
+            kind: RouteKind::Unicast,
+            odd: false,
+        }
+    }
+
+    /// Returns the fields by which the kernel finds the route to replace.
+    pub(crate) fn key(&self) -> (u32, IpNet, u32) {
+        (self.table, self.destination, self.metric)
+    }
+
     /// Replaces the output interface.
     pub fn through<Other>(self, device: Option<Other>) -> Route<Other> {
         Route {
+            protocol: self.protocol,
             table: self.table,
             destination: self.destination,
             metric: self.metric,
@@ -135,12 +128,13 @@ impl<Device> Route<Device> {
         }
     }
 
-    /// Builds the message that adds the route. `device` is the index of its interface.
-    pub fn message(&self, protocol: u8, device: Option<u32>) -> RouteMessage {
+    /// Builds the message that adds the route. `device` is the index of its interface, whose prefixes need not
+    /// contain the next hop.
+    pub fn message(&self, device: Option<u32>) -> RouteMessage {
         let mut message = RouteMessage::default();
         message.header.address_family = Family::of(self.destination.addr()).into();
         message.header.destination_prefix_length = self.destination.prefix_len();
-        message.header.protocol = protocol.into();
+        message.header.protocol = self.protocol.into();
         message.header.kind = match self.kind {
             RouteKind::Unicast => RouteType::Unicast,
             RouteKind::Local => RouteType::Local,
@@ -148,6 +142,9 @@ impl<Device> Route<Device> {
         };
         if self.kind == RouteKind::Unicast && self.via.is_none() {
             message.header.scope = RouteScope::Link;
+        }
+        if self.via.is_some() && device.is_some() {
+            message.header.flags = RouteFlags::Onlink;
         }
         let destination = Some(self.destination).filter(|to| to.prefix_len() > 0);
         let destination = destination.map(|to| RouteAttribute::Destination(to.addr().into()));
@@ -171,19 +168,11 @@ impl<Device> Route<Device> {
         message
     }
 
-    /// As [`message`](Self::message), for a next hop that may be outside the interface's prefixes.
-    pub fn onlink_message(&self, protocol: u8, device: u32) -> RouteMessage {
-        let mut message = self.message(protocol, Some(device));
-        if self.via.is_some() {
-            message.header.flags = RouteFlags::Onlink;
-        }
-        message
-    }
-
     /// Builds the message that removes the route, even if it has other attributes. `device` is the index of its
     /// interface, if that is known.
-    pub fn removal(&self, protocol: u8, device: Option<u32>) -> RouteMessage {
-        let mut message = self.message(protocol, device);
+    pub fn removal(&self, device: Option<u32>) -> RouteMessage {
+        let mut message = self.message(device);
+        message.header.flags = RouteFlags::empty();
         message.header.kind = RouteType::Unspec;
         message.header.scope = RouteScope::NoWhere;
         message
@@ -215,6 +204,33 @@ impl Rtnl {
         // Without strict checking the kernel also returns other routes.
         messages.retain(|message| message.header.protocol == protocol.into());
         Ok(messages.iter().filter_map(Route::parse).collect())
+    }
+
+    /// Returns the routes of a table, each with the kernel's message.
+    pub(crate) fn routes_in(
+        &mut self,
+        table: u32,
+    ) -> Result<Vec<(Route<u32>, RouteMessage)>, RtnlError> {
+        let mut query = RouteMessage::default();
+        query.attributes.push(RouteAttribute::Table(table));
+        let messages = self.routes(&Family::ALL, &query)?.into_iter();
+        let routes = messages.filter_map(|message| Some((Route::parse(&message)?, message)));
+        Ok(routes.filter(|(route, _)| route.table == table).collect())
+    }
+
+    /// Returns the messages that remove the routes which router advertisements created on an interface.
+    pub(crate) fn advertised_routes(&mut self, index: u32) -> Result<Vec<RouteMessage>, RtnlError> {
+        let is_advertised = |message: &&RouteMessage| {
+            // Routes of on-link prefixes have the kernel's protocol number; only advertised ones expire.
+            let expires = { message.attributes.iter() }
+                .any(|found| matches!(found, RouteAttribute::CacheInfo(info) if info.expires != 0));
+            let protocol = message.header.protocol;
+            protocol == RouteProtocol::Ra || (protocol == RouteProtocol::Kernel && expires)
+        };
+        let messages = self.routes(&[Family::V6], &RouteMessage::default())?;
+        let routes = messages.iter().filter(is_advertised);
+        let routes = { routes.filter_map(Route::parse) }.filter(|it| it.device == Some(index));
+        Ok(routes.map(|route| route.removal(Some(index))).collect())
     }
 }
 

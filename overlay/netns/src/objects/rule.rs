@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -12,6 +13,8 @@ use crate::rtnl::{Rtnl, RtnlError};
 /// Policy routing rule (ip-rule(8)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoutingRule {
+    /// `FRA_PROTOCOL`, which identifies the owner.
+    pub protocol: u8,
     /// Address family.
     pub family: Family,
     /// Priority; the lowest is evaluated first.
@@ -20,7 +23,7 @@ pub struct RoutingRule {
     pub select: RuleSelector,
     /// Action for matching packets.
     pub action: RuleAction,
-    /// Whether the kernel's object has attributes that this type does not cover.
+    /// Whether the kernel's object has attributes that this type does not cover, or repeats another rule.
     pub odd: bool,
 }
 
@@ -69,6 +72,24 @@ pub enum RuleAction {
 const LOOPBACK: &str = "lo";
 
 impl RoutingRule {
+    /// Returns a rule without other attributes.
+    pub fn new(
+        protocol: u8,
+        family: Family,
+        priority: u32,
+        select: RuleSelector,
+        action: RuleAction,
+    ) -> Self {
+        Self {
+            protocol,
+            family,
+            priority,
+            select,
+            action,
+            odd: false,
+        }
+    }
+
     /// Parses a rule with a protocol number; returns `None` for other rules. Ignores unknown attributes,
     /// because newer kernels may add some to every rule.
     pub fn parse(message: &RuleMessage, protocol: u8) -> Option<Self> {
@@ -114,6 +135,7 @@ impl RoutingRule {
             other => RuleAction::Other(other.into()),
         };
         ours.then_some(Self {
+            protocol,
             family,
             priority,
             select: select.unwrap_or(RuleSelector::All),
@@ -124,11 +146,11 @@ impl RoutingRule {
 
     /// Builds the message that adds or removes the rule. The kernel deletes the first rule that matches the
     /// message; the protocol number restricts this to ours.
-    pub fn message(&self, protocol: u8) -> RuleMessage {
+    pub fn message(&self) -> RuleMessage {
         let mut message = RuleMessage::default();
         message.header.family = self.family.into();
         let mut attributes = vec![
-            RuleAttribute::Protocol(protocol.into()),
+            RuleAttribute::Protocol(self.protocol.into()),
             RuleAttribute::Priority(self.priority),
         ];
         message.header.action = match self.action {
@@ -256,7 +278,12 @@ impl Rtnl {
     /// [`RtnlError`].
     pub fn rules_by(&mut self, protocol: u8) -> Result<Vec<(RoutingRule, RuleMessage)>, RtnlError> {
         let messages = self.rules()?.into_iter();
-        let ours = messages.filter_map(|m| Some((RoutingRule::parse(&m, protocol)?, m)));
+        let mut seen = BTreeSet::new();
+        let ours = messages.filter_map(|message| {
+            let mut rule = RoutingRule::parse(&message, protocol)?;
+            rule.odd |= !seen.insert(rule);
+            Some((rule, message))
+        });
         Ok(ours.collect())
     }
 }

@@ -1,7 +1,7 @@
 //! Constructors of changes.
 
 use libc::{EEXIST, ENOENT, ESRCH};
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::RtnlRequest;
@@ -22,6 +22,14 @@ impl RtnlRequest {
         Self {
             tolerate: &[EEXIST],
             ..Self::create(message)
+        }
+    }
+
+    /// Adds an object after the existing ones with the same key, unless it exists.
+    pub fn append(message: RouteNetlinkMessage) -> Self {
+        Self {
+            flags: NLM_F_CREATE | NLM_F_APPEND,
+            ..Self::ensure(message)
         }
     }
 

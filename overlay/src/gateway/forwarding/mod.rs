@@ -30,7 +30,7 @@ use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use weft_netns::nft::{OwnedTable, TableError};
 use weft_netns::{Netns, Sysctls};
 
-use super::observed::Family;
+use super::Family;
 use crate::ApplyError;
 pub use restore::restore_forwarding;
 use rules::Interfaces;

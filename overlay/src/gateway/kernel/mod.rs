@@ -1,143 +1,110 @@
-//! Reads the gateway's state and applies operations, over netlink.
+//! Reads and changes the gateway's state in the kernel.
 
-mod apply;
 mod observe;
-mod session;
 mod sources;
 mod view;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::sync::Arc;
 
 use weft_netns::Netns;
+use weft_netns::engine::{self, Place, Reconciler, Session, Step};
 
-use self::observe::{observe, observe_legs};
-use self::session::GatewaySession;
 pub(super) use self::sources::source_routes;
-use super::GatewayReport;
-use super::observed::ObservedGateway;
-use super::plan::{Assigned, assign, plan, plan_part, plan_preparation};
+use super::plan::{self, Assigned, EnableForwarding};
 use super::spec::GatewaySpec;
-use crate::ApplyError;
-use crate::kernel::execute::{Outcome, apply};
+use super::{GatewayReport, forwarding};
+use crate::{ApplyError, kernel};
 
-/// Number of attempts after a failure: the obstacle may be temporary, such as a namespace that is being
-/// removed.
-const ROUNDS: usize = 2;
-
-/// Reconciles the gateway with the spec, or removes it. `hub` is the hub's namespace file. Blocks.
-pub(super) fn reconcile(host: &Netns, hub: &Path, spec: Option<&GatewaySpec>) -> GatewayReport {
-    let mut report = GatewayReport::default();
-    report.error = rounds(host, hub, spec, &mut report).err();
-    report
+/// Part of the gateway that a reconciliation changes.
+pub(super) enum Scope {
+    /// Everything.
+    All,
+    /// The host's missing routes and rules.
+    Preparation,
+    /// Some legs of an existing gateway, which the spec may lack. `taken` has the addresses of the others.
+    Legs {
+        keys: BTreeSet<String>,
+        taken: BTreeSet<Ipv4Addr>,
+    },
 }
 
-fn rounds(
-    host: &Netns,
+/// Reconciles the gateway with the spec, or removes it, with at most `limit` steps. `hub` is the hub's namespace
+/// file. Returns the report, and whether steps remain. Blocks.
+pub(super) fn reconcile(
+    host: &Arc<Netns>,
     hub: &Path,
-    spec: Option<&GatewaySpec>,
-    report: &mut GatewayReport,
-) -> Result<(), ApplyError> {
-    check(spec)?;
-    let mut session = GatewaySession::open(host, hub, spec)?;
-    let mut applied = Outcome::default();
-    for _ in 0..ROUNDS {
-        let observed = observe(&mut session)?;
-        let none = BTreeSet::new();
-        let assigned = spec.map(|spec| assign(spec, &observed, &none));
-        applied = apply(&mut session, &plan(spec, &observed));
-        report.note(assigned.unwrap_or_default(), &applied);
-        applied.failed = applied.failed.or_else(|| no_mesh(spec?, &observed));
-        if applied.is_complete() {
-            break;
-        }
-    }
-    report.finish(applied)
-}
-
-impl GatewayReport {
-    fn note(&mut self, assigned: Assigned, applied: &Outcome) {
-        self.ops += applied.done;
-        self.legs = assigned.legs;
-        self.failed = assigned.failed;
-        self.gone = assigned.gone;
-        self.own_way = assigned.own_way;
-    }
-
-    fn finish(&mut self, applied: Outcome) -> Result<(), ApplyError> {
-        let Outcome {
-            failed,
-            endpoints: legs,
-            ..
-        } = applied;
-        self.legs.retain(|key, _| !legs.contains_key(key));
-        self.failed.extend(legs);
-        failed.map_or(Ok(()), Err)
-    }
-}
-
-/// Reconciles some legs with a part of the spec. Blocks.
-pub(super) fn reconcile_legs(
-    host: &Netns,
-    hub: &Path,
-    part: &GatewaySpec,
-    keys: &BTreeSet<String>,
-    taken: &BTreeSet<Ipv4Addr>,
-) -> GatewayReport {
-    let mut report = GatewayReport::default();
-    let mut work = || {
-        check(Some(part))?;
-        let mut session = GatewaySession::open(host, hub, Some(part))?;
-        let mut applied = Outcome::default();
-        for _ in 0..ROUNDS {
-            let observed = observe_legs(&mut session, part, keys)?;
-            applied = apply(&mut session, &plan_part(part, &observed, taken));
-            report.note(assign(part, &observed, taken), &applied);
-            if applied.is_complete() {
-                break;
-            }
-        }
-        report.finish(applied)
-    };
-    let error = work().err();
-    GatewayReport { error, ..report }
-}
-
-/// Adds the host's missing routes and rules. Blocks.
-pub(super) fn prepare(host: &Netns, hub: &Path, spec: &GatewaySpec) -> Result<(), ApplyError> {
-    check(Some(spec))?;
-    let mut session = GatewaySession::open(host, hub, Some(spec))?;
-    let observed = observe(&mut session)?;
-    let applied = apply(&mut session, &plan_preparation(spec, &observed));
-    applied.failed.map_or(Ok(()), Err)
-}
-
-/// Applies only the first `limit` changes. Returns whether these were all.
-pub(super) fn first_changes(
-    host: &Netns,
-    hub: &Path,
-    spec: Option<&GatewaySpec>,
+    (spec, scope): (Option<&GatewaySpec>, Scope),
     limit: usize,
-) -> Result<bool, ApplyError> {
-    check(spec)?;
-    let mut session = GatewaySession::open(host, hub, spec)?;
-    let observed = observe(&mut session)?;
-    let ops = plan(spec, &observed);
-    let now = ops.get(..limit).unwrap_or(&ops);
-    let applied = apply(&mut session, now);
-    applied.failed.map_or(Ok(now.len() == ops.len()), Err)
+) -> (GatewayReport, bool) {
+    let mut gateway = Gateway {
+        hub,
+        spec,
+        scope,
+        assigned: Assigned::default(),
+        no_mesh: None,
+    };
+    let outcome = kernel::run(host, spec.and_then(GatewaySpec::fault), |session| {
+        engine::reconcile(session, &mut gateway, limit)
+    });
+    let mut assigned = gateway.assigned;
+    assigned
+        .legs
+        .retain(|key, _| !outcome.endpoints.contains_key(key));
+    assigned.failed.extend(outcome.endpoints);
+    let report = GatewayReport {
+        ops: outcome.done,
+        legs: assigned.legs,
+        failed: assigned.failed,
+        gone: assigned.gone,
+        own_way: assigned.own_way,
+        error: outcome.failed.or(gateway.no_mesh),
+    };
+    (report, outcome.is_cut)
 }
 
-fn check(spec: Option<&GatewaySpec>) -> Result<(), ApplyError> {
-    let fault = spec.and_then(GatewaySpec::fault);
-    fault.map_or(Ok(()), |reason| {
-        Err(ApplyError::new("check the gateway", reason))
-    })
+/// Reconciliation of the gateway.
+struct Gateway<'a> {
+    hub: &'a Path,
+    spec: Option<&'a GatewaySpec>,
+    scope: Scope,
+    /// Legs of the last attempt.
+    assigned: Assigned,
+    /// Error of the last attempt if the mesh interface was missing.
+    no_mesh: Option<ApplyError>,
 }
 
-fn no_mesh(spec: &GatewaySpec, observed: &ObservedGateway) -> Option<ApplyError> {
-    let mesh = spec.mesh.as_ref().filter(|_| !observed.mesh)?;
-    let reason = format!("interface {} does not exist or is down", mesh.ifname);
-    Some(ApplyError::new("route replies through other nodes", reason))
+impl Reconciler for Gateway<'_> {
+    type Custom = EnableForwarding;
+
+    fn plan(&mut self, session: &mut Session) -> Result<Vec<Step<Self::Custom>>, ApplyError> {
+        let none = BTreeSet::new();
+        let (keys, taken) = match &self.scope {
+            Scope::Legs { keys, taken } => (Some(keys), taken),
+            Scope::All | Scope::Preparation => (None, &none),
+        };
+        let observed = observe::observe(session, self.hub, self.spec, keys);
+        let observed = observed.map_err(|reason| ApplyError::new("read the gateway", reason))?;
+        let Some(spec) = self.spec else {
+            return Ok(plan::removal(&observed));
+        };
+        self.assigned = plan::assign(spec, &observed, taken);
+        let steps = plan::plan(spec, &observed, &self.assigned);
+        if matches!(self.scope, Scope::Preparation) {
+            return Ok(plan::preparation(steps));
+        }
+        self.no_mesh = { spec.mesh.as_ref() }
+            .filter(|_| !observed.mesh)
+            .map(|mesh| {
+                let reason = format!("interface {} does not exist or is down", mesh.ifname);
+                ApplyError::new("route replies through other nodes", reason)
+            });
+        Ok(steps)
+    }
+
+    fn perform(&mut self, session: &mut Session, step: &EnableForwarding) -> Result<(), String> {
+        forwarding::enable(&*session.netns(&Place::Host)?, step.0)
+    }
 }

@@ -5,7 +5,7 @@ use netlink_packet_route::route::{RouteHeader, RouteMessage};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
 
 use crate::drift::HOST_PROTOCOLS;
-use crate::gateway::observed::Family;
+use crate::gateway::Family;
 use crate::gateway::sources::{Lookup, SourceRule};
 
 /// Converts a third-party rule that selects a table by the source address alone.

@@ -1,11 +1,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use weft_netns::Family;
+use weft_netns::engine::{Kind, Place, Unavailable};
+
+use super::ObservedGateway;
 use crate::gateway::layout;
-use crate::gateway::observed::{Family, ObservedContainer, ObservedGateway};
 use crate::gateway::record::Record;
 use crate::gateway::spec::{GatewaySpec, LegAddresses};
-use crate::observed::VethPeer;
 
 /// Address assignment for the gateway interfaces of a spec.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,38 +32,20 @@ pub(in crate::gateway) fn assign(
 ) -> Assigned {
     let mut assigned = Assigned::default();
     let mut attachable = Vec::new();
-    let mut faults = spec.leg_faults();
     for key in spec.legs.keys() {
-        let why = match (observed.legs.get(key), faults.remove(key.as_str())) {
-            (Some(ObservedContainer::Gone), _) => {
-                assigned.gone.insert(key.clone());
-                continue;
+        match observed.unavailable.get(key) {
+            Some(Unavailable::Gone) => drop(assigned.gone.insert(key.clone())),
+            Some(Unavailable::Unusable(why)) => {
+                drop(assigned.failed.insert(key.clone(), why.clone()))
             }
-            (_, Some(fault)) => fault,
-            (
-                Some(ObservedContainer::Here {
-                    taken: false,
-                    own_way,
-                    ..
-                }),
-                None,
-            ) => {
+            None => {
                 attachable.push(key);
-                if !own_way.is_empty() && spec.egress.contains(key) {
-                    assigned.own_way.insert(key.clone(), own_way.clone());
-                }
-                continue;
+                let own_way = observed.own_way.get(key).filter(|own| !own.is_empty());
+                assigned
+                    .own_way
+                    .extend(own_way.map(|own| (key.clone(), own.clone())));
             }
-            (Some(ObservedContainer::Here { taken: true, .. }), None) => {
-                format!(
-                    "the container already has an interface {} that weft did not create",
-                    layout::LEG
-                )
-            }
-            (Some(ObservedContainer::Unusable(why)), None) => why.clone(),
-            (None, None) => "its container was not inspected".to_owned(),
-        };
-        assigned.failed.insert(key.clone(), why);
+        }
     }
     let mut held = BTreeMap::new();
     for key in assigned.failed.keys().chain(attachable.iter().copied()) {
@@ -89,14 +73,15 @@ pub(in crate::gateway) fn assign(
 /// Returns the current address of an interface, according to the record at the hub's end, or else to the
 /// container.
 fn seen(spec: &GatewaySpec, observed: &ObservedGateway, key: &str) -> Option<Ipv4Addr> {
-    let port = observed.hub.content()?.ports.get(&layout::port(key))?;
-    let record = port.link.alias.as_deref().and_then(Record::from_alias);
+    let port = observed.state.link(&Place::Own, &layout::port(key))?;
+    let record = port.alias().and_then(Record::from_alias);
     let recorded = record.filter(|record| record.key == key);
-    let inside = match &port.peer {
-        VethPeer::Home(inner) => inner.addresses.iter().map(|net| net.addr()).collect(),
-        VethPeer::Elsewhere => Vec::new(),
+    let end = match &port.kind {
+        Kind::Veth(Some((place, name))) => observed.state.link(place, name),
+        _ => None,
     };
-    let inside = inside.into_iter().filter_map(|address| match address {
+    let inside = end.into_iter().flat_map(|end| &end.addresses);
+    let inside = inside.filter_map(|address| match address.addr() {
         IpAddr::V4(v4) => Some(v4),
         IpAddr::V6(_) => None,
     });

@@ -2,106 +2,64 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_netns::Family;
+use weft_netns::engine::Objects;
+use weft_netns::objects::{MAIN_TABLE, Route, RoutingRule, RuleAction, RuleSelector};
 
-use super::{GatewayPlanner, routing};
+use super::{Gateway, routing};
 use crate::gateway::layout::{
-    ANSWERS_FAR, ANSWERS_NEAR, EGRESS_METRIC, HOST_END, LEG, LEG_PRIORITY, LEG_TABLE, MAIN_TABLE,
+    ANSWERS_FAR, ANSWERS_NEAR, EGRESS_METRIC, HOST_END, LEG, LEG_PRIORITY, LEG_PROTOCOL, LEG_TABLE,
     MARK_LEG, RULES_LAST,
 };
-use crate::gateway::observed::{
-    Family, KernelRoute, ObservedContainer, RoutingRule, RuleAction, RuleSelector,
-};
-use crate::gateway::record::Record;
 use crate::gateway::spec::LegAddresses;
-use crate::op::InterfaceNamespace;
 
-impl GatewayPlanner<'_> {
-    /// Plans the changes of all legs.
-    pub(super) fn legs(&mut self) {
-        for (key, addresses) in self.assigned.legs.clone() {
-            self.leg(&key, addresses);
-        }
-    }
-
-    fn leg(&mut self, key: &str, addresses: LegAddresses) {
-        let record = Record {
-            key: key.to_owned(),
-            address: addresses.v4,
-            netns: self.spec.legs.get(key).cloned(),
-        };
-        let mut wanted = BTreeSet::from([self.spec.net4(addresses.v4)]);
-        wanted.extend(addresses.v6.map(|v6| self.spec.net6(v6)));
-        let place = InterfaceNamespace::Container(key.to_owned());
-        let pair = self.pair(&place, addresses.v4, record.to_alias(), wanted);
-        self.ways(key, &place, addresses, pair.bare);
-    }
-
-    /// Plans a leg's routes and rules. For published ports, packets from the leg's address return
+impl Gateway<'_> {
+    /// Returns a leg's routes and rules. For published ports, packets from the leg's address return
     /// through the host, regardless of the container's main table. The same route also satisfies the
     /// reverse path filter (`rp_filter`) for packets that arrive through the leg. For egress, the leg
-    /// becomes the main table's default route, unless there is another one. `bare`: the interface has
-    /// lost its IPv4 routes.
-    fn ways(&mut self, key: &str, place: &InterfaceNamespace, addresses: LegAddresses, bare: bool) {
-        let Some(ObservedContainer::Here {
-            rules,
-            routes,
-            own_way,
-            ..
-        }) = self.observed.legs.get(key)
-        else {
-            return;
-        };
-        let (published, egress) = (&self.spec.published, &self.spec.egress);
-        let (published, egress) = (published.contains(key), egress.contains(key));
-        let gone = |route: &&KernelRoute| {
-            bare && route.device.as_deref() == Some(LEG) && route.destination.addr().is_ipv4()
-        };
-        let there: BTreeSet<KernelRoute> = routes.iter().filter(|r| !gone(r)).cloned().collect();
+    /// becomes the main table's default route, unless there is another one.
+    pub(super) fn leg_routing(&self, key: &str, addresses: LegAddresses) -> Objects {
+        let mut objects = Objects::default();
+        let own_way = self.observed.own_way.get(key);
         let v6 = addresses
             .v6
             .map(|v6| (IpAddr::V6(v6), IpAddr::V6(self.spec.host6())));
         let v4 = (IpAddr::V4(addresses.v4), IpAddr::V4(self.spec.host4()));
-        let (mut wanted_rules, mut wanted_routes) = (BTreeSet::new(), BTreeSet::new());
         for (from, via) in [v4].into_iter().chain(v6) {
             let family = Family::of(from);
-            if published {
-                wanted_rules.insert(RoutingRule {
-                    family,
-                    priority: LEG_PRIORITY,
-                    select: RuleSelector::From(from),
-                    action: RuleAction::Table(LEG_TABLE),
-                    odd: false,
-                });
-                wanted_rules.extend(self.answers(key, family));
-                wanted_rules.extend(self.listening(key, family));
-                wanted_routes.insert(routing::default_route(LEG_TABLE, via, LEG));
+            if self.spec.published.contains(key) {
+                objects
+                    .rules
+                    .insert(to_leg(family, LEG_PRIORITY, RuleSelector::From(from)));
+                objects.rules.extend(self.answers(key, family));
+                objects.rules.extend(self.listening(key, family));
+                objects.routes.insert(default_route(LEG_TABLE, via));
             }
-            wanted_routes.extend(self.to_host(key, via));
-            if egress && !own_way.contains(&family) {
-                wanted_routes.insert(KernelRoute {
+            objects.routes.extend(self.to_host(key, via));
+            if self.spec.egress.contains(key) && own_way.is_none_or(|own| !own.contains(&family)) {
+                objects.routes.insert(Route {
                     metric: EGRESS_METRIC,
-                    ..routing::default_route(MAIN_TABLE, via, LEG)
+                    ..default_route(MAIN_TABLE, via)
                 });
             }
         }
-        let rules = (&wanted_rules, rules);
-        routing::change(&mut self.ops, place, rules, (&wanted_routes, &there));
+        objects
     }
 
     /// Returns a container's routes to the host's own addresses through the host's address on the
     /// gateway. See [`GatewaySpec::access`](crate::gateway::GatewaySpec::access).
-    fn to_host(&self, key: &str, via: IpAddr) -> impl Iterator<Item = KernelRoute> {
+    fn to_host(&self, key: &str, via: IpAddr) -> impl Iterator<Item = Route<String>> {
         let host = self.spec.host.iter();
         let host = host.filter(|_| self.spec.access.contains_key(key));
         host.filter(move |own| own.is_ipv4() == via.is_ipv4())
-            .map(move |own| KernelRoute {
+            .map(move |own| Route {
                 destination: IpNet::from(*own),
-                ..routing::default_route(MAIN_TABLE, via, LEG)
+                ..default_route(MAIN_TABLE, via)
             })
     }
 
     /// Returns the host's routes to containers through their legs.
-    pub(super) fn to_containers(&self) -> impl Iterator<Item = KernelRoute> {
+    pub(super) fn to_containers(&self) -> impl Iterator<Item = Route<String>> {
         let access = self.spec.access.iter();
         access.flat_map(|(key, addresses)| {
             let leg = self.assigned.legs.get(key);
@@ -110,7 +68,7 @@ impl GatewayPlanner<'_> {
                     IpAddr::V4(_) => leg?.v4.into(),
                     IpAddr::V6(_) => leg?.v6?.into(),
                 };
-                Some(KernelRoute {
+                Some(Route {
                     destination: IpNet::from(*address),
                     ..routing::default_route(MAIN_TABLE, via, HOST_END)
                 })
@@ -123,13 +81,7 @@ impl GatewayPlanner<'_> {
     /// has some route. The rules for the addresses provide one to containers on internal networks,
     /// which have no other.
     fn listening(&self, key: &str, family: Family) -> Vec<RoutingRule> {
-        let rule = |priority, select| RoutingRule {
-            family,
-            priority,
-            select,
-            action: RuleAction::Table(LEG_TABLE),
-            odd: false,
-        };
+        let rule = |priority, select| to_leg(family, priority, select);
         let own = { self.spec.listening.get(key).into_iter().flatten() }
             .filter(|own| Family::of(**own) == family);
         let mut rules: Vec<RoutingRule> = own
@@ -151,14 +103,30 @@ impl GatewayPlanner<'_> {
             (ANSWERS_FAR, RuleAction::Table(LEG_TABLE)),
         ];
         ranges.into_iter().flat_map(move |(first, last)| {
-            actions.map(|(priority, action)| RoutingRule {
-                family,
-                priority,
-                select: RuleSelector::Answers { first, last },
-                action,
-                odd: false,
+            let select = RuleSelector::Answers { first, last };
+            actions.map(|(priority, action)| {
+                RoutingRule::new(LEG_PROTOCOL, family, priority, select, action)
             })
         })
+    }
+}
+
+/// Returns a container's rule that selects the leg's table.
+fn to_leg(family: Family, priority: u32, select: RuleSelector) -> RoutingRule {
+    RoutingRule::new(
+        LEG_PROTOCOL,
+        family,
+        priority,
+        select,
+        RuleAction::Table(LEG_TABLE),
+    )
+}
+
+/// Returns a container's default route through its leg.
+fn default_route(table: u32, via: IpAddr) -> Route<String> {
+    Route {
+        protocol: LEG_PROTOCOL,
+        ..routing::default_route(table, via, LEG)
     }
 }
 

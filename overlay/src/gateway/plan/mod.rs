@@ -1,215 +1,185 @@
-//! Computes the operations that turn the observed state of the gateway into the desired one.
+//! Describes the gateway's kernel objects, and plans the steps that lead to them.
 #![deny(clippy::disallowed_methods, reason = "planners are pure")]
 
 mod assign;
 mod legs;
-#[cfg(test)]
-mod model;
-mod pairs;
 mod routing;
 pub(crate) mod switches;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::Ipv4Addr;
 
-use super::layout::{self, UPLINK};
-use super::observed::ObservedGateway;
-use super::op::GatewayOp;
+use weft_netns::engine::{
+    self, Change, Kind, Link, Objects, Op, Place, RouteMode, Setting, State, Step, Unavailable,
+};
+use weft_netns::{EntryState, Family};
+
+use super::layout::{self, HOST_END, LEG, UPLINK};
 use super::record::Record;
-use super::spec::GatewaySpec;
-use crate::observed::{Sandbox, SandboxNamespace, SandboxPort, VethPeer};
-use crate::op::{InterfaceNamespace, NetworkOp};
-use crate::plan::{bridge_ops, missing_namespace};
-use crate::spec::NetnsRef;
+use super::spec::{GatewaySpec, mac};
+use crate::plan::{names, sandbox};
 
 pub(super) use assign::{Assigned, assign};
 
-/// Returns the operations that make the gateway match its spec, in an applicable order; none if it already
-/// does. Without a spec the gateway is removed, except for its sysctls, because other programs may rely on
-/// them.
-///
-/// Pure. Applied to the observed state, the operations lead to a state that needs no further ones.
-pub(super) fn plan(spec: Option<&GatewaySpec>, observed: &ObservedGateway) -> Vec<GatewayOp> {
-    let Some(spec) = spec else {
-        return removal(observed);
-    };
-    let fresh = Sandbox::default();
-    let mut planner = GatewayPlanner {
+/// Observed state of the gateway.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ObservedGateway {
+    /// The gateway's objects; its own namespace is the hub. Lacks the host if only some legs were read.
+    pub(super) state: State,
+    /// Legs that cannot be attached, by key.
+    pub(super) unavailable: BTreeMap<String, Unavailable>,
+    /// For legs with egress, the address families with a default route that weft did not create.
+    pub(super) own_way: BTreeMap<String, BTreeSet<Family>>,
+    /// Whether the kernel supports IPv6.
+    pub(super) ipv6: bool,
+    /// Whether the mesh interface exists and is up.
+    pub(super) mesh: bool,
+}
+
+/// Enables forwarding on the host, restricted to the traffic that needs it (see `forwarding`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct EnableForwarding(pub(super) Family);
+
+impl fmt::Display for EnableForwarding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "enable forwarding of {}", self.0)
+    }
+}
+
+/// Returns the steps that make the observed part of the gateway match its spec; none if it already does.
+pub(super) fn plan(
+    spec: &GatewaySpec,
+    observed: &ObservedGateway,
+    assigned: &Assigned,
+) -> Vec<Step<EnableForwarding>> {
+    let gateway = Gateway {
         spec,
         observed,
-        hub: observed.hub.content().unwrap_or(&fresh),
-        assigned: assign(spec, observed, &BTreeSet::new()),
-        ops: Vec::new(),
+        assigned,
     };
-    planner.shared(missing_namespace(observed.hub.state()));
-    planner.clear_the_way();
-    planner.shared(bridge_ops(planner.hub.bridge.as_ref(), spec.mtu, None));
-    planner.host();
-    planner.legs();
-    planner.routing();
-    planner.switches();
-    planner.ops
+    let mut ops = engine::plan(&gateway.objects(), &observed.state);
+    // Enabling forwarding overwrites sysctls of all interfaces, and takes those that forward for another program's.
+    let is_sysctls =
+        |op: &mut Op| op.place == Place::Host && matches!(op.change, Change::SetSysctls(_));
+    let sysctls = ops.pop_if(is_sysctls).map(Step::Engine);
+    let forwarding = gateway.forwarding().map(EnableForwarding).map(Step::Custom);
+    let steps = ops.into_iter().map(Step::Engine);
+    steps.chain(forwarding).chain(sysctls).collect()
 }
 
-/// Returns only the missing routes and rules of the host that can be added before the rest of the plan: none
-/// that needs `weft-gw` before this interface exists.
-pub(super) fn plan_preparation(spec: &GatewaySpec, observed: &ObservedGateway) -> Vec<GatewayOp> {
-    let mut ops = plan(Some(spec), observed);
-    let creates_interface = |op: &GatewayOp| {
-        let place = &InterfaceNamespace::Host;
-        matches!(op, GatewayOp::Shared(NetworkOp::CreateVeth { place: at, .. }) if at == place)
-    };
-    let absent = ops.iter().any(creates_interface);
-    ops.retain(|op| op.adds_to_host() && !(absent && op.needs_host_end()));
-    ops
+/// Returns the steps that remove the gateway. Its sysctls stay, because other programs may rely on them.
+pub(super) fn removal(observed: &ObservedGateway) -> Vec<Step<EnableForwarding>> {
+    let ops = engine::plan(&observed.state.emptied(), &observed.state);
+    ops.into_iter().map(Step::Engine).collect()
 }
 
-/// Returns the operations that make some gateway interfaces match their part of a spec, if the rest of the
-/// gateway already matches; see `GatewaySpec::part`. `observed` contains only the hub's state for these
-/// interfaces, and `taken` the addresses of the remaining ones.
-pub(super) fn plan_part(
-    part: &GatewaySpec,
-    observed: &ObservedGateway,
-    taken: &BTreeSet<Ipv4Addr>,
-) -> Vec<GatewayOp> {
-    let Some(hub) = observed.hub.content() else {
-        return Vec::new();
-    };
-    let mut planner = GatewayPlanner {
-        spec: part,
-        observed,
-        hub,
-        assigned: assign(part, observed, taken),
-        ops: Vec::new(),
-    };
-    planner.remove_ports();
-    planner.legs();
-    planner.ops
+/// Reduces a plan to the host's missing routes and rules that can be added before the rest: none that needs
+/// `weft-gw` before this interface exists.
+pub(super) fn preparation(mut steps: Vec<Step<EnableForwarding>>) -> Vec<Step<EnableForwarding>> {
+    let creates_interface = |step: &Step<EnableForwarding>| matches!(step, Step::Engine(Op { change: Change::CreateLink { name, .. }, .. }) if name == UPLINK);
+    let is_absent = steps.iter().any(creates_interface);
+    steps.retain(|step| match step {
+        Step::Engine(op) if op.place == Place::Host => match &op.change {
+            Change::AddRule(_) => true,
+            Change::AddRoute { route, mode } => {
+                let lacks_device = is_absent && route.device.as_deref() == Some(HOST_END);
+                *mode == RouteMode::Keep && !lacks_device
+            }
+            _ => false,
+        },
+        _ => false,
+    });
+    steps
 }
 
-/// Removes the veths one by one, so that their other ends are gone when this completes; the end of a
-/// namespace is asynchronous.
-fn removal(observed: &ObservedGateway) -> Vec<GatewayOp> {
-    let mut ops = Vec::new();
-    let (rules, routes) = (BTreeSet::new(), BTreeSet::new());
-    routing::change(
-        &mut ops,
-        &InterfaceNamespace::Host,
-        (&rules, &observed.rules),
-        (&routes, &observed.routes),
-    );
-    if let Some(hub) = observed.hub.content() {
-        for (name, port) in &hub.ports {
-            remove_port(&mut ops, name, port, &BTreeSet::new());
-        }
-        ops.extend(hub.strays.iter().map(|name| delete(name)));
-    }
-    if observed.hub != SandboxNamespace::Absent {
-        ops.push(GatewayOp::Shared(NetworkOp::DeleteNamespace));
-    }
-    ops.extend(observed.strays.iter().map(|name| delete_host_link(name)));
-    ops
-}
-
-/// Removes a port. If its container keeps a gateway interface, that interface's plan handles the container's
-/// rules.
-fn remove_port(
-    ops: &mut Vec<GatewayOp>,
-    name: &str,
-    port: &SandboxPort,
-    keep: &BTreeSet<&NetnsRef>,
-) {
-    let record = port.link.alias.as_deref().and_then(Record::from_alias);
-    let netns = record.and_then(|record| record.netns);
-    let clear = netns.filter(|netns| !keep.contains(netns));
-    ops.extend(clear.map(|netns| GatewayOp::ClearContainer { netns }));
-    ops.push(delete(name));
-}
-
-fn delete(name: &str) -> GatewayOp {
-    let name = name.to_owned();
-    GatewayOp::Shared(NetworkOp::DeleteLink { name })
-}
-
-fn delete_host_link(name: &str) -> GatewayOp {
-    let name = name.to_owned();
-    GatewayOp::Shared(NetworkOp::DeleteHostLink { name })
-}
-
-struct GatewayPlanner<'a> {
+/// Inputs of the gateway's description.
+struct Gateway<'a> {
     spec: &'a GatewaySpec,
     observed: &'a ObservedGateway,
-    hub: &'a Sandbox,
-    assigned: Assigned,
-    ops: Vec<GatewayOp>,
+    assigned: &'a Assigned,
 }
 
-impl<'a> GatewayPlanner<'a> {
-    /// Adds operations that all networks have.
-    fn shared(&mut self, ops: impl IntoIterator<Item = NetworkOp>) {
-        self.ops.extend(ops.into_iter().map(GatewayOp::Shared));
-    }
-
-    fn clear_the_way(&mut self) {
-        self.shared((!self.hub.tuned).then_some(NetworkOp::Tune));
-        let in_host = self
-            .observed
-            .strays
-            .iter()
-            .map(|name| delete_host_link(name));
-        self.ops
-            .extend(in_host.chain(self.hub.strays.iter().map(|name| delete(name))));
-        self.remove_ports();
-    }
-
-    /// Removes ports of interfaces that are unwanted or differ from the spec.
-    fn remove_ports(&mut self) {
-        let legs = self
-            .spec
-            .legs
-            .keys()
-            .cloned()
-            .map(InterfaceNamespace::Container);
-        let stay: BTreeSet<String> = legs
-            .chain([InterfaceNamespace::Host])
-            .filter(|place| self.kept(place).is_some())
-            .map(|place| place.port())
-            .collect();
-        let containers = self.spec.legs.values().collect();
-        for (name, port) in &self.hub.ports {
-            if !stay.contains(name) {
-                remove_port(&mut self.ops, name, port, &containers);
+impl Gateway<'_> {
+    fn objects(&self) -> State {
+        let mut state = State {
+            namespace: EntryState::Namespace,
+            ..State::default()
+        };
+        let mut hub = sandbox::bridged(self.spec.mtu);
+        for place in self.observed.state.places.keys() {
+            match place {
+                Place::Host => *state.at(Place::Host) = self.host(&mut hub),
+                Place::Detached(_) => *state.at(place.clone()) = Objects::default(),
+                _ => {}
             }
         }
-    }
-
-    /// Returns the hub's end of a veth pair, if it is kept.
-    fn kept(&self, place: &InterfaceNamespace) -> Option<&'a SandboxPort> {
-        let port = self.hub.ports.get(&place.port())?;
-        let right = matches!(&port.peer, VethPeer::Home(inner) if inner.ifname == place.ifname());
-        let stays = match place {
-            InterfaceNamespace::Host => right,
-            InterfaceNamespace::Container(key) if self.assigned.gone.contains(key) => false,
-            // An interface that cannot be changed stays as it is.
-            InterfaceNamespace::Container(key) => right || self.assigned.failed.contains_key(key),
-        };
-        stays.then_some(port)
-    }
-
-    /// Configures the host's own interface.
-    fn host(&mut self) {
-        let mut addresses = BTreeSet::from([self.spec.net4(self.spec.host4())]);
-        if self.observed.ipv6 {
-            addresses.extend([self.spec.net6(self.spec.host6()), layout::link_local()]);
+        for (key, addresses) in &self.assigned.legs {
+            let record = Record {
+                key: key.clone(),
+                address: addresses.v4,
+                netns: self.spec.legs.get(key).cloned(),
+            };
+            let place = Place::Container(key.clone());
+            let mut port = self.port((place.clone(), LEG), record.to_alias());
+            port.settings.insert(Setting::Isolated);
+            hub.links.insert(layout::port(key), port);
+            let mut container = self.leg_routing(key, *addresses);
+            container.links.insert(LEG.into(), self.end(addresses.v4));
+            *state.at(place) = container;
         }
-        let alias = format!("weft-gw:{UPLINK}");
-        self.pair(
-            &InterfaceNamespace::Host,
-            self.spec.host4(),
-            alias,
-            addresses,
-        );
+        // A leg that cannot be changed stays as it is.
+        for name in self.assigned.failed.keys().map(|key| layout::port(key)) {
+            let port = self.observed.state.link(&Place::Own, &name);
+            if let Some(port) = port.filter(|port| matches!(port.kind, Kind::Veth(_))) {
+                hub.links.entry(name).or_insert(port.unchanged());
+            }
+        }
+        *state.at(Place::Own) = hub;
+        state
+    }
+
+    /// Returns the objects in the host's namespace, and adds the host's port to the hub.
+    fn host(&self, hub: &mut Objects) -> Objects {
+        let uplink = self.port((Place::Host, HOST_END), format!("weft-gw:{UPLINK}"));
+        hub.links.insert(UPLINK.to_owned(), uplink);
+        let mut end = self.end(self.spec.host4());
+        let link_local = self.observed.ipv6.then(layout::link_local);
+        end.addresses.extend(link_local);
+        Objects {
+            links: [(HOST_END.to_owned(), end)].into(),
+            sysctls: self.sysctls(),
+            ..self.host_routing()
+        }
+    }
+
+    /// Returns the hub's end of a veth pair.
+    fn port(&self, (place, name): (Place, &str), alias: String) -> Link {
+        let kind = Kind::Veth(Some((place, name.to_owned())));
+        let mut port = sandbox::quiet(kind, self.spec.mtu);
+        let bridge = Setting::Bridge(Some(names::BRIDGE.to_owned()));
+        port.settings.extend([Setting::Alias(alias), bridge]);
+        port
+    }
+
+    /// Returns the far end of a veth pair. Its MAC and IPv6 addresses derive from `v4`.
+    fn end(&self, v4: Ipv4Addr) -> Link {
+        let (mac, mtu) = (Setting::Mac(mac(v4)), Setting::Mtu(self.spec.mtu));
+        let settings = [mac, mtu, Setting::FixedRoutes, Setting::Up];
+        let mut end = Link::new(Kind::Borrowed, settings);
+        end.addresses.insert(self.spec.net4(v4));
+        if self.observed.ipv6 {
+            end.settings.insert(Setting::Ipv6);
+            end.addresses.insert(self.spec.net6(self.spec.address6(v4)));
+        }
+        end
+    }
+
+    /// Returns the name of the mesh interface, if it is usable.
+    fn mesh(&self) -> Option<&str> {
+        let mesh = self.spec.mesh.as_ref().filter(|_| self.observed.mesh);
+        mesh.map(|mesh| mesh.ifname.as_str())
     }
 }

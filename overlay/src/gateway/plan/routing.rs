@@ -1,35 +1,31 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
-use ipnet::{IpNet, Ipv6Net};
-use weft_netns::objects::RouteChanges;
+use weft_netns::Family;
+use weft_netns::engine::Objects;
+use weft_netns::objects::{Route, RouteKind, RoutingRule, RuleAction, RuleSelector};
 
-use super::GatewayPlanner;
+use super::Gateway;
 use crate::gateway::layout::{
-    HOST_END, LOCAL_TABLE, MARK_MESH, MARK_NODES, RULES_DIGIT1, RULES_DIGIT2, RULES_END,
+    HOST_END, LOCAL_TABLE, MARK_MESH, MARK_NODES, PROTOCOL, RULES_DIGIT1, RULES_DIGIT2, RULES_END,
     RULES_GATE, RULES_LAST, RULES_NODES, RULES_SKIP, clients_table, mark, mark_mask, table,
 };
-use crate::gateway::observed::{
-    Family, KernelRoute, RouteKind, RoutingRule, RuleAction, RuleSelector,
-};
-use crate::gateway::op::GatewayOp;
-use crate::op::InterfaceNamespace;
 
 /// Default metric of an IPv6 route (`IP6_RT_PRIO_USER`).
 const METRIC6: u32 = 1024;
 
-impl GatewayPlanner<'_> {
-    /// Plans rules and routes that return marked packets through the node by which they entered.
+impl Gateway<'_> {
+    /// Returns the rules and routes that return marked packets through the node by which they entered.
     ///
     /// Also adds routes that accept replies for ::1 after their NAT has been reversed: the kernel
     /// requires a route to ::1 on the input interface, but the host's own is on `lo`. Packets that
     /// arrive with the destination ::1 before NAT are dropped earlier by the kernel.
-    pub(super) fn routing(&mut self) {
+    pub(super) fn host_routing(&self) -> Objects {
         let source_rules = self.spec.source_rules.iter().map(|rule| rule.rule());
         let mut rules: BTreeSet<RoutingRule> = source_rules
             .filter(|rule| rule.family == Family::V4 || self.observed.ipv6)
             .collect();
-        let mut routes: BTreeSet<KernelRoute> = self.to_containers().collect();
+        let mut routes: BTreeSet<Route<String>> = self.to_containers().collect();
         let mesh = self.spec.mesh.as_ref().filter(|_| self.observed.mesh);
         if self.observed.ipv6 {
             let devices = [HOST_END]
@@ -52,13 +48,11 @@ impl GatewayPlanner<'_> {
                 rules.extend(tree(Family::of(via), *node));
             }
         }
-        let rules = (&rules, &self.observed.rules);
-        change(
-            &mut self.ops,
-            &InterfaceNamespace::Host,
+        Objects {
+            routes,
             rules,
-            (&routes, &self.observed.routes),
-        );
+            ..Objects::default()
+        }
     }
 }
 
@@ -66,53 +60,38 @@ impl GatewayPlanner<'_> {
 /// packets whose source has no route, and a host in a private network may have no default route. Only
 /// packets from the mesh have this mark, and the rule has the lowest precedence.
 fn clients_rule() -> RoutingRule {
-    RoutingRule {
-        family: Family::V4,
-        priority: RULES_LAST,
-        select: RuleSelector::Mark {
-            value: MARK_MESH,
-            mask: u32::MAX,
-        },
-        action: RuleAction::Table(clients_table()),
-        odd: false,
-    }
+    let (value, mask) = (MARK_MESH, u32::MAX);
+    let (select, action) = (
+        RuleSelector::Mark { value, mask },
+        RuleAction::Table(clients_table()),
+    );
+    RoutingRule::new(PROTOCOL, Family::V4, RULES_LAST, select, action)
 }
 
-pub(super) fn default_route(table: u32, via: IpAddr, device: &str) -> KernelRoute {
-    KernelRoute {
+/// Returns a default route of the host.
+pub(super) fn default_route(table: u32, via: IpAddr, device: &str) -> Route<String> {
+    let metric = if via.is_ipv4() { 0 } else { METRIC6 };
+    Route {
         table,
-        destination: Family::of(via).everything(),
-        metric: if via.is_ipv4() { 0 } else { METRIC6 },
         via: Some(via),
         device: Some(device.to_owned()),
-        source: None,
-        kind: RouteKind::Unicast,
-        odd: false,
+        ..Route::new(PROTOCOL, Family::of(via).everything(), metric)
     }
 }
 
-pub(super) fn localhost((device, metric): (&str, u32)) -> KernelRoute {
-    KernelRoute {
+fn localhost((device, metric): (&str, u32)) -> Route<String> {
+    Route {
         table: LOCAL_TABLE,
-        destination: IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128)),
-        metric,
-        via: None,
         device: Some(device.to_owned()),
-        source: None,
         kind: RouteKind::Local,
-        odd: false,
+        ..Route::new(PROTOCOL, IpAddr::V6(Ipv6Addr::LOCALHOST).into(), metric)
     }
 }
 
 /// Returns the rules that lead to a node's table; see [`RULES_GATE`]. Nodes share most of them.
 fn tree(family: Family, node: u16) -> [RoutingRule; 6] {
-    let rule = |priority, select, action| RoutingRule {
-        family,
-        priority,
-        select,
-        action,
-        odd: false,
-    };
+    let rule =
+        |priority, select, action| RoutingRule::new(PROTOCOL, family, priority, select, action);
     // The leading hex digits of the number, without the last `dropped` ones.
     let digits = |dropped: u32| {
         let (number, mask) = (u32::from(node) >> (4 * dropped), mark_mask(dropped));
@@ -140,38 +119,4 @@ fn tree(family: Family, node: u16) -> [RoutingRule; 6] {
         rule(RULES_NODES + two, by_all, RuleAction::Table(table(node))),
         rule(RULES_END, RuleSelector::All, RuleAction::Nop),
     ]
-}
-
-/// Plans changes to weft's rules and routes in a namespace. In each pair, `.0` is the desired state and
-/// `.1` the observed state. Rules never lead to an incomplete table.
-pub(super) fn change(
-    ops: &mut Vec<GatewayOp>,
-    place: &InterfaceNamespace,
-    rules: (&BTreeSet<RoutingRule>, &BTreeSet<RoutingRule>),
-    routes: (&BTreeSet<KernelRoute>, &BTreeSet<KernelRoute>),
-) {
-    let place = || place.clone();
-    let unwanted = rules.1.difference(rules.0);
-    ops.extend(unwanted.map(|rule| GatewayOp::RemoveRule {
-        place: place(),
-        rule: *rule,
-    }));
-    let routes = RouteChanges::new(routes.0, routes.1);
-    let remove = |route: &KernelRoute| GatewayOp::RemoveRoute {
-        place: place(),
-        route: route.clone(),
-    };
-    ops.extend(routes.surplus.into_iter().map(remove));
-    let set = routes.set.into_iter();
-    ops.extend(set.map(|(route, replace)| GatewayOp::SetRoute {
-        place: place(),
-        route: route.clone(),
-        replace,
-    }));
-    let missing = rules.0.difference(rules.1);
-    ops.extend(missing.map(|rule| GatewayOp::AddRule {
-        place: place(),
-        rule: *rule,
-    }));
-    ops.extend(routes.unwanted.into_iter().map(remove));
 }

@@ -1,10 +1,16 @@
-use super::GatewayPlanner;
+use std::collections::BTreeMap;
+
+use weft_netns::Family;
+use weft_netns::engine::Place;
+
+use super::Gateway;
 use crate::gateway::layout::HOST_END;
-use crate::gateway::observed::Family;
-use crate::gateway::op::GatewayOp;
 
 const ON: &str = "1";
 const OFF: &str = "0";
+/// Modes of the reverse path filter.
+const STRICT: &str = "1";
+const LOOSE: &str = "2";
 pub(super) const FORWARD4: &str = "ipv4/ip_forward";
 /// Absent on a kernel without IPv6.
 pub(crate) const FORWARD6: &str = "ipv6/conf/all/forwarding";
@@ -33,73 +39,53 @@ fn valid_mark(device: &str) -> String {
     format!("ipv4/conf/{device}/src_valid_mark")
 }
 
-impl GatewayPlanner<'_> {
-    /// Sets the sysctls in the host's namespace that packets through the gateway need.
-    pub(super) fn switches(&mut self) {
-        // Packets for a container or another node arrive on one interface and leave on another.
-        self.forward(FORWARD4, Family::V4);
-        if self.observed.ipv6 {
-            self.forward(FORWARD6, Family::V6);
-        }
-        let mesh = self.spec.mesh.as_ref().filter(|_| self.observed.mesh);
-        let mesh = mesh.map(|mesh| mesh.ifname.as_str());
-        if let Some(mesh) = mesh {
-            // For clients to which the host has no route; see `clients_rule`.
-            self.switch(&valid_mark(mesh), ON);
-        }
-        for device in [HOST_END].into_iter().chain(mesh) {
-            self.device(device);
-        }
+impl Gateway<'_> {
+    /// Returns the address families for which the host must enable forwarding: packets for a container or another
+    /// node arrive on one interface and leave on another.
+    pub(super) fn forwarding(&self) -> impl Iterator<Item = Family> {
+        let paths = [(Family::V4, FORWARD4), (Family::V6, FORWARD6)].into_iter();
+        paths.filter_map(|(family, path)| (self.value(path) == Some(OFF)).then_some(family))
     }
 
-    fn forward(&mut self, name: &str, family: Family) {
-        if self.value(name).is_none_or(|value| value == OFF) {
-            self.ops.push(GatewayOp::EnableForwarding { family });
+    /// Returns the sysctls of the host's interfaces that packets through the gateway need.
+    pub(super) fn sysctls(&self) -> BTreeMap<String, String> {
+        // For clients to which the host has no route; see `clients_rule`.
+        let mut sysctls = Vec::from_iter(self.mesh().map(|mesh| (valid_mark(mesh), ON)));
+        for device in [HOST_END].into_iter().chain(self.mesh()) {
+            // This follows the global sysctl unless changed separately.
+            sysctls.push((format!("ipv4/conf/{device}/forwarding"), ON));
+            // When a program on the host connects to a port published on 127.0.0.1, the packets leave
+            // through this device, and the replies are addressed to 127.0.0.1 after their NAT has been
+            // reversed. This sysctl also accepts packets from the other side, so the component that
+            // translates addresses must drop packets that arrive for 127.0.0.0/8 before NAT. ::1 needs a
+            // route instead, see `Gateway::host_routing`.
+            sysctls.push((format!("ipv4/conf/{device}/route_localnet"), ON));
+            if self.is_strict(device) {
+                sysctls.push((format!("ipv4/conf/{device}/rp_filter"), LOOSE));
+            }
+            if self.observed.ipv6 {
+                sysctls.push((format!("ipv6/conf/{device}/forwarding"), ON));
+                // Ignore router advertisements from containers and other nodes.
+                sysctls.push((format!("ipv6/conf/{device}/accept_ra"), OFF));
+            }
         }
+        let owned = |(path, value): (String, &str)| (path, value.to_owned());
+        sysctls.into_iter().map(owned).collect()
     }
 
-    fn device(&mut self, device: &str) {
-        // These follow the two global sysctls unless changed separately.
-        self.switch(&format!("ipv4/conf/{device}/forwarding"), ON);
-        // When a program on the host connects to a port published on 127.0.0.1, the packets leave
-        // through this device, and the replies are addressed to 127.0.0.1 after their NAT has been
-        // reversed. This sysctl also accepts packets from the other side, so the component that
-        // translates addresses must drop packets that arrive for 127.0.0.0/8 before NAT. ::1 needs a
-        // route instead, see `GatewayPlanner::routing`.
-        self.switch(&format!("ipv4/conf/{device}/route_localnet"), ON);
-        self.source_check(device);
-        if self.observed.ipv6 {
-            self.switch(&format!("ipv6/conf/{device}/forwarding"), ON);
-            // Ignore router advertisements from containers and other nodes.
-            self.switch(&format!("ipv6/conf/{device}/accept_ra"), OFF);
-        }
-    }
-
-    /// Relaxes the reverse path filter if it is strict. Packets from the mesh have arbitrary client
-    /// addresses. The strict mode (1) requires the route to the client to use the mesh, and looks it up
-    /// without the mark. The loose mode (2) accepts any route. The kernel uses the higher of the
-    /// device's value and that of `all`. If the filter is off, it stays off.
-    fn source_check(&mut self, device: &str) {
-        const STRICT: &str = "1";
-        const LOOSE: &str = "2";
+    /// Whether the reverse path filter of a device is strict. Packets from the mesh have arbitrary client
+    /// addresses. The strict mode requires the route to the client to use the mesh, and looks it up
+    /// without the mark. The loose mode accepts any route. The kernel uses the higher of the
+    /// device's value and that of `all`.
+    fn is_strict(&self, device: &str) -> bool {
         let value = |scope: &str| self.value(&format!("ipv4/conf/{scope}/rp_filter"));
         // A new device inherits the default.
-        let own = value(device).or_else(|| value("default"));
-        let values = [value("all"), own];
-        if values.contains(&Some(STRICT)) && !values.contains(&Some(LOOSE)) {
-            let name = format!("ipv4/conf/{device}/rp_filter");
-            self.ops.push(GatewayOp::SetSwitch { name, value: LOOSE });
-        }
+        let values = [value("all"), value(device).or_else(|| value("default"))];
+        values.contains(&Some(STRICT)) && !values.contains(&Some(LOOSE))
     }
 
-    fn switch(&mut self, name: &str, value: &'static str) {
-        if self.value(name) != Some(value) {
-            let name = name.to_owned();
-            self.ops.push(GatewayOp::SetSwitch { name, value });
-        }
-    }
-
-    fn value(&self, name: &str) -> Option<&str> {
-        self.observed.switches.get(name).map(String::as_str)
+    fn value(&self, path: &str) -> Option<&str> {
+        let host = self.observed.state.places.get(&Place::Host)?;
+        host.sysctls.get(path).map(String::as_str)
     }
 }

@@ -1,88 +1,197 @@
-mod any;
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
-use proptest::collection::btree_set;
+use proptest::collection::{btree_map, btree_set};
+use proptest::option;
 use proptest::prelude::*;
+use weft_netns::objects::{MAIN_TABLE, RouteKind, RoutingRule, RuleAction, RuleSelector};
 
-use self::any::{MESH, any_observed, any_spec, home, netns, present, v4};
-use super::model::{apply, recorded};
-use super::{assign, plan, plan_part, plan_preparation};
-use crate::gateway::layout::{self, HOST_END, LEG, LEG_TABLE, NODE_MAX, UPLINK, mark};
-use crate::gateway::observed::*;
-use crate::gateway::op::GatewayOp;
-use crate::gateway::spec::*;
-use crate::observed::{Sandbox, SandboxNamespace, VethPeer};
-use crate::op::Operation as _;
+use super::switches::{FORWARD4, FORWARD6};
+use super::*;
+use crate::gateway::layout::{LEG_TABLE, NODE_MAX, mark};
+use crate::gateway::spec::{LegAddresses, MeshEntry, MeshSpec};
 use crate::spec::{Mac, NetnsRef};
 
-fn settle(spec: Option<&GatewaySpec>, kernel: &mut ObservedGateway) -> Vec<GatewayOp> {
-    let ops = plan(spec, kernel);
-    for op in &ops {
-        apply(kernel, op);
+const MESH: &str = "wf-ingress";
+
+fn netns(n: u64) -> NetnsRef {
+    NetnsRef {
+        path: format!("/run/{n}").into(),
+        device: 4,
+        inode: n,
+    }
+}
+
+fn v4(n: u8) -> Ipv4Addr {
+    Ipv4Addr::new(192, 168, 240, n)
+}
+
+fn any_key() -> impl Strategy<Value = String> {
+    (1u8..5).prop_map(|n| format!("leg{n}"))
+}
+
+fn any_mtu() -> impl Strategy<Value = u32> {
+    prop_oneof![Just(1450u32), Just(1500)]
+}
+
+prop_compose! {
+    fn any_mesh()(entries in btree_map(prop_oneof![1u16..5, Just(0x123), Just(NODE_MAX)],
+                                       (option::weighted(0.8, 2u8..6), any::<bool>()), 0..5))
+        -> MeshSpec {
+        let entries = entries.into_iter().map(|(node, (four, six))| {
+            let via4 = four.map(|n| Ipv4Addr::new(10, 0, 0, n));
+            let via6 = six.then(|| "fd77:6566:7401::5".parse().unwrap());
+            (node, MeshEntry { via4, via6 })
+        });
+        MeshSpec { ifname: MESH.to_owned(), entries: entries.collect() }
+    }
+}
+
+prop_compose! {
+    // At most four legs: a /29 has addresses for all of them, a /30 for one.
+    fn any_spec()(prefix in prop_oneof![4 => Just(29u8), 1 => Just(30)], mtu in any_mtu(),
+                  legs in btree_map(any_key(), 1u64..8, 0..5),
+                  published in btree_set(any_key(), 0..6), egress in btree_set(any_key(), 0..6),
+                  udp_ports in btree_map(any_key(), btree_set(52u16..56, 0..3), 0..3),
+                  mesh in option::weighted(0.7, any_mesh())) -> GatewaySpec {
+        GatewaySpec {
+            subnet4: ipnet::Ipv4Net::new(v4(0), prefix).unwrap(),
+            subnet6: layout::SUBNET6,
+            mtu,
+            legs: legs.into_iter().map(|(key, n)| (key, netns(n))).collect(),
+            published,
+            egress,
+            udp_ports,
+            listening: BTreeMap::new(),
+            access: BTreeMap::new(),
+            host: BTreeSet::new(),
+            source_rules: BTreeSet::new(),
+            mesh,
+        }
+    }
+}
+
+prop_compose! {
+    /// Returns the state that an earlier spec has left, with some containers changed since.
+    fn any_observed()(
+        before in option::weighted(0.9, any_spec()),
+        (ipv6, mesh) in any::<(bool, bool)>(),
+        rp_filter in [0u8..3, 0u8..3],
+        unavailable in btree_map(any_key(), any::<bool>(), 0..2),
+        own_way in btree_map(any_key(), Just(BTreeSet::from([Family::V4])), 0..2),
+    ) -> ObservedGateway {
+        let mut kernel = ObservedGateway { mesh, ..fresh(ipv6) };
+        for (scope, mode) in ["all", "default"].into_iter().zip(rp_filter) {
+            let path = format!("ipv4/conf/{scope}/rp_filter");
+            kernel.state.at(Place::Host).sysctls.insert(path, mode.to_string());
+        }
+        before.iter().for_each(|before| drop(settle(before, &mut kernel)));
+        let why = |is_gone| if is_gone { Unavailable::Gone } else { "no".to_owned().into() };
+        kernel.unavailable = unavailable.into_iter().map(|(key, is_gone)| (key, why(is_gone))).collect();
+        ObservedGateway { own_way, ..kernel }
+    }
+}
+
+/// Returns the state of a host without a gateway.
+fn fresh(ipv6: bool) -> ObservedGateway {
+    let paths = [FORWARD4].into_iter().chain(ipv6.then_some(FORWARD6));
+    let host = Objects {
+        sysctls: paths.map(|path| (path.into(), "0".into())).collect(),
+        ..Objects::default()
+    };
+    ObservedGateway {
+        state: State::of_host(host),
+        ipv6,
+        ..ObservedGateway::default()
+    }
+}
+
+fn host(kernel: &ObservedGateway) -> &Objects {
+    &kernel.state.places[&Place::Host]
+}
+
+fn assigned(spec: &GatewaySpec, kernel: &ObservedGateway) -> Assigned {
+    assign(spec, kernel, &BTreeSet::new())
+}
+
+fn planned(spec: &GatewaySpec, kernel: &mut ObservedGateway) -> Vec<Step<EnableForwarding>> {
+    for key in spec.legs.keys() {
+        kernel.state.at(Place::Container(key.clone()));
+    }
+    plan(spec, kernel, &assigned(spec, kernel))
+}
+
+/// Returns the engine's operations.
+fn apply(kernel: &mut ObservedGateway, steps: Vec<Step<EnableForwarding>>) -> Vec<Op> {
+    let mut ops = Vec::new();
+    for step in steps {
+        match step {
+            Step::Engine(op) => {
+                if let Change::AddRoute { route, .. } = &op.change {
+                    let device = route.device.as_deref().unwrap();
+                    assert!(device == MESH || kernel.state.link(&op.place, device).is_some());
+                }
+                kernel.state.apply(&op);
+                ops.push(op);
+            }
+            Step::Custom(EnableForwarding(family)) => {
+                let path = if family == Family::V4 {
+                    FORWARD4
+                } else {
+                    FORWARD6
+                };
+                let sysctls = &mut kernel.state.at(Place::Host).sysctls;
+                assert!(!sysctls.contains_key("ipv4/conf/weft-gw/forwarding"));
+                sysctls.insert(path.to_owned(), "1".to_owned());
+            }
+        }
     }
     ops
 }
 
+fn settle(spec: &GatewaySpec, kernel: &mut ObservedGateway) -> Vec<Op> {
+    let steps = planned(spec, kernel);
+    apply(kernel, steps)
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn any_state_converges_in_one_round(
-        spec in any_spec(), mut kernel in any_observed(),
-    ) {
-        settle(Some(&spec), &mut kernel);
-        prop_assert_eq!(plan(Some(&spec), &kernel), vec![]);
-        check(&spec, &mut kernel);
-    }
-
-    #[test]
-    fn crash_after_any_op_is_repaired(
-        spec in any_spec(), mut kernel in any_observed(), at in any::<prop::sample::Index>(),
-    ) {
-        let ops = plan(Some(&spec), &kernel);
-        for op in ops.iter().take(at.index(ops.len() + 1)) {
-            apply(&mut kernel, op);
-        }
-        settle(Some(&spec), &mut kernel);
-        prop_assert_eq!(plan(Some(&spec), &kernel), vec![]);
-        check(&spec, &mut kernel);
+    fn any_state_converges_in_one_round(spec in any_spec(), mut kernel in any_observed()) {
+        settle(&spec, &mut kernel);
+        prop_assert_eq!(planned(&spec, &mut kernel), []);
+        check(&spec, &kernel);
     }
 
     #[test]
     fn interface_keeps_its_address(
         before in any_spec(), mut after in any_spec(), mut kernel in any_observed(),
     ) {
-        settle(Some(&before), &mut kernel);
-        let had = assign(&before, &kernel, &BTreeSet::new()).legs;
+        settle(&before, &mut kernel);
+        let had = assigned(&before, &kernel).legs;
         after.subnet4 = before.subnet4;
-        let has = assign(&after, &kernel, &BTreeSet::new()).legs;
-        for (key, addresses) in has {
-            if let Some(earlier) = had.get(&key) {
-                prop_assert_eq!(*earlier, addresses, "{}", key);
-            }
+        for (key, addresses) in assigned(&after, &kernel).legs {
+            prop_assert!(had.get(&key).is_none_or(|earlier| *earlier == addresses), "{}", key);
         }
     }
 
     #[test]
     fn preparation_succeeds_in_any_state(spec in any_spec(), mut kernel in any_observed()) {
-        // The model rejects routes through missing interfaces.
-        for op in plan_preparation(&spec, &kernel) {
-            apply(&mut kernel, &op);
-        }
-        settle(Some(&spec), &mut kernel);
-        check(&spec, &mut kernel);
+        let steps = preparation(planned(&spec, &mut kernel));
+        apply(&mut kernel, steps);
+        settle(&spec, &mut kernel);
+        check(&spec, &kernel);
     }
 
     #[test]
     fn missing_spec_removes_everything(mut kernel in any_observed()) {
-        settle(None, &mut kernel);
-        prop_assert_eq!(&kernel.hub, &SandboxNamespace::Absent);
-        prop_assert!(kernel.strays.is_empty() && kernel.rules.is_empty(), "{kernel:?}");
-        prop_assert!(kernel.routes.is_empty(), "{kernel:?}");
-        prop_assert_eq!(plan(None, &kernel), vec![]);
+        let steps = removal(&kernel);
+        apply(&mut kernel, steps);
+        prop_assert_eq!(kernel.state.namespace, EntryState::Absent);
+        for Objects { links, routes, rules, .. } in kernel.state.places.values() {
+            prop_assert!(links.is_empty() && routes.is_empty() && rules.is_empty());
+        }
     }
 
     #[test]
@@ -94,11 +203,11 @@ proptest! {
         let kernel = routed(entries);
         // Third-party marks that contain a node's number.
         for foreign in nodes.iter().flat_map(|node| [0x4000, 0x4_0000].map(|bit| mark(*node) | bit)) {
-            prop_assert_eq!(walk(&kernel.rules, foreign).0, None, "{:#x}", foreign);
+            prop_assert_eq!(walk(&host(&kernel).rules, foreign).0, None, "{:#x}", foreign);
         }
         for node in nodes.iter().copied().chain([other, 0]) {
             let wanted = nodes.contains(&node).then(|| layout::table(node));
-            let (table, met) = walk(&kernel.rules, if node == 0 { 0 } else { mark(node) });
+            let (table, met) = walk(&host(&kernel).rules, if node == 0 { 0 } else { mark(node) });
             prop_assert_eq!(table, wanted);
             prop_assert!(met <= 50 || wanted.is_none(), "{} rules", met);
             prop_assert!(node != 0 || met <= 4, "{} rules", met);
@@ -113,11 +222,10 @@ fn routed(entries: BTreeMap<u16, MeshEntry>) -> ObservedGateway {
         ..empty()
     };
     let mut kernel = ObservedGateway {
-        ipv6: true,
         mesh: true,
-        ..ObservedGateway::default()
+        ..fresh(true)
     };
-    settle(Some(&spec), &mut kernel);
+    settle(&spec, &mut kernel);
     kernel
 }
 
@@ -169,35 +277,19 @@ fn walk(rules: &BTreeSet<RoutingRule>, mark: u32) -> (Option<u32>, usize) {
 }
 
 /// Checks the final state independently of the planner.
-fn check(spec: &GatewaySpec, kernel: &mut ObservedGateway) {
-    let hub = present(kernel).clone();
-    assert!(hub.tuned && hub.strays.is_empty() && kernel.strays.is_empty());
-    let bridge = hub.bridge.as_ref().unwrap();
-    assert!(bridge.link.up && bridge.link.quiet && bridge.plain && bridge.link.mtu == spec.mtu);
-    let length = spec.subnet4.prefix_len();
-    let mut addresses = BTreeSet::from([IpNet::new(v4(1).into(), length).unwrap()]);
-    if kernel.ipv6 {
-        let own = ["fd77:6566:7400::1/64", "fe80::1/64"];
-        addresses.extend(own.map(|a| a.parse::<IpNet>().unwrap()));
-    }
-    let host = home(&hub, UPLINK).unwrap();
-    assert_eq!(
-        (host.mac, host.up),
-        (Mac([2, 0x42, 192, 168, 240, 1]), true)
-    );
-    assert_eq!((host.ifname.as_str(), host.mtu), (HOST_END, spec.mtu));
-    assert!(addresses.is_subset(&host.addresses), "{host:?}");
-    let others = host.addresses.difference(&addresses);
-    assert!(
-        others
-            .into_iter()
-            .all(|net| net.to_string().starts_with("fe80")),
-        "{host:?}"
-    );
-    let uplink = &hub.ports[UPLINK];
-    assert!(uplink.link.up && uplink.link.quiet && uplink.member.bridged);
-    let assigned = assign(spec, kernel, &BTreeSet::new());
-    for name in hub.ports.keys().filter(|name| *name != UPLINK) {
+fn check(spec: &GatewaySpec, kernel: &ObservedGateway) {
+    let hub = &kernel.state.places[&Place::Own];
+    assert!(hub.links[names::BRIDGE].has(&Setting::PlainBridge));
+    assert!(!hub.links[UPLINK].has(&Setting::Isolated));
+    let mut addresses =
+        BTreeSet::from([IpNet::new(v4(1).into(), spec.subnet4.prefix_len()).unwrap()]);
+    let own = ["fd77:6566:7400::1/64", "fe80::1/64"].map(|net| net.parse::<IpNet>().unwrap());
+    addresses.extend(own.iter().filter(|_| kernel.ipv6));
+    let end = &host(kernel).links[HOST_END];
+    assert_eq!(end.mac(), Some(Mac([2, 0x42, 192, 168, 240, 1])));
+    assert_eq!((end.mtu(), &end.addresses), (Some(spec.mtu), &addresses));
+    let assigned = assigned(spec, kernel);
+    for name in hub.links.keys().filter(|name| layout::is_port(name)) {
         let key = spec.legs.keys().find(|key| layout::port(key) == *name);
         assert!(
             key.is_some_and(|key| !assigned.gone.contains(key)),
@@ -216,47 +308,26 @@ fn check(spec: &GatewaySpec, kernel: &mut ObservedGateway) {
     for (key, addresses) in &assigned.legs {
         assert!(seen.insert(addresses.v4) && spec.subnet4.contains(&addresses.v4));
         assert_ne!(addresses.v4, v4(1));
-        assert_eq!(recorded(kernel, key).unwrap().address, addresses.v4);
-        check_leg(spec, kernel, &hub, key, *addresses);
+        check_leg(spec, kernel, key, *addresses);
     }
     check_routing(spec, kernel);
 }
 
-fn check_leg(
-    spec: &GatewaySpec,
-    kernel: &ObservedGateway,
-    hub: &Sandbox,
-    key: &str,
-    addresses: LegAddresses,
-) {
-    let port = &hub.ports[&layout::port(key)];
-    assert!(port.link.up && port.link.quiet && port.member.bridged && port.member.isolated);
-    let inner = home(hub, &layout::port(key)).unwrap();
-    assert_eq!(
-        (inner.mtu, inner.up, inner.ifname.as_str()),
-        (spec.mtu, true, LEG)
-    );
-    let global = inner
-        .addresses
-        .iter()
-        .filter(|net| !net.to_string().starts_with("fe80"));
-    let wanted = 1 + usize::from(kernel.ipv6);
-    assert_eq!(global.count(), wanted, "{inner:?}");
-    assert!(
-        inner
-            .addresses
-            .iter()
-            .any(|net| net.addr() == IpAddr::V4(addresses.v4))
-    );
-    let ObservedContainer::Here {
-        rules,
+fn check_leg(spec: &GatewaySpec, kernel: &ObservedGateway, key: &str, addresses: LegAddresses) {
+    let port = kernel.state.link(&Place::Own, &layout::port(key)).unwrap();
+    assert!(port.has(&Setting::Up) && port.has(&Setting::Isolated));
+    let record = port.alias().and_then(Record::from_alias);
+    assert_eq!(record.unwrap().address, addresses.v4);
+    let Objects {
+        links,
         routes,
-        own_way,
+        rules,
         ..
-    } = &kernel.legs[key]
-    else {
-        panic!("{key}");
-    };
+    } = &kernel.state.places[&Place::Container(key.into())];
+    let (end, wanted) = (&links[LEG], 1 + usize::from(kernel.ipv6));
+    assert_eq!((end.mtu(), end.addresses.len()), (Some(spec.mtu), wanted));
+    assert!(end.addresses.iter().any(|net| net.addr() == addresses.v4));
+    let own_way = kernel.own_way.get(key).cloned().unwrap_or_default();
     let families = Family::ALL.into_iter().take(wanted);
     let out = families.filter(|family| !own_way.contains(family)).count();
     let out = if spec.egress.contains(key) { out } else { 0 };
@@ -303,7 +374,7 @@ fn check_routing(spec: &GatewaySpec, kernel: &ObservedGateway) {
     // Route to clients that the host cannot reach otherwise.
     let clients = entries().find_map(|(_, entry)| entry.via4);
     wanted.extend(clients.map(|via| (layout::clients_table(), via.into())));
-    let local = kernel
+    let local = host(kernel)
         .routes
         .iter()
         .filter(|route| route.kind == RouteKind::Local);
@@ -314,7 +385,7 @@ fn check_routing(spec: &GatewaySpec, kernel: &ObservedGateway) {
         expected.filter(|_| kernel.ipv6).collect::<Vec<_>>()
     );
     let by_node = || {
-        kernel
+        host(kernel)
             .routes
             .iter()
             .filter(|route| route.kind != RouteKind::Local)
@@ -324,12 +395,12 @@ fn check_routing(spec: &GatewaySpec, kernel: &ObservedGateway) {
         .collect();
     assert_eq!(there, wanted);
     assert_eq!(by_node().count(), wanted.len());
-    let tables = kernel
+    let tables = host(kernel)
         .rules
         .iter()
         .filter(|rule| matches!(rule.action, RuleAction::Table(_)));
     assert_eq!(tables.count(), wanted.len());
-    let value = |name: &str| kernel.switches.get(name).map(String::as_str);
+    let value = |name: &str| host(kernel).sysctls.get(name).map(String::as_str);
     assert_eq!(value("ipv4/ip_forward"), Some("1"));
     assert_eq!(
         value("ipv6/conf/all/forwarding"),
@@ -350,69 +421,49 @@ fn check_routing(spec: &GatewaySpec, kernel: &ObservedGateway) {
 }
 
 fn with_legs(count: u64) -> (GatewaySpec, ObservedGateway) {
-    let here = ObservedContainer::Here {
-        taken: false,
-        rules: BTreeSet::new(),
-        routes: BTreeSet::new(),
-        own_way: BTreeSet::new(),
-    };
-    let legs: BTreeMap<String, NetnsRef> = (0..count)
+    let legs = (0..count)
         .map(|n| (format!("leg{n:04}"), netns(n)))
         .collect();
-    let kernel = ObservedGateway {
-        ipv6: true,
-        legs: legs.keys().map(|key| (key.clone(), here.clone())).collect(),
-        ..ObservedGateway::default()
-    };
-    (GatewaySpec { legs, ..empty() }, kernel)
+    let (spec, mut kernel) = (GatewaySpec { legs, ..empty() }, fresh(true));
+    settle(&spec, &mut kernel);
+    (spec, kernel)
 }
 
 #[test]
 fn lowest_free_addresses_are_assigned() {
     let (mut spec, mut kernel) = with_legs(300);
-    settle(Some(&spec), &mut kernel);
-    let legs = assign(&spec, &kernel, &BTreeSet::new()).legs;
+    let legs = assigned(&spec, &kernel).legs;
     let last = legs["leg0299"];
     assert_eq!(last.v4, Ipv4Addr::new(192, 168, 241, 45));
     assert_eq!(last.v6, "fd77:6566:7400::12d".parse().ok());
     // One leg is removed and a new one takes its place; no other leg changes.
     spec.legs.remove("leg0007");
-    let came = spec.legs.insert("zzz".to_owned(), netns(999));
-    assert_eq!(came, None);
-    kernel
-        .legs
-        .insert("zzz".to_owned(), with_legs(1).1.legs["leg0000"].clone());
-    let ops = settle(Some(&spec), &mut kernel);
-    assert_eq!(
-        assign(&spec, &kernel, &BTreeSet::new()).legs["zzz"].v4,
-        legs["leg0007"].v4
-    );
-    let touched: BTreeSet<&str> = ops.iter().filter_map(GatewayOp::endpoint).collect();
+    spec.legs.insert("zzz".to_owned(), netns(999));
+    let ops = settle(&spec, &mut kernel);
+    assert_eq!(assigned(&spec, &kernel).legs["zzz"].v4, legs["leg0007"].v4);
+    let touched = BTreeSet::from_iter(ops.iter().filter_map(|op| op.endpoint.as_deref()));
     assert_eq!(touched, ["zzz"].into());
 }
 
 #[test]
 fn unreadable_container_keeps_its_address() {
     let (mut spec, mut kernel) = with_legs(2);
-    settle(Some(&spec), &mut kernel);
-    let before = present(&kernel).ports.clone();
     let dark = "leg0000".to_owned();
     kernel
-        .legs
-        .insert(dark.clone(), ObservedContainer::Unusable("no".to_owned()));
-    if let SandboxNamespace::Present(hub) = &mut kernel.hub {
-        hub.ports.get_mut(&layout::port(&dark)).unwrap().peer = VethPeer::Elsewhere;
-    }
+        .unavailable
+        .insert(dark.clone(), "no".to_owned().into());
+    let port = kernel
+        .state
+        .at(Place::Own)
+        .links
+        .get_mut(&layout::port(&dark));
+    port.unwrap().kind = Kind::Veth(None);
     spec.legs.insert("new".to_owned(), netns(50));
-    kernel
-        .legs
-        .insert("new".to_owned(), with_legs(1).1.legs["leg0000"].clone());
-    settle(Some(&spec), &mut kernel);
-    let assigned = assign(&spec, &kernel, &BTreeSet::new());
+    let ops = settle(&spec, &mut kernel);
+    let assigned = assigned(&spec, &kernel);
     assert_eq!(assigned.failed.keys().collect::<Vec<_>>(), [&dark]);
     assert_eq!(assigned.legs["new"].v4, v4(4));
-    let after = &present(&kernel).ports;
-    assert!(before.keys().all(|name| after.contains_key(name)));
+    assert!(ops.iter().all(|op| op.endpoint.as_deref() == Some("new")));
 }
 
 #[test]
@@ -429,17 +480,23 @@ fn node_address_changes_in_place() {
         mesh: Some(MeshSpec { ifname, entries }),
         ..empty()
     };
-    let ops = settle(Some(&spec), &mut kernel);
-    assert!(
-        matches!(ops.as_slice(), [GatewayOp::SetRoute { replace: true, .. }]),
-        "{ops:?}"
-    );
+    let ops = settle(&spec, &mut kernel);
+    let replaces = |op: &Op| {
+        matches!(
+            op.change,
+            Change::AddRoute {
+                mode: RouteMode::Replace,
+                ..
+            }
+        )
+    };
+    assert!(ops.len() == 1 && replaces(&ops[0]), "{ops:?}");
 }
 
 #[test]
 fn preparation_adds_return_routes() {
-    let (mut spec, mut kernel) = with_legs(1);
-    assert_eq!(plan_preparation(&spec, &kernel), []);
+    let (mut spec, mut kernel) = (empty(), fresh(true));
+    assert_eq!(preparation(planned(&spec, &mut kernel)), []);
     let entry = MeshEntry {
         via4: Some(v4(2)),
         via6: None,
@@ -449,9 +506,10 @@ fn preparation_adds_return_routes() {
         entries: [(7, entry)].into(),
     });
     kernel.mesh = true;
-    let ops = plan_preparation(&spec, &kernel);
-    let is_return_route = |op: &GatewayOp| matches!(op, GatewayOp::SetRoute { route, .. } if route.table == layout::table(7));
-    assert!(ops.iter().any(is_return_route), "{ops:?}");
+    let steps = preparation(planned(&spec, &mut kernel));
+    apply(&mut kernel, steps);
+    let mut tables = host(&kernel).routes.iter().map(|route| route.table);
+    assert!(tables.any(|table| table == layout::table(7)));
 }
 
 #[test]
@@ -491,10 +549,8 @@ fn invalid_spec_is_rejected() {
 #[test]
 fn partial_change_keeps_other_interfaces() {
     let (mut spec, mut kernel) = with_legs(4);
-    settle(Some(&spec), &mut kernel);
     let before = spec.clone();
-    let legs = assign(&spec, &kernel, &BTreeSet::new()).legs;
-    let here = kernel.legs["leg0000"].clone();
+    let legs = assigned(&spec, &kernel).legs;
     // One leg is removed, one is added, and one becomes the default route.
     spec.legs.remove("leg0001");
     spec.legs.insert("new".to_owned(), netns(99));
@@ -507,30 +563,25 @@ fn partial_change_keeps_other_interfaces() {
     let others = legs.iter().filter(|(key, _)| !keys.contains(*key));
     let taken: BTreeSet<Ipv4Addr> = others.map(|(_, leg)| leg.v4).collect();
     let part = spec.part(&keys);
-    let SandboxNamespace::Present(hub) = &mut kernel.hub else {
-        panic!("no hub");
-    };
     let ports: Vec<String> = keys.iter().map(|key| layout::port(key)).collect();
-    hub.ports.retain(|name, _| ports.contains(name));
-    kernel.legs.insert("new".to_owned(), here);
-    for op in plan_part(&part, &kernel, &taken) {
-        apply(&mut kernel, &op);
-    }
-    assert_eq!(plan_part(&part, &kernel, &taken), vec![]);
+    let hub = &mut kernel.state.at(Place::Own).links;
+    hub.retain(|name, _| name == names::BRIDGE || ports.contains(name));
+    kernel.state.places.remove(&Place::Host);
+    let new = Place::Container("new".to_owned());
+    kernel.state.at(new.clone());
+    let planned = |kernel: &ObservedGateway| plan(&part, kernel, &assign(&part, kernel, &taken));
+    let steps = planned(&kernel);
+    apply(&mut kernel, steps);
+    assert_eq!(planned(&kernel), []);
     let now = assign(&part, &kernel, &taken).legs;
     assert_eq!(now["leg0002"], legs["leg0002"]);
     assert_eq!(now["new"], legs["leg0001"], "the lowest that is free");
-    assert!(
-        !present(&kernel)
-            .ports
-            .contains_key(&layout::port("leg0001"))
+    assert_eq!(
+        kernel.state.link(&Place::Own, &layout::port("leg0001")),
+        None
     );
-    let ObservedContainer::Here { routes, rules, .. } = &kernel.legs["new"] else {
-        panic!("not there");
-    };
-    let defaults = routes
-        .iter()
-        .filter(|route| route.table == layout::MAIN_TABLE);
+    let Objects { routes, rules, .. } = &kernel.state.places[&new];
+    let defaults = routes.iter().filter(|route| route.table == MAIN_TABLE);
     assert_eq!((defaults.count(), routes.len(), rules.len()), (2, 2, 0));
     // A change outside the legs requires a full reconciliation.
     let other = GatewaySpec {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
-use weft_overlay::gateway::observed::Family;
+use weft_overlay::gateway::Family;
 
 use super::*;
 use crate::scale::NO_MACHINE;

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use weft_overlay::gateway::observed::Family;
+use weft_overlay::gateway::Family;
 use weft_raft::control::ControlPlane;
 use weft_raft::model::{Change, Endpoint, EndpointId, NodeId, View};
 

@@ -1,0 +1,204 @@
+//! Objects of a network's sandbox: the bridge, its ports, and their table entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use weft_netns::engine::{Kind, Link, Objects, Place, Setting, State, Unavailable};
+use weft_netns::objects::Forward;
+use weft_netns::{EntryState, Family};
+
+use super::{ObservedNetwork, interface, names};
+use crate::spec::{LocalEndpoint, Mac, Remote, SandboxSpec, Tunnel};
+
+/// Sysctls below `/proc/sys/net` of a namespace that contains a bridge, with their values.
+///
+/// Bridge netfilter is on in every new namespace. Passing each bridged frame to the IP hooks cost 9 % of the
+/// throughput here, and no rule in a sandbox needs bridged frames. `addr_gen_mode` 1 is "none": new links in
+/// the sandbox get no IPv6 address, and therefore send no duplicate address detection, multicast reports or
+/// router solicitations to the underlay. (Disabling IPv6 entirely would also reject IPv6 neighbour entries.)
+pub(crate) const SYSCTLS: [(&str, &str); 4] = [
+    ("bridge/bridge-nf-call-arptables", "0"),
+    ("bridge/bridge-nf-call-iptables", "0"),
+    ("bridge/bridge-nf-call-ip6tables", "0"),
+    ("ipv6/conf/default/addr_gen_mode", "1"),
+];
+
+/// GSO limits of an endpoint's interface. At the MSS of a 1450-byte MTU, three GSO packets of 31 segments carry one
+/// 128 KiB write. With the default limit the write ends in a tail of one to two segments, which traverses the stack
+/// separately and cost 13 % of a single stream's throughput here. The size is the kernel's default.
+const GSO: [Setting; 2] = [Setting::GsoMaxSegs(31), Setting::GsoMaxSize(65_536)];
+
+/// GSO limits of an interface through which a host forwards ([`LocalEndpoint::forwards`]).
+///
+/// Received GSO packets have up to 46 segments. If a packet exceeds an interface's limit, the CPU splits it into
+/// single segments (`gso_features_check` in `net/core/dev.c`), which then also travel separately on every later hop:
+/// a single stream dropped to a fifth of its throughput here. The number is therefore the kernel's default.
+///
+/// A network card can merge segments into an IP packet of up to 65,535 bytes. Encapsulation adds 50 bytes (IPv4,
+/// UDP, VXLAN and the inner Ethernet header), which would overflow the length field of the outer packet.
+const FORWARDED_GSO: [Setting; 2] = [
+    Setting::GsoMaxSegs(65_535),
+    Setting::GsoMaxSize(65_535 - 50 + 14 + 1),
+];
+
+/// Settings of an interface whose container has a second one on the same network. Without them, neighbours map one
+/// interface's address to the other's MAC address, and lose it when that interface is detached. Packets for the
+/// second interface arrive there, although the route back uses the first.
+const SIBLING: [Setting; 2] = [Setting::OwnArp, Setting::LooseSources];
+
+/// Returns the objects of a network.
+pub(super) fn objects(id: &str, spec: &SandboxSpec, observed: &ObservedNetwork) -> State {
+    let mut state = State {
+        namespace: EntryState::Namespace,
+        // Nothing of a network belongs in the host's namespace.
+        places: [(Place::Host, Objects::default())].into(),
+    };
+    let mut sandbox = bridged(spec.mtu);
+    if let Some(bridge) = sandbox.links.get_mut(names::BRIDGE) {
+        bridge.settings.insert(Setting::Alias(names::alias(id)));
+    }
+    tunnel(&mut sandbox, id, spec, observed);
+    let mut interfaces: BTreeMap<(u64, u64), usize> = BTreeMap::new();
+    let container = |local: &LocalEndpoint| (local.netns.device, local.netns.inode);
+    for local in spec.locals.values() {
+        *interfaces.entry(container(local)).or_default() += 1;
+    }
+    for (id, local) in &spec.locals {
+        match observed.unavailable.get(id) {
+            Some(Unavailable::Gone) => {}
+            Some(Unavailable::Unusable(_)) => keep(&mut sandbox, id, local, observed),
+            None => {
+                let (name, place) = (names::port(id), Place::Container(id.clone()));
+                let link = port(veth(id, local), spec.mtu, id);
+                sandbox.links.insert(name.clone(), link);
+                sandbox.stations.insert(local.mac, name);
+                if observed.state.places.contains_key(&place) {
+                    let is_alone = interfaces.get(&container(local)) == Some(&1);
+                    let end = far_end(spec, local, is_alone);
+                    *state.at(place) = interface::objects(id, local, end);
+                }
+            }
+        }
+    }
+    *state.at(Place::Own) = sandbox;
+    state
+}
+
+/// Returns the kind of an endpoint's port.
+pub(crate) fn veth(id: &str, local: &LocalEndpoint) -> Kind {
+    let place = Place::Container(id.to_owned());
+    Kind::Veth(Some((place, local.ifname.clone())))
+}
+
+/// Returns the objects of a namespace with a bridge and no ports.
+pub(crate) fn bridged(mtu: u32) -> Objects {
+    let mut bridge = quiet(Kind::Bridge, mtu);
+    bridge.settings.insert(Setting::PlainBridge);
+    Objects {
+        links: [(names::BRIDGE.to_owned(), bridge)].into(),
+        sysctls: sysctls(),
+        ..Objects::default()
+    }
+}
+
+/// Returns [`SYSCTLS`].
+pub(crate) fn sysctls() -> BTreeMap<String, String> {
+    let owned = |(path, value): (&str, &str)| (path.to_owned(), value.to_owned());
+    SYSCTLS.map(owned).into()
+}
+
+/// Returns a link that is up and sends nothing by itself.
+pub(crate) fn quiet(kind: Kind, mtu: u32) -> Link {
+    Link::new(kind, [Setting::Mtu(mtu), Setting::NoLinkLocal, Setting::Up])
+}
+
+/// Returns a port of the bridge. Its entries are static, so that no port can take over another's address, and
+/// frames to known addresses are never flooded.
+fn port(kind: Kind, mtu: u32, owner: &str) -> Link {
+    let mut link = quiet(kind, mtu);
+    link.settings.extend([
+        Setting::Alias(names::alias(owner)),
+        Setting::Bridge(Some(names::BRIDGE.to_owned())),
+        Setting::NoLearning,
+    ]);
+    link
+}
+
+fn far_end(spec: &SandboxSpec, local: &LocalEndpoint, is_alone: bool) -> Link {
+    // The source filter expects the link-local address that derives from the MAC address.
+    let settings = [
+        Setting::Mac(local.mac),
+        Setting::Mtu(spec.mtu),
+        Setting::PlainLinkLocal,
+    ];
+    let gso = if local.forwards { FORWARDED_GSO } else { GSO };
+    let sibling = SIBLING.into_iter().filter(|_| !is_alone);
+    let settings = settings.into_iter().chain(gso).chain(sibling);
+    Link::new(Kind::Borrowed, settings)
+}
+
+/// Keeps the port and bridge entry of an endpoint that cannot be changed.
+fn keep(sandbox: &mut Objects, id: &str, local: &LocalEndpoint, observed: &ObservedNetwork) {
+    let name = names::port(id);
+    let Some(own) = observed.state.places.get(&Place::Own) else {
+        return;
+    };
+    let Some(port) = { own.links.get(&name) }.filter(|l| matches!(l.kind, Kind::Veth(_))) else {
+        return;
+    };
+    if own.stations.get(&local.mac) == Some(&name) {
+        sandbox.stations.entry(local.mac).or_insert(name.clone());
+    }
+    sandbox.links.entry(name).or_insert(port.unchanged());
+}
+
+/// Adds the port that leads to remote endpoints, and their entries.
+fn tunnel(sandbox: &mut Objects, id: &str, spec: &SandboxSpec, observed: &ObservedNetwork) {
+    let tap = observed.state.link(&Place::Own, names::TAP);
+    let has_tap = tap.is_some_and(|tap| tap.kind == Kind::Tap);
+    if has_tap {
+        // Its program removes it.
+        let unused = Link::new(Kind::Tap, [Setting::Bridge(None)]);
+        sandbox.links.insert(names::TAP.to_owned(), unused);
+    }
+    // An endpoint that has moved to this node is local.
+    let locals: BTreeSet<Mac> = spec.locals.values().map(|local| local.mac).collect();
+    let remotes = || spec.remotes.iter().filter(|(mac, _)| !locals.contains(mac));
+    let (name, link) = match spec.tunnel {
+        Tunnel::Vxlan => (names::VXLAN, vxlan(id, spec, observed, remotes())),
+        Tunnel::Port if has_tap => (names::TAP, port(Kind::Tap, spec.mtu, id)),
+        Tunnel::Port | Tunnel::Closed => return,
+    };
+    sandbox.links.insert(name.to_owned(), link);
+    sandbox.stations = remotes().map(|(mac, _)| (*mac, name.to_owned())).collect();
+}
+
+fn vxlan<'a>(
+    id: &str,
+    spec: &SandboxSpec,
+    observed: &ObservedNetwork,
+    remotes: impl Iterator<Item = (&'a Mac, &'a Remote)>,
+) -> Link {
+    let kind = Kind::Vxlan {
+        vni: spec.vni,
+        port: spec.vtep.port,
+        family: Family::of(spec.vtep.local),
+    };
+    let mut link = port(kind, spec.mtu, id);
+    let (first, last) = observed.source_ports;
+    link.settings.insert(Setting::SourcePorts(first, last));
+    link.settings.insert(Setting::Tunnel(spec.vtep.local));
+    // Answering for a local endpoint would divert its neighbours' traffic.
+    let locals = spec.locals.values().flat_map(|local| &local.addresses);
+    let locals: BTreeSet<IpAddr> = locals.map(|net| net.addr()).collect();
+    for (mac, remote) in remotes {
+        link.forwards.insert(Forward::to(*mac, remote.vtep));
+        for address in remote.addresses.iter().filter(|ip| !locals.contains(ip)) {
+            link.neighbours.entry(*address).or_insert(Some(*mac));
+        }
+    }
+    let flood = spec.flood.iter().filter(|_| spec.multicast);
+    let flood = flood.map(|vtep| Forward::to(Mac::ZERO, *vtep));
+    link.forwards.extend(flood);
+    link
+}
