@@ -129,7 +129,8 @@ impl Host {
         })
     }
 
-    /// Starts a ping from the host itself, or from one of its endpoints.
+    /// Starts a ping from the host itself, or from one of its endpoints. Returns after its first request, so the
+    /// caller may then stop the host's agent.
     ///
     /// # Errors
     /// `weft lab exec` cannot be started.
@@ -141,7 +142,10 @@ impl Host {
         let what = format!("a ping from {} to {}", from.unwrap_or(&self.name), spec.to);
         let ping = arguments(&HelperTask::Ping(spec.clone()));
         command.args(ping.map_err(|error| LabError::io(what.as_str())(error.into()))?);
-        Pinger::spawn(command, what)
+        let mut pinger = Pinger::spawn(command, what)?;
+        // If it has failed, its end reports why.
+        let _ = pinger.wait_ready();
+        Ok(pinger)
     }
 
     /// Pings from the host itself, or from one of its endpoints.

@@ -166,6 +166,10 @@ fn ping(spec: &PingSpec) -> anyhow::Result<PingReport> {
     let mut next = Instant::now();
     while !end.reached(run.seen.report.sent) {
         run.send(spec.to)?;
+        if run.seen.report.sent == 1 {
+            // Tells `Host::start_ping` that the ping has begun.
+            println!();
+        }
         next += interval;
         run.receive_until(next.min(Instant::now() + timeout.max(interval)), false)?;
     }
