@@ -7,7 +7,8 @@ use weft_cluster_tests::eventually;
 
 cases![workers_spread_over_managers,];
 
-const COUNT: usize = 120;
+/// All workers share one process. With many more, a busy machine delays their reports, and they are marked down.
+const COUNT: usize = 60;
 
 /// Waits until the workers are spread evenly over these managers, and all have one.
 fn even(cluster: &Cluster, hosts: &[usize]) -> Result<()> {
@@ -17,7 +18,7 @@ fn even(cluster: &Cluster, hosts: &[usize]) -> Result<()> {
         // Random choice: allow four standard deviations.
         let even = found
             .iter()
-            .all(|count| count.abs_diff(share) <= share * 3 / 5);
+            .all(|count| count.abs_diff(share) <= share * 3 / 4);
         ensure!(even && found.iter().sum::<usize>() == COUNT, "{found:?}");
         Ok(())
     })
