@@ -11,7 +11,8 @@ use crate::command::{Command, Proposal};
 use crate::model::{NodeId, NodeStatus, Revision};
 use crate::wire::{ProgressReport, Request, Response};
 
-/// Time that a manager collects revision changes before it forwards them.
+/// Minimum interval at which a manager forwards revision changes. A single change is forwarded at once, because a
+/// new container waits for it.
 const COALESCE: Duration = Duration::from_millis(5);
 /// Interval at which the leader checks for nodes whose reports are missing.
 const JUDGE_PERIOD: Duration = Duration::from_millis(100);
@@ -159,9 +160,15 @@ impl ActiveMembership {
     /// changed.
     pub(super) async fn keep_relaying(&self) {
         let period = self.timing.report;
+        let mut earliest = Instant::now();
         loop {
             tokio::select! {
-                () = self.reports.wake.notified() => tokio::time::sleep(COALESCE).await,
+                () = self.reports.wake.notified() => {
+                    if Instant::now() < earliest {
+                        tokio::time::sleep_until(earliest.into()).await;
+                    }
+                    earliest = Instant::now() + COALESCE;
+                }
                 () = tokio::time::sleep(period) => {}
             }
             let heard = self.reports.fresh(self.node, period * 2);
