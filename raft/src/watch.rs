@@ -21,7 +21,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use tokio::sync::watch;
 
-use crate::model::{Change, NodeId, Revision, Role, View};
+use crate::model::{Change, EndpointIndex, NodeId, Revision, Role, View};
 use crate::state::cost;
 pub(crate) use filter::EndpointFilter;
 use ring::Ring;
@@ -94,6 +94,7 @@ fn managers_of(view: &View) -> ManagerAddresses {
 #[derive(Debug)]
 struct HubState {
     view: Arc<View>,
+    index: EndpointIndex,
     // The node and its filter, if the view is partial.
     part: Option<(NodeId, EndpointFilter)>,
     managers: ManagerAddresses,
@@ -109,6 +110,7 @@ impl WatchHub {
         Self {
             shared: Arc::new(RwLock::new(HubState {
                 managers: managers_of(&view),
+                index: EndpointIndex::of(&view),
                 view: Arc::new(view),
                 part: None,
                 ring,
@@ -141,6 +143,9 @@ impl WatchHub {
             }
             shared.ring.push(&shared.view, revision, changes.clone());
             Arc::make_mut(&mut shared.view).apply(revision, &changes);
+            changes
+                .iter()
+                .for_each(|change| drop(shared.index.apply(change)));
             if changes
                 .iter()
                 .any(|change| shared.concerns_managers(change))
@@ -183,6 +188,7 @@ impl WatchHub {
             }
             shared.ring.restart(view.revision);
             shared.managers = managers_of(&view);
+            shared.index = EndpointIndex::of(&view);
             shared.view = Arc::new(view);
             shared.part = part;
         }
@@ -212,6 +218,12 @@ impl WatchHub {
     /// hub.
     pub fn with_view<R>(&self, look: impl FnOnce(&View) -> R) -> R {
         look(&self.read().view)
+    }
+
+    /// Like [`Self::with_view`], with the index of the view's endpoints.
+    pub fn with_index<R>(&self, look: impl FnOnce(&View, &EndpointIndex) -> R) -> R {
+        let shared = self.read();
+        look(&shared.view, &shared.index)
     }
 
     /// Managers and their control addresses. The cost does not depend on the number of nodes.

@@ -107,12 +107,10 @@ impl Driver {
     /// Returns this node's endpoint by Docker's id.
     pub(super) fn endpoint(&self, id: &str) -> Option<Arc<Endpoint>> {
         let this = self.daemon.control.membership()?.node;
-        let is_wanted = |row: &&Arc<Endpoint>| {
-            row.node == this
-                && matches!(&row.kind, EndpointKind::Docker { endpoint } if endpoint == id)
-        };
-        let find = |view: &View| view.endpoints.values().find(is_wanted).cloned();
-        self.daemon.control.with_view(find)
+        let is_wanted = |row: &&Arc<Endpoint>| matches!(&row.kind, EndpointKind::Docker { endpoint } if endpoint == id);
+        self.daemon
+            .control
+            .with_index(|view, index| index.endpoints_on(view, this).find(is_wanted).cloned())
     }
 
     async fn create_network(&self, request: CreateNetwork) -> Result<Value, ApiError> {

@@ -74,7 +74,7 @@ mod tests {
         let mut spec = sandbox(view, &index, NETWORK, HERE.node).unwrap();
         let mut dirty = Dirty::default();
         for change in changes.chunks(1) {
-            dirty.merge(index.apply(view, change));
+            dirty.merge(Dirty::of(&mut index, view, change));
             view.apply(view.revision + 1, change);
         }
         let Some(changes) = endpoint_changes(view, &mut dirty, HERE).remove(&NETWORK) else {

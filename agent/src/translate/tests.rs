@@ -180,16 +180,12 @@ fn node_status_change_affects_no_network() {
         status: NodeStatus::Down,
         ..node(3, 9000)
     };
-    assert!(
-        index
-            .apply(&view, &[Change::Node(Arc::new(down))])
-            .is_clean()
-    );
+    assert!(Dirty::of(&mut index, &view, &[Change::Node(Arc::new(down))]).is_clean());
     let moved = Node {
         data_path_addr: [198, 18, 0, 9].into(),
         ..node(3, 9000)
     };
-    let dirty = index.apply(&view, &[Change::Node(Arc::new(moved))]);
+    let dirty = Dirty::of(&mut index, &view, &[Change::Node(Arc::new(moved))]);
     assert!(dirty.members && dirty.networks.contains(&NetworkId::new([1; 10])));
 }
 
@@ -201,7 +197,7 @@ fn service_state_affects_no_network() {
     (row.weight, row.backend) = (7, BackendState::Draining);
     let mut change = |row: &Endpoint| {
         let change = [Change::Endpoint(Arc::new(row.clone()))];
-        index.apply(&view, &change)
+        Dirty::of(&mut index, &view, &change)
     };
     assert!(change(&row).is_clean());
     row.attachment.inode += 1;
@@ -213,7 +209,7 @@ fn endpoint_change_affects_its_network() {
     let mut view = view();
     let mut index = EndpointIndex::of(&view);
     let gone = [Change::EndpointGone(EndpointId::new([2; 10]))];
-    let dirty = index.apply(&view, &gone);
+    let dirty = Dirty::of(&mut index, &view, &gone);
     view.apply(6, &gone);
     assert_eq!(dirty.networks, BTreeSet::from([NetworkId::new([1; 10])]));
     assert_eq!(index.endpoints(&view, NetworkId::new([1; 10])).count(), 1);

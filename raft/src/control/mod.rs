@@ -64,7 +64,7 @@ pub use crate::store::{LockError, StoreError};
 use crate::codec;
 use crate::command::{Command, CommandResult, JoinSecret, Proposal};
 use crate::identity::{CaDigest, JoinToken, UnlockKey};
-use crate::model::{ClusterId, NodeId, Revision, Role, ServiceId, View};
+use crate::model::{ClusterId, EndpointIndex, NodeId, Revision, Role, ServiceId, View};
 use crate::peering::Peering;
 use crate::store::DirLock;
 use crate::watch::{Subscription, WatchHub};
@@ -353,6 +353,11 @@ impl ControlPlane {
     /// Reads the local view. `look` must be short and must not call back.
     pub fn with_view<R>(&self, look: impl FnOnce(&View) -> R) -> R {
         self.inner.hub.with_view(look)
+    }
+
+    /// Like [`Self::with_view`], with the index of the view's endpoints.
+    pub fn with_index<R>(&self, look: impl FnOnce(&View, &EndpointIndex) -> R) -> R {
+        self.inner.hub.with_index(look)
     }
 
     /// Waits until the local view reflects a revision.

@@ -6,6 +6,7 @@
 
 mod driver;
 mod endpoint;
+mod endpoint_index;
 mod id;
 mod mac;
 mod network;
@@ -24,6 +25,7 @@ use crate::codec::since;
 
 pub use driver::{Driver, Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
 pub use endpoint::{Attachment, Endpoint, EndpointKind};
+pub use endpoint_index::EndpointIndex;
 pub use id::{ClusterId, EndpointId, Id, IdError, NetworkId, NodeId, ServiceId};
 pub use mac::MacAddr;
 pub use network::{IpFamily, Network, Subnet, Vni};

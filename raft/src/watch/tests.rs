@@ -108,6 +108,23 @@ fn follower_resumes_by_deltas() {
 }
 
 #[test]
+fn index_follows_the_view() {
+    let mut source = TestPublisher::with_network(WIDE);
+    source.endpoints(5);
+    let installed = WatchHub::new(View::default(), WIDE);
+    installed.reset(source.state.view().clone());
+    for hub in [&source.hub, &installed] {
+        hub.with_index(|view, index| {
+            let rows = view
+                .nodes
+                .keys()
+                .flat_map(|node| index.endpoints_on(view, *node));
+            assert_eq!(rows.count(), 5);
+        });
+    }
+}
+
+#[test]
 fn new_follower_starts_with_snapshot() {
     let mut source = TestPublisher::with_network(WIDE);
     source.endpoints(5);

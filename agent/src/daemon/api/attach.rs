@@ -27,8 +27,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the kernels of the network's other nodes. A slower node does not hold back an endpoint that
 /// already works towards all others.
 const PEERS_TIMEOUT: Duration = Duration::from_millis(250);
-/// Interval between progress requests to the leader; a change reaches the kernels within a few intervals.
-const PEERS_POLL: Duration = Duration::from_millis(3);
+/// First and longest pause between progress requests to the leader. A small cluster needs one or two of them.
+const PEERS_POLL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
 
 /// Attaches a namespace. Responds when this node's kernel has the endpoint, and usually those of the
 /// network's other nodes too. A failure leaves no endpoint behind.
@@ -68,12 +68,10 @@ pub(super) async fn remove_predecessor(
     next: &Attachment,
 ) -> Result<(), ApiError> {
     let this = daemon.this()?;
-    let holder = daemon.control.with_view(|view| {
-        let mut rows = view.endpoints.values();
-        let of_name = |row: &&Arc<model::Endpoint>| {
-            (row.node, row.network) == (this, network) && row.name == name
-        };
-        rows.find(of_name).cloned()
+    let holder = daemon.control.with_index(|view, index| {
+        let mut rows = index.endpoints_on(view, this);
+        rows.find(|row| row.network == network && row.name == name)
+            .cloned()
     });
     let Some(holder) = holder.filter(|row| !row.attachment.is_reserved()) else {
         return Ok(());
@@ -233,17 +231,15 @@ pub(super) async fn taking_traffic(
 /// an ARP request that no node answers yet, and that is repeated only after a second (RFC 1122 section
 /// 2.3.2.1).
 pub(super) async fn wait_for_peers(daemon: &Daemon, row: &model::Endpoint) {
-    let others: BTreeSet<NodeId> = daemon.control.with_view(|view| {
-        let on_it = view.endpoints.values().filter(|e| e.network == row.network);
-        on_it
-            .map(|e| e.node)
-            .filter(|node| *node != row.node)
-            .collect()
-    });
+    let mut others: BTreeSet<NodeId> = daemon
+        .control
+        .with_index(|_, index| index.nodes(row.network).collect());
+    others.remove(&row.node);
     if others.is_empty() {
         return;
     }
     let deadline = Instant::now() + PEERS_TIMEOUT;
+    let mut pause = PEERS_POLL.0;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         // The response omits nodes that are down, so there is no wait for them.
@@ -254,7 +250,8 @@ pub(super) async fn wait_for_peers(daemon: &Daemon, row: &model::Endpoint) {
         if left.is_zero() || !others.iter().any(behind) {
             return;
         }
-        tokio::time::sleep(PEERS_POLL).await;
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(PEERS_POLL.1);
     }
 }
 

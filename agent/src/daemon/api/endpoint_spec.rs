@@ -174,11 +174,10 @@ fn check_second(
     network: NetworkId,
     identity: &NetnsIdentity,
 ) -> Result<(), ApiError> {
-    let there = |row: &&Arc<model::Endpoint>| {
-        row.node == this && row.network == network && is_in_namespace(row, identity)
-    };
-    let first = daemon.control.with_view(|view| {
-        let first = &view.endpoints.values().find(there)?.name;
+    let there =
+        |row: &&Arc<model::Endpoint>| row.network == network && is_in_namespace(row, identity);
+    let first = daemon.control.with_index(|view, index| {
+        let first = &index.endpoints_on(view, this).find(there)?.name;
         let node = &view.nodes.get(&this)?.name;
         let network = &view.networks.get(&network)?.name;
         Some(format!("{network} as endpoint {first} on node {node}"))
@@ -205,11 +204,10 @@ fn is_in_namespace(row: &model::Endpoint, identity: &NetnsIdentity) -> bool {
 /// the container, such as a runtime's `eth0`, are known only to this host. `None` if there is no conflict.
 fn free_ifname(daemon: &Daemon, this: NodeId, identity: &NetnsIdentity) -> Option<String> {
     let numbered = |number: usize| format!("eth{number}");
-    let taken = daemon.control.with_view(|view| {
-        let own: BTreeSet<&str> = view
-            .endpoints
-            .values()
-            .filter(|row| row.node == this && is_in_namespace(row, identity))
+    let taken = daemon.control.with_index(|view, index| {
+        let own: BTreeSet<&str> = index
+            .endpoints_on(view, this)
+            .filter(|row| is_in_namespace(row, identity))
             .map(|row| row.ifname.as_str())
             .collect();
         let there = identity.interfaces.iter().map(String::as_str);

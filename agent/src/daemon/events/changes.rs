@@ -72,7 +72,7 @@ impl ChangePublisher {
                         let local = self.control.membership().map(|member| member.node);
                         let ChangeSource { view, index, .. } = &mut self.source;
                         self.events.changes(view, index, local, revision, &changes);
-                        index.apply(view, &changes);
+                        changes.iter().for_each(|change| drop(index.apply(change)));
                         view.apply(revision, &changes);
                     }
                     // Changes were missed, or the node has joined another cluster.

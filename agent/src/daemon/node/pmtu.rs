@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 use weft_overlay::host::{EchoSocket, PathSearch, mtu_to};
 use weft_raft::command::{Command, NodeChange};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{Change, Node, NodeId, View};
+use weft_raft::model::{Change, EndpointIndex, Node, NodeId, View};
 use weft_raft::watch::WatchItem;
 
 /// Minimum interval between searches for relevant nodes.
@@ -154,7 +154,8 @@ impl PathMtuTask {
 
     /// Updates the set of paths and their MTUs as known to the kernel.
     async fn update_paths(&mut self) {
-        let Some((here, peers)) = self.with_row(|view, here| (here.clone(), peers(view, here)))
+        let Some((here, peers)) =
+            self.with_row(|view, index, here| (here.clone(), peers(view, index, here)))
         else {
             self.paths.clear();
             return;
@@ -190,10 +191,13 @@ impl PathMtuTask {
     }
 
     /// Calls `ask` with the view and this node's row; `None` if the node is in no cluster.
-    fn with_row<R>(&self, ask: impl FnOnce(&View, &Arc<Node>) -> R) -> Option<R> {
+    fn with_row<R>(&self, ask: impl FnOnce(&View, &EndpointIndex, &Arc<Node>) -> R) -> Option<R> {
         let member = self.control.membership()?;
-        self.control
-            .with_view(|view| view.nodes.get(&member.node).map(|here| ask(view, here)))
+        self.control.with_index(|view, index| {
+            view.nodes
+                .get(&member.node)
+                .map(|here| ask(view, index, here))
+        })
     }
 
     /// Opens the echo socket if there are paths to probe and closes it otherwise.
@@ -231,7 +235,7 @@ impl PathMtuTask {
 
     /// Updates this node's row if its path MTUs are outdated.
     fn publish(&mut self) {
-        let Some(here) = self.with_row(|_, here| here.clone()) else {
+        let Some(here) = self.with_row(|_, _, here| here.clone()) else {
             return;
         };
         let narrow = self.paths.iter();
@@ -268,15 +272,10 @@ impl PathMtuTask {
 
 /// Returns the nodes that this one sends to: those with a shared network and, if any port is published, all
 /// nodes, because of the ingress network.
-fn peers(view: &View, here: &Node) -> Vec<Arc<Node>> {
-    let endpoints = view.endpoints.values();
-    let own = endpoints.clone().filter(|row| row.node == here.id);
-    let networks: BTreeSet<_> = own.map(|row| row.network).collect();
+fn peers(view: &View, index: &EndpointIndex, here: &Node) -> Vec<Arc<Node>> {
     let published = view.services.values().any(|row| !row.ports.is_empty());
-    let sharing: BTreeSet<NodeId> = endpoints
-        .filter(|row| networks.contains(&row.network))
-        .map(|row| row.node)
-        .collect();
+    let networks = index.networks_of(here.id);
+    let sharing: BTreeSet<NodeId> = networks.flat_map(|network| index.nodes(network)).collect();
     let is_peer = |node: &&Arc<Node>| {
         node.id != here.id
             && (published || sharing.contains(&node.id))

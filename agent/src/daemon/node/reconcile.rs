@@ -174,7 +174,8 @@ impl Reconciler {
             }
             WatchItem::Changes { revision, changes } => {
                 let local = self.control.membership().map(|member| member.node);
-                self.dirty.merge(self.index.apply(&self.view, &changes));
+                self.dirty
+                    .merge(Dirty::of(&mut self.index, &self.view, &changes));
                 self.services.changes(&self.view, local, &changes);
                 self.names.changes(&self.view, &changes);
                 self.view.apply(revision, &changes);

@@ -19,6 +19,7 @@ pub(crate) type ContainerKey = (NodeId, NamespaceIdentity);
 pub(crate) struct ServiceIndex {
     rows: BTreeMap<EndpointId, Arc<Endpoint>>,
     members: BTreeMap<ServiceId, BTreeSet<EndpointId>>,
+    members_on: BTreeSet<(NodeId, EndpointId)>,
     waiting: BTreeSet<(NodeId, EndpointId)>,
     on_network: BTreeSet<(NetworkId, NodeId, EndpointId)>,
     at_place: BTreeMap<(NodeId, NamespaceIdentity, EndpointId), Arc<Endpoint>>,
@@ -157,8 +158,16 @@ impl ServiceIndex {
     }
 
     /// Returns the endpoints of a service.
-    pub(super) fn members(&self, service: ServiceId) -> impl Iterator<Item = EndpointId> {
+    pub(crate) fn members(&self, service: ServiceId) -> impl Iterator<Item = EndpointId> {
         self.members.get(&service).into_iter().flatten().copied()
+    }
+
+    /// Returns a node's endpoints that belong to a service.
+    pub(super) fn members_on(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
+        let range = self
+            .members_on
+            .range((node, FIRST_ENDPOINT)..=(node, LAST_ENDPOINT));
+        range.filter_map(|(_, id)| self.rows.get(id).map(AsRef::as_ref))
     }
 
     /// Returns a node's service endpoints that are not ready but may become so.
@@ -258,7 +267,7 @@ impl ServiceIndex {
     }
 
     fn dirty_members_on(&self, node: NodeId, dirty: &mut ServicesDirty) {
-        for row in self.endpoints_on(node) {
+        for row in self.members_on(node) {
             dirty.vips.extend(self.vips_of_member(row));
         }
     }
@@ -290,6 +299,7 @@ impl ServiceIndex {
         self.at_place.insert((node, netns, id), row.clone());
         if let Some(service) = row.service {
             self.members.entry(service).or_default().insert(id);
+            self.members_on.insert((node, id));
             if matches!(
                 row.backend,
                 BackendState::Starting | BackendState::Unhealthy
@@ -305,6 +315,7 @@ impl ServiceIndex {
         let (node, netns) = container_of(&row);
         self.on_network.remove(&(row.network, node, id));
         self.at_place.remove(&(node, netns, id));
+        self.members_on.remove(&(node, id));
         self.waiting.remove(&(node, id));
         if let Some(service) = row.service
             && let Some(members) = self.members.get_mut(&service)

@@ -152,7 +152,7 @@ pub(crate) fn on_down_nodes(
     let mut found: BTreeMap<NetworkId, BTreeSet<_>> = BTreeMap::new();
     let down = view.nodes.values();
     for node in down.filter(|node| node.status == NodeStatus::Down) {
-        for row in index.endpoints_on(node.id) {
+        for row in index.members_on(node.id) {
             for vip in index.vips_of_member(row) {
                 let Some(address) = address_behind(vip, row) else {
                     continue;

@@ -1,0 +1,106 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{Change, Endpoint, EndpointId, NetworkId, NodeId, View};
+
+/// Endpoints by network and node, so that the cost of a request or change does not grow with the cluster.
+/// Updated with the changes of a [`View`].
+#[derive(Clone, Debug, Default)]
+pub struct EndpointIndex {
+    by_network: BTreeMap<NetworkId, BTreeMap<NodeId, BTreeSet<EndpointId>>>,
+    location: BTreeMap<EndpointId, (NetworkId, NodeId)>,
+}
+
+impl EndpointIndex {
+    /// Builds the index of a view.
+    pub fn of(view: &View) -> Self {
+        let mut index = Self::default();
+        for endpoint in view.endpoints.values() {
+            index.insert(endpoint);
+        }
+        index
+    }
+
+    /// Returns the endpoints of a network.
+    pub fn endpoints<'a>(
+        &'a self,
+        view: &'a View,
+        network: NetworkId,
+    ) -> impl Iterator<Item = &'a Endpoint> {
+        self.by_network
+            .get(&network)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .flatten()
+            .filter_map(|id| view.endpoints.get(id))
+            .map(AsRef::as_ref)
+    }
+
+    /// Returns the nodes with endpoints on a network.
+    pub fn nodes(&self, network: NetworkId) -> impl Iterator<Item = NodeId> {
+        self.by_network
+            .get(&network)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+            .copied()
+    }
+
+    /// Returns the endpoints of a node.
+    pub fn endpoints_on<'a>(
+        &'a self,
+        view: &'a View,
+        node: NodeId,
+    ) -> impl Iterator<Item = &'a Arc<Endpoint>> {
+        let ids = self
+            .by_network
+            .values()
+            .filter_map(move |nodes| nodes.get(&node));
+        ids.flatten().filter_map(|id| view.endpoints.get(id))
+    }
+
+    /// Whether the index has an endpoint on the network and node of this row.
+    pub fn has(&self, row: &Endpoint) -> bool {
+        self.location.get(&row.id) == Some(&(row.network, row.node))
+    }
+
+    /// Updates the index for a change of its view. Returns the networks that a node has joined or left.
+    pub fn apply(&mut self, change: &Change) -> impl Iterator<Item = NetworkId> + use<> {
+        let networks = match change {
+            Change::Endpoint(row) if !self.has(row) => [self.remove(row.id), self.insert(row)],
+            Change::EndpointGone(id) => [self.remove(*id), None],
+            _ => [None; 2],
+        };
+        networks.into_iter().flatten()
+    }
+
+    /// Returns the networks on which a node has endpoints.
+    pub fn networks_of(&self, node: NodeId) -> impl Iterator<Item = NetworkId> {
+        let networks = self.by_network.iter();
+        networks.filter_map(move |(id, nodes)| nodes.contains_key(&node).then_some(*id))
+    }
+
+    /// Adds an endpoint. Returns its network if it is the first one of its node there.
+    fn insert(&mut self, row: &Endpoint) -> Option<NetworkId> {
+        self.location.insert(row.id, (row.network, row.node));
+        let nodes = self.by_network.entry(row.network).or_default();
+        let endpoints = nodes.entry(row.node).or_default();
+        endpoints.insert(row.id);
+        (endpoints.len() == 1).then_some(row.network)
+    }
+
+    /// Removes an endpoint. Returns its network if it was the last one of its node there.
+    fn remove(&mut self, id: EndpointId) -> Option<NetworkId> {
+        let (network, node) = self.location.remove(&id)?;
+        let nodes = self.by_network.get_mut(&network)?;
+        let endpoints = nodes.get_mut(&node)?;
+        endpoints.remove(&id);
+        if !endpoints.is_empty() {
+            return None;
+        }
+        nodes.remove(&node);
+        if nodes.is_empty() {
+            self.by_network.remove(&network);
+        }
+        Some(network)
+    }
+}
