@@ -412,7 +412,7 @@ mod tests {
         let pieces = committed(1000, 100).unwrap();
         assert_eq!(pieces.concat(), (0..1000).collect::<Vec<_>>());
         assert!(pieces.iter().all(|piece| piece.len() > 50));
-        assert_eq!(committed(0, 0).unwrap(), [[]; 1]);
+        assert_eq!(committed(0, 0).unwrap(), [[0_usize; 0]]);
         assert!(committed(3, 0).is_err_and(|error| error.is_of_size()));
     }
 }

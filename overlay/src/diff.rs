@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 pub type MapChanges<K, V> = BTreeMap<K, Option<V>>;
 
 /// Returns the changes that turn `old` into `new`, in one pass over both.
-pub fn between<K: Ord + Clone, V: PartialEq + Clone>(
-    old: &BTreeMap<K, V>,
-    new: &BTreeMap<K, V>,
+/// Both list their entries in the order of their keys.
+pub fn between<'a, K: Ord + Clone + 'a, V: PartialEq + Clone + 'a>(
+    old: impl IntoIterator<Item = (&'a K, &'a V)>,
+    new: impl IntoIterator<Item = (&'a K, &'a V)>,
 ) -> MapChanges<K, V> {
     let mut changes = MapChanges::new();
-    let mut old = old.iter().peekable();
+    let mut old = old.into_iter().peekable();
     for (key, value) in new {
         while let Some((gone, _)) = old.next_if(|(other, _)| *other < key) {
             changes.insert(gone.clone(), None);

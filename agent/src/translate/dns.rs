@@ -205,12 +205,13 @@ fn addresses(row: &Endpoint) -> impl Iterator<Item = IpAddr> + Clone + use<> {
 }
 
 fn add(zone: &mut Zone, name: &str, addresses: impl Iterator<Item = IpAddr>) {
-    let known = zone.names.entry(name.to_owned()).or_default();
+    let mut known = zone.names.get(name).cloned().unwrap_or_default();
     for address in addresses {
         if !known.contains(&address) {
             known.push(address);
         }
     }
+    zone.names.insert(name.to_owned(), known);
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@
 
 mod servers;
 
-use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
@@ -21,7 +20,7 @@ use std::sync::Arc;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
-use weft_lb::dns::{ContainerZones, DnsTransport, QueryOutcome, SrvTarget, Zone, resolve};
+use weft_lb::dns::{ContainerZones, DnsTransport, QueryOutcome, Records, SrvTarget, Zone, resolve};
 
 use servers::{Dir, Server};
 
@@ -67,7 +66,7 @@ fn site() -> ContainerZones {
         reverse: numbers
             .map(|n| (IpAddr::from(address(n)), name(n)))
             .collect(),
-        services: BTreeMap::from([("_80._tcp.shop".to_owned(), (1..=3).map(target).collect())]),
+        services: Records::from_iter([("_80._tcp.shop".to_owned(), (1..=3).map(target).collect())]),
     };
     ContainerZones {
         zones: vec![Arc::new(zone)],

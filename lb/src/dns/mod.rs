@@ -23,6 +23,7 @@ mod forwarded;
 mod negative;
 mod packet;
 mod precedence;
+mod records;
 mod resolv_conf;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub use exchange::{Exchange, ExchangeStep, RetryPolicy};
 pub use forwarded::QueryKey;
 pub use packet::{DnsTransport, ForwardedQuery, QueryOutcome, ResponseKind, resolve};
 pub use precedence::{DnsPrecedence, MARK, remove_leftovers};
+pub use records::Records;
 pub use resolv_conf::{NameServer, OWN_ADDRESS, ResolvConf};
 pub use zones::{ContainerZones, SrvTarget, Zone};
 

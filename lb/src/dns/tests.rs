@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,11 +45,11 @@ fn zone(name: &str, network: u8) -> Zone {
         names: { names.into_iter() }
             .map(|(name, addresses)| (name.to_owned(), addresses))
             .collect(),
-        reverse: BTreeMap::from([
+        reverse: Records::from_iter([
             (address(2), "one".to_owned()),
             (ip("fd00::2"), "one".to_owned()),
         ]),
-        services: BTreeMap::from([(
+        services: Records::from_iter([(
             "_80._tcp.list".to_owned(),
             vec![target("one", 1), target("two", 2)],
         )]),

@@ -1,12 +1,13 @@
 //! DNS zones of a container, and name lookup in them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+
+use super::Records;
 
 /// Name prefix for all endpoints of a service.
 const TASKS: &str = "tasks.";
@@ -21,11 +22,11 @@ pub struct Zone {
     /// other machines.
     pub subnets: Vec<IpNet>,
     /// Unique addresses of each name. A name without addresses exists as well.
-    pub names: BTreeMap<String, Vec<IpAddr>>,
+    pub names: Records<String, Vec<IpAddr>>,
     /// Name of each address.
-    pub reverse: BTreeMap<IpAddr, String>,
+    pub reverse: Records<IpAddr, String>,
     /// Targets of SRV records, by `_port._protocol.name` (RFC 2782).
-    pub services: BTreeMap<String, Vec<SrvTarget>>,
+    pub services: Records<String, Vec<SrvTarget>>,
 }
 
 /// Target of an SRV record.
@@ -173,11 +174,8 @@ impl ContainerZones {
 impl Zone {
     /// Whether there are names below `tasks`, which itself has no records.
     fn has_tasks(&self) -> bool {
-        let from = (Bound::Included(TASKS), Bound::Unbounded);
-        let mut names = self.names.range::<str, _>(from);
-        names
-            .next()
-            .is_some_and(|(name, _)| name.starts_with(TASKS))
+        let first = self.names.first_from(TASKS);
+        first.is_some_and(|(name, _)| name.starts_with(TASKS))
     }
 
     /// Looks up a name that was followed by the network's name. `tasks` exists if a service does.

@@ -1,7 +1,6 @@
 //! Fuzzes DNS queries from containers and answers from upstream servers.
 #![no_main]
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +8,8 @@ use std::time::Duration;
 use libfuzzer_sys::fuzz_target;
 use weft_fuzz::Input;
 use weft_lb::dns::{
-    ContainerZones, DnsTransport, Exchange, ExchangeStep, QueryOutcome, ResolvConf, RetryPolicy,
-    SrvTarget, UDP_MAX, Zone, resolve,
+    ContainerZones, DnsTransport, Exchange, ExchangeStep, QueryOutcome, Records, ResolvConf,
+    RetryPolicy, SrvTarget, UDP_MAX, Zone, resolve,
 };
 
 fn zone(name: &str) -> Zone {
@@ -23,13 +22,13 @@ fn zone(name: &str) -> Zone {
     Zone {
         name: name.to_owned(),
         subnets: vec!["10.0.1.0/24".parse().expect("a subnet")],
-        names: BTreeMap::from([
+        names: Records::from_iter([
             ("a".to_owned(), vec![address(2)]),
             ("b".to_owned(), (3..255).map(address).collect()),
             ("tasks.b".to_owned(), Vec::new()),
         ]),
-        reverse: BTreeMap::from([(address(2), "a".to_owned())]),
-        services: BTreeMap::from([("_1._tcp.a".to_owned(), (0..99).map(target).collect())]),
+        reverse: Records::from_iter([(address(2), "a".to_owned())]),
+        services: Records::from_iter([("_1._tcp.a".to_owned(), (0..99).map(target).collect())]),
     }
 }
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_lb::dns::Zone;
-use weft_overlay::diff;
+
+use super::spec::changes;
 
 /// Retention time of a removed name.
 const KEPT: Duration = Duration::from_mins(10);
@@ -46,7 +47,7 @@ impl RecentNames {
             let Some(new) = after.get(id).filter(|new| !Arc::ptr_eq(old, new)) else {
                 continue;
             };
-            let changes = diff::between(&old.names, &new.names).into_iter();
+            let changes = changes(&old.names, &new.names).into_iter();
             let mut gone = changes
                 .filter(|(_, addresses)| addresses.is_none())
                 .peekable();

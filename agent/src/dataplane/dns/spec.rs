@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use weft_lb::dns::{ContainerZones, SrvTarget, Zone};
+use weft_lb::dns::{ContainerZones, Records, SrvTarget, Zone};
 use weft_overlay::NetnsRef;
 use weft_overlay::diff::{self, MapChanges};
 
@@ -68,16 +68,33 @@ impl RecordChanges {
             services,
         } = new;
         (old.name == *name && old.subnets == *subnets).then(|| Self {
-            names: diff::between(&old.names, names),
-            reverse: diff::between(&old.reverse, reverse),
-            services: diff::between(&old.services, services),
+            names: changes(&old.names, names),
+            reverse: changes(&old.reverse, reverse),
+            services: changes(&old.services, services),
         })
     }
 
     fn apply(self, zone: &mut Zone) {
-        diff::apply(&mut zone.names, self.names);
-        diff::apply(&mut zone.reverse, self.reverse);
-        diff::apply(&mut zone.services, self.services);
+        apply(&mut zone.names, self.names);
+        apply(&mut zone.reverse, self.reverse);
+        apply(&mut zone.services, self.services);
+    }
+}
+
+/// Returns the changes between two versions of records, without reading the parts that they share.
+pub(super) fn changes<K: Ord + Clone, V: PartialEq + Clone>(
+    old: &Records<K, V>,
+    new: &Records<K, V>,
+) -> MapChanges<K, V> {
+    diff::between(old.unshared(new), new.unshared(old))
+}
+
+fn apply<K: Ord + Clone, V: Clone>(records: &mut Records<K, V>, changes: MapChanges<K, V>) {
+    for (key, value) in changes {
+        match value {
+            Some(value) => records.insert(key, value),
+            None => records.remove(&key),
+        }
     }
 }
 

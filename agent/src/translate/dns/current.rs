@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use weft_lb::dns::Zone;
 use weft_netns::NamespaceIdentity;
-use weft_raft::model::{Change, Endpoint, EndpointId, NetworkId, NodeId, View};
+use weft_raft::model::{Change, Endpoint, EndpointId, NetworkId, NodeId, ServiceId, View};
 
-use super::{affected_networks, endpoints, is_listed, places, zone};
+use super::{affected_networks, endpoints, is_listed, places, service, zone};
 use crate::dataplane::dns::PlaceSpec;
 use crate::translate::EndpointIndex;
 use crate::translate::services::{ContainerKey, LocalNode, ServiceIndex, container_of};
@@ -26,8 +26,10 @@ pub(crate) struct ContainerDns {
 struct PendingChanges {
     /// Zones to derive again.
     zones: BTreeSet<NetworkId>,
-    /// Endpoints outside services that have had no records so far.
+    /// Endpoints that have had no records so far.
     added: BTreeSet<EndpointId>,
+    /// Services whose own records in a zone must be derived again.
+    services: BTreeSet<(NetworkId, ServiceId)>,
     containers: BTreeSet<ContainerKey>,
     all_containers: bool,
 }
@@ -53,8 +55,12 @@ impl ContainerDns {
             pending.containers.extend(rows.map(|row| container_of(row)));
             pending.all_containers |= matches!(change, Change::Network(_) | Change::NetworkGone(_));
             let is_new = old.is_none_or(|old| old.attachment.is_reserved());
-            if let Some(row) = new.filter(|row| is_new && row.service.is_none()) {
-                pending.added.insert(row.id);
+            let is_share = |row: &Endpoint| old.is_some_and(|old| only_share_differs(old, row));
+            if let Some(row) = new.filter(|row| is_new || is_share(row)) {
+                pending.added.extend(is_new.then_some(row.id));
+                pending
+                    .services
+                    .extend(row.service.map(|id| (row.network, id)));
             } else {
                 pending
                     .zones
@@ -89,6 +95,9 @@ impl ContainerDns {
             .retain(|network, _| used.contains(network) && !pending.zones.contains(network));
         for row in pending.added.iter().filter_map(|id| view.endpoints.get(id)) {
             self.add(view, row, here.node);
+        }
+        for service in &pending.services {
+            self.update_service(view, containers, *service, here.node);
         }
         for network in used {
             if !self.zones.contains_key(&network)
@@ -143,6 +152,37 @@ impl ContainerDns {
             endpoints(view, &[row], Arc::make_mut(zone));
         }
     }
+
+    /// Derives the records of a service's own names in a zone.
+    fn update_service(
+        &mut self,
+        view: &View,
+        index: &ServiceIndex,
+        (network, id): (NetworkId, ServiceId),
+        local: NodeId,
+    ) {
+        let rows = view.networks.get(&network).zip(view.services.get(&id));
+        let Some(((network, row), zone)) = rows.zip(self.zones.get_mut(&network)) else {
+            return;
+        };
+        let members = index.members(id).filter_map(|id| view.endpoints.get(&id));
+        let mut members: Vec<&Endpoint> = members.map(AsRef::as_ref).collect();
+        members.retain(|member| member.network == network.id && is_listed(network, member, local));
+        // The order in which a whole zone is derived.
+        members.sort_by_key(|member| (member.node, member.id));
+        service(view, network, row, &members, Arc::make_mut(zone));
+    }
+}
+
+/// Whether a change of an endpoint affects only the records of its service. Aliases also depend on its readiness.
+fn only_share_differs(old: &Endpoint, new: &Endpoint) -> bool {
+    let same = Endpoint {
+        backend: new.backend,
+        weight: new.weight,
+        revision: new.revision,
+        ..old.clone()
+    };
+    same == *new && new.aliases.is_empty()
 }
 
 /// Returns the key of a container in the configuration of the data-plane process.
@@ -153,7 +193,7 @@ pub(crate) fn container_key(place: NamespaceIdentity) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use weft_raft::model::Attachment;
+    use weft_raft::model::{Attachment, BackendState};
 
     use super::*;
     use crate::translate::services::testing::{HERE, IndexedView, client, service};
@@ -165,17 +205,51 @@ mod tests {
             2 => row.attachment = Attachment::reserved(row.id),
             3 => row.attachment = client(1, 1, 1).attachment,
             4 => row.aliases.extend(["s1".to_owned(), "shared".to_owned()]),
-            5 => row.service = Some(service(1, &[1]).id),
+            5..=7 => {
+                row.service = Some(service(1, &[1]).id);
+                row.backend = if kind == 5 {
+                    BackendState::Starting
+                } else {
+                    BackendState::Ready
+                };
+            }
             _ => {}
         }
         Change::Endpoint(Arc::new(row))
+    }
+
+    #[test]
+    fn new_member_keeps_the_other_records() {
+        let rows: Vec<Endpoint> = (10..=255).map(|number| client(number, 1, 1)).collect();
+        let mut known = IndexedView::of(&[service(1, &[1])], &rows);
+        let mut kept = ContainerDns::default();
+        kept.update(
+            &known.view,
+            (&EndpointIndex::of(&known.view), &known.index),
+            HERE,
+        );
+        let before = kept.zones.first_key_value().unwrap().1.clone();
+        for kind in [5, 6] {
+            let changes = [change(2, kind)];
+            kept.changes(&known.view, &changes);
+            known.apply(&changes);
+            kept.update(
+                &known.view,
+                (&EndpointIndex::of(&known.view), &known.index),
+                HERE,
+            );
+        }
+        let after = kept.zones.first_key_value().unwrap().1;
+        assert_eq!(after.names["tasks.s1"].len(), 1);
+        let copied = after.names.unshared(&before.names).count();
+        assert!(copied < rows.len(), "{copied}");
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn updates_match_a_fresh_start(steps in prop::collection::vec((1..8_u8, 0..8_u8, any::<bool>()), 40)) {
+        fn updates_match_a_fresh_start(steps in prop::collection::vec((1..8_u8, 0..10_u8, any::<bool>()), 40)) {
             let mut known = IndexedView::of(&[service(1, &[1])], &[]);
             let mut kept = ContainerDns::default();
             for (number, kind, updates) in steps {

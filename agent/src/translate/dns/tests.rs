@@ -184,7 +184,7 @@ fn reserved_endpoint_has_no_records() {
     let known = IndexedView::of(&[], &[client(1, 1, 1), reserved]);
     let zone = names(&known, 1);
     assert!(zone.names.contains_key("e1") && !zone.names.contains_key("e2"));
-    assert_eq!(zone.reverse.len(), 1);
+    assert_eq!(zone.reverse.iter().count(), 1);
     assert_eq!(
         places(&known.view, known.index.endpoints_on(HERE.node), HERE).len(),
         1
