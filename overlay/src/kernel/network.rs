@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use netlink_packet_route::link::InfoKind;
 use weft_netns::engine::{
-    ApplyError, Kind, LinkView, Objects, Place, Reconciler, Session, Step, Unavailable,
+    ApplyError, Kind, LinkView, Objects, Place, Reconciler, Session, Step, Unavailable, is_settled,
 };
 use weft_netns::nft::OwnedTable;
 use weft_netns::{EntryState, Netns};
@@ -171,6 +171,7 @@ impl Network<'_> {
         links: &Links,
     ) {
         let faults = plan::endpoint_faults(&spec.locals);
+        let wanted = plan::sandbox::Containers::of(spec);
         for (id, local) in &spec.locals {
             let (name, place) = (names::port(id), Place::Container(id.clone()));
             let mut own = self.observed.state.places.get_mut(&Place::Own);
@@ -185,6 +186,7 @@ impl Network<'_> {
             let read = read::open(session, &place, &local.netns, faults.get(id))
                 .and_then(|()| container(session, own, links.get(&name), &place, local));
             match read {
+                Ok(objects) if is_settled(&wanted.objects(id, local), &objects) => {}
                 Ok(objects) => *self.observed.state.at(place) = objects,
                 Err(why) => drop(self.observed.unavailable.insert(id.clone(), why)),
             }

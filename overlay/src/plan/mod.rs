@@ -23,7 +23,7 @@ pub(crate) use faults::{endpoint_faults, network_fault};
 /// Observed state of one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ObservedNetwork {
-    /// The network's objects. Lists the containers that were read and can be changed.
+    /// The network's objects. Lists the containers that need a change.
     pub(crate) state: State,
     /// Endpoints that cannot be attached, by id.
     pub(crate) unavailable: BTreeMap<String, Unavailable>,

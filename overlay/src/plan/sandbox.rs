@@ -58,11 +58,7 @@ pub(super) fn objects(id: &str, spec: &SandboxSpec, observed: &ObservedNetwork) 
         bridge.settings.insert(Setting::Alias(names::alias(id)));
     }
     tunnel(&mut sandbox, id, spec, observed);
-    let mut interfaces: BTreeMap<(u64, u64), usize> = BTreeMap::new();
-    let container = |local: &LocalEndpoint| (local.netns.device, local.netns.inode);
-    for local in spec.locals.values() {
-        *interfaces.entry(container(local)).or_default() += 1;
-    }
+    let containers = Containers::of(spec);
     for (id, local) in &spec.locals {
         match observed.unavailable.get(id) {
             Some(Unavailable::Gone) => {}
@@ -73,9 +69,7 @@ pub(super) fn objects(id: &str, spec: &SandboxSpec, observed: &ObservedNetwork) 
                 sandbox.links.insert(name.clone(), link);
                 sandbox.stations.insert(local.mac, name);
                 if observed.state.places.contains_key(&place) {
-                    let is_alone = interfaces.get(&container(local)) == Some(&1);
-                    let end = far_end(spec, local, is_alone);
-                    *state.at(place) = interface::objects(id, local, end);
+                    *state.at(place) = containers.objects(id, local);
                 }
             }
         }
@@ -124,17 +118,39 @@ fn port(kind: Kind, mtu: u32, owner: &str) -> Link {
     link
 }
 
-fn far_end(spec: &SandboxSpec, local: &LocalEndpoint, is_alone: bool) -> Link {
-    // The source filter expects the link-local address that derives from the MAC address.
-    let settings = [
-        Setting::Mac(local.mac),
-        Setting::Mtu(spec.mtu),
-        Setting::PlainLinkLocal,
-    ];
-    let gso = if local.forwards { FORWARDED_GSO } else { GSO };
-    let sibling = SIBLING.into_iter().filter(|_| !is_alone);
-    let settings = settings.into_iter().chain(gso).chain(sibling);
-    Link::new(Kind::Borrowed, settings)
+/// Describes the containers of a network's endpoints.
+pub(crate) struct Containers {
+    mtu: u32,
+    /// Number of the network's interfaces in each namespace.
+    interfaces: BTreeMap<(u64, u64), usize>,
+}
+
+impl Containers {
+    pub(crate) fn of(spec: &SandboxSpec) -> Self {
+        let mut interfaces = BTreeMap::new();
+        for LocalEndpoint { netns, .. } in spec.locals.values() {
+            *interfaces.entry((netns.device, netns.inode)).or_default() += 1;
+        }
+        let mtu = spec.mtu;
+        Self { mtu, interfaces }
+    }
+
+    /// Returns an endpoint's objects in its container.
+    pub(crate) fn objects(&self, id: &str, local: &LocalEndpoint) -> Objects {
+        // The source filter expects the link-local address that derives from the MAC address.
+        let settings = [
+            Setting::Mac(local.mac),
+            Setting::Mtu(self.mtu),
+            Setting::PlainLinkLocal,
+        ];
+        let gso = if local.forwards { FORWARDED_GSO } else { GSO };
+        let count = self
+            .interfaces
+            .get(&(local.netns.device, local.netns.inode));
+        let sibling = SIBLING.into_iter().filter(|_| count != Some(&1));
+        let settings = settings.into_iter().chain(gso).chain(sibling);
+        interface::objects(id, local, Link::new(Kind::Borrowed, settings))
+    }
 }
 
 /// Keeps the port and bridge entry of an endpoint that cannot be changed.

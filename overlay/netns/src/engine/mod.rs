@@ -20,7 +20,7 @@ mod view;
 
 pub use link::{Kind, Link, SegmentDevice, Setting};
 pub use op::{Change, Op, RouteMode};
-pub use plan::plan;
+pub use plan::{is_settled, plan};
 pub use reconcile::{ApplyError, Outcome, Reconciler, Step, reconcile};
 pub use session::{NetnsRef, Session, Unavailable};
 pub use state::{Objects, Place, State};

@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
@@ -25,7 +26,7 @@ use crate::objects::{Forward, Mac, Route};
 pub fn plan(wanted: &State, observed: &State) -> Vec<Op> {
     let mut planner = Planner {
         wanted,
-        state: observed.clone(),
+        state: Cow::Borrowed(observed),
         endpoint: None,
         ops: Vec::new(),
     };
@@ -47,10 +48,19 @@ pub fn plan(wanted: &State, observed: &State) -> Vec<Op> {
     planner.ops
 }
 
+/// Whether a container's objects need no change. A reader then leaves the container out of the observed state, so
+/// that reading a thousand containers takes little memory.
+pub fn is_settled(wanted: &Objects, observed: &Objects) -> bool {
+    // The plan for a container alone would not create the far end of a veth pair.
+    let has_links = wanted.links.keys().eq(observed.links.keys());
+    let [wanted, observed] = [wanted, observed].map(|objects| State::of_host(objects.clone()));
+    has_links && plan(&wanted, &observed).is_empty()
+}
+
 struct Planner<'a> {
     wanted: &'a State,
     /// The observed state after the operations so far.
-    state: State,
+    state: Cow<'a, State>,
     /// Endpoint whose port is being planned.
     endpoint: Option<&'a str>,
     ops: Vec<Op>,
@@ -64,7 +74,7 @@ impl<'a> Planner<'a> {
                 endpoint: place.endpoint().or(self.endpoint).map(str::to_owned),
                 change,
             };
-            self.state.apply(&op);
+            self.state.to_mut().apply(&op);
             self.ops.push(op);
         }
     }

@@ -1,17 +1,20 @@
 //! Reads the gateway's objects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use ipnet::IpNet;
 use netlink_packet_route::route::{RouteHeader, RouteMessage};
-use weft_netns::engine::{Kind, LinkView, Objects, Place, Session, Setting, Unavailable};
+use weft_netns::engine::{
+    Kind, LinkView, Objects, Place, Session, Setting, Unavailable, is_settled,
+};
 use weft_netns::objects::is_link_local;
 use weft_netns::{EntryState, Family};
 
 use super::view;
 use crate::gateway::layout::{self, HOST_END, LEG, LEG_PROTOCOL, PROTOCOL, UPLINK};
-use crate::gateway::plan::{ObservedGateway, switches};
+use crate::gateway::plan::{self, ObservedGateway, switches};
 use crate::gateway::record::Record;
 use crate::gateway::spec::GatewaySpec;
 use crate::kernel::read::{self, Links};
@@ -41,7 +44,9 @@ pub(super) fn observe(
     }
     reader.detached(spec)?;
     if let Some(spec) = spec {
-        reader.legs(spec);
+        // With only some legs, an unread one may have the same address.
+        let kept = keys.is_none().then(|| reader.kept_addresses(spec));
+        reader.legs(spec, &kept.unwrap_or_default());
     }
     Ok(reader.observed)
 }
@@ -123,15 +128,37 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn legs(&mut self, spec: &GatewaySpec) {
+    /// Returns the legs that certainly keep their recorded address: no other port records it.
+    fn kept_addresses(&self, spec: &GatewaySpec) -> BTreeMap<String, Ipv4Addr> {
+        let mut holders: BTreeMap<Ipv4Addr, Vec<String>> = BTreeMap::new();
+        for (name, view) in self.links.iter().filter(|(name, _)| layout::is_port(name)) {
+            let record = view.link.alias().and_then(Record::from_alias);
+            match record.filter(|it| layout::port(&it.key) == *name && spec.is_for_legs(it.address))
+            {
+                Some(record) => holders.entry(record.address).or_default().push(record.key),
+                // This leg claims an address from its container.
+                None => return BTreeMap::new(),
+            }
+        }
+        let unique = holders.into_iter().filter(|(_, keys)| keys.len() == 1);
+        unique
+            .filter_map(|(address, mut keys)| Some((keys.pop()?, address)))
+            .collect()
+    }
+
+    fn legs(&mut self, spec: &GatewaySpec, kept: &BTreeMap<String, Ipv4Addr>) {
         let faults = spec.leg_faults();
         for (key, netns) in &spec.legs {
             let place = Place::Container(key.clone());
             let read = read::open(self.session, &place, netns, faults.get(key.as_str()))
                 .and_then(|()| Ok(self.leg(key, &place, spec.egress.contains(key))?));
-            match read {
-                Ok(objects) => *self.observed.state.at(place) = objects,
-                Err(why) => drop(self.observed.unavailable.insert(key.clone(), why)),
+            let wanted = kept
+                .get(key)
+                .map(|v4| plan::leg(spec, &self.observed, key, *v4));
+            match (read, wanted) {
+                (Ok(objects), Some(wanted)) if is_settled(&wanted, &objects) => {}
+                (Ok(objects), _) => *self.observed.state.at(place) = objects,
+                (Err(why), _) => drop(self.observed.unavailable.insert(key.clone(), why)),
             }
         }
     }

@@ -19,7 +19,7 @@ use weft_netns::{EntryState, Family};
 
 use super::layout::{self, HOST_END, LEG, UPLINK};
 use super::record::Record;
-use super::spec::{GatewaySpec, mac};
+use super::spec::{GatewaySpec, LegAddresses, mac};
 use crate::plan::{names, sandbox};
 
 pub(super) use assign::{Assigned, assign};
@@ -27,7 +27,8 @@ pub(super) use assign::{Assigned, assign};
 /// Observed state of the gateway.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ObservedGateway {
-    /// The gateway's objects; its own namespace is the hub. Lacks the host if only some legs were read.
+    /// The gateway's objects; its own namespace is the hub. Lacks the host if only some legs were read, and
+    /// may lack containers that need no change.
     pub(super) state: State,
     /// Legs that cannot be attached, by key.
     pub(super) unavailable: BTreeMap<String, Unavailable>,
@@ -68,6 +69,22 @@ pub(super) fn plan(
     let forwarding = gateway.forwarding().map(EnableForwarding).map(Step::Custom);
     let steps = ops.into_iter().map(Step::Engine);
     steps.chain(forwarding).chain(sysctls).collect()
+}
+
+/// Returns the objects in the container of a leg with this address.
+pub(super) fn leg(
+    spec: &GatewaySpec,
+    observed: &ObservedGateway,
+    key: &str,
+    v4: Ipv4Addr,
+) -> Objects {
+    let gateway = Gateway {
+        spec,
+        observed,
+        assigned: &Assigned::default(),
+    };
+    let v6 = observed.ipv6.then(|| spec.address6(v4));
+    gateway.leg(key, LegAddresses { v4, v6 })
 }
 
 /// Returns the steps that remove the gateway. Its sysctls stay, because other programs may rely on them.
@@ -126,9 +143,9 @@ impl Gateway<'_> {
             let mut port = self.port((place.clone(), LEG), record.to_alias());
             port.settings.insert(Setting::Isolated);
             hub.links.insert(layout::port(key), port);
-            let mut container = self.leg_routing(key, *addresses);
-            container.links.insert(LEG.into(), self.end(addresses.v4));
-            *state.at(place) = container;
+            if self.observed.state.places.contains_key(&place) {
+                *state.at(place) = self.leg(key, *addresses);
+            }
         }
         // A leg that cannot be changed stays as it is.
         for name in self.assigned.failed.keys().map(|key| layout::port(key)) {
@@ -139,6 +156,14 @@ impl Gateway<'_> {
         }
         *state.at(Place::Own) = hub;
         state
+    }
+
+    /// Returns the objects in a leg's container.
+    fn leg(&self, key: &str, addresses: LegAddresses) -> Objects {
+        Objects {
+            links: [(LEG.to_owned(), self.end(addresses.v4))].into(),
+            ..self.leg_routing(key, addresses)
+        }
     }
 
     /// Returns the objects in the host's namespace, and adds the host's port to the hub.

@@ -295,3 +295,12 @@ fn borrowed_link_loses_only_our_addresses() {
     let route = format!("remove {}", route(9, 2, "eth0"));
     assert_eq!(ops, ["remove 10.0.0.1/24 from eth0", route.as_str()]);
 }
+
+#[test]
+fn container_without_its_interface_is_not_settled() {
+    let mut wanted = host(&[Setting::Up]);
+    wanted.routes.clear();
+    assert!(is_settled(&wanted, &wanted));
+    assert!(!is_settled(&wanted, &Objects::default()));
+    assert!(!is_settled(&wanted, &host(&[])));
+}
