@@ -107,7 +107,10 @@ impl Driver {
     /// Returns this node's endpoint by Docker's id.
     pub(super) fn endpoint(&self, id: &str) -> Option<Arc<Endpoint>> {
         let this = self.daemon.control.membership()?.node;
-        let is_wanted = |row: &&Arc<Endpoint>| matches!(&row.kind, EndpointKind::Docker { endpoint } if endpoint == id);
+        let is_wanted = |row: &&Arc<Endpoint>| match &row.kind {
+            EndpointKind::Docker { endpoint } => endpoint == id,
+            _ => false,
+        };
         self.daemon
             .control
             .with_index(|view, index| index.endpoints_on(view, this).find(is_wanted).cloned())

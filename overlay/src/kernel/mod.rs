@@ -11,7 +11,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use netlink_packet_route::link::InfoKind;
-use weft_netns::engine::{self, LinkView, Outcome, Place, Session, Unavailable, requests};
+use weft_netns::engine::{
+    self, LinkView, Outcome, Place, Reconciler, Session, Unavailable, requests,
+};
 use weft_netns::{Netns, NetnsError};
 
 use self::network::Network;
@@ -40,9 +42,8 @@ pub(crate) fn reconcile(
         filter: None,
     };
     let fault = spec.and_then(|spec| network_fault(id, spec));
-    let outcome = run(&context.host, fault.or_else(|| id_fault(id)), |session| {
-        engine::reconcile(session, &mut network, limit)
-    });
+    let fault = fault.or_else(|| id_fault(id));
+    let outcome = run(&context.host, fault, &mut network, limit);
     let is_cut = outcome.is_cut;
     (report(id, outcome, network.observed.unavailable), is_cut)
 }
@@ -51,14 +52,15 @@ pub(crate) fn reconcile(
 pub(crate) fn run(
     host: &Arc<Netns>,
     fault: Option<String>,
-    work: impl FnOnce(&mut Session) -> Outcome,
+    component: &mut impl Reconciler,
+    limit: usize,
 ) -> Outcome {
     let session = match fault {
         Some(reason) => Err(ApplyError::new("check the settings", reason)),
         None => Session::new(host.clone()).map_err(|e| ApplyError::new("open a netlink socket", e)),
     };
     match session {
-        Ok(mut session) => work(&mut session),
+        Ok(mut session) => engine::reconcile(&mut session, component, limit),
         Err(error) => Outcome {
             failed: Some(error),
             ..Outcome::default()

@@ -23,7 +23,6 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_netns::Netns;
-use weft_netns::engine;
 use weft_netns::nft::OwnedTable;
 
 use crate::ApplyError;
@@ -87,9 +86,7 @@ impl Router {
         let host = Netns::current().map_err(|e| failed(e.to_string()))?;
         let apart = BTreeSet::new();
         let mut routes = kernel::Routes { spec, apart };
-        let outcome = crate::kernel::run(&Arc::new(host), None, |session| {
-            engine::reconcile(session, &mut routes, usize::MAX)
-        });
+        let outcome = crate::kernel::run(&Arc::new(host), None, &mut routes, usize::MAX);
         let report = RouterReport {
             ops: fenced + outcome.done,
             apart: routes.apart,

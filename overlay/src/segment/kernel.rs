@@ -32,9 +32,7 @@ pub(super) fn reconcile(
         spec,
         observed: None,
     };
-    let mut outcome = kernel::run(host, kernel::id_fault(id), |session| {
-        engine::reconcile(session, &mut segment, usize::MAX)
-    });
+    let mut outcome = kernel::run(host, kernel::id_fault(id), &mut segment, usize::MAX);
     if let Some((spec, observed)) = spec.zip(segment.observed.as_ref())
         && let Some(reason) = observed.parent.fault()
     {

@@ -227,9 +227,9 @@ fn largest_frames(client: &Path, hosts: &[Host; 2], to: IpAddr, bytes: usize) ->
     }
     let frames = capture.take();
     let entry = link(&hosts[0].netns, "c0")["address"].to_string();
-    let entry: Mac = entry.trim_matches('"').parse().unwrap();
-    [entry, mac(3)].map(|mac| {
-        let theirs = frames.iter().filter(|frame| frame.0[..6] == mac.0);
+    let destination = |frame: &[u8]| Mac(frame[..6].try_into().unwrap()).to_string();
+    [entry.trim_matches('"'), &mac(3).to_string()].map(|mac| {
+        let theirs = frames.iter().filter(|frame| destination(&frame.0) == mac);
         theirs.map(|frame| frame.0.len()).max().unwrap_or_default()
     })
 }

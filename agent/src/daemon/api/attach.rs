@@ -27,7 +27,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the kernels of the network's other nodes. A slower node does not hold back an endpoint that
 /// already works towards all others.
 const PEERS_TIMEOUT: Duration = Duration::from_millis(250);
-/// First and longest pause between progress requests to the leader. A small cluster needs one or two of them.
+/// First and longest pause between progress requests to the leader.
 const PEERS_POLL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
 
 /// Attaches a namespace. Responds when this node's kernel has the endpoint, and usually those of the

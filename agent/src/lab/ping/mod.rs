@@ -167,7 +167,7 @@ fn ping(spec: &PingSpec) -> anyhow::Result<PingReport> {
     while !end.reached(run.seen.report.sent) {
         run.send(spec.to)?;
         if run.seen.report.sent == 1 {
-            // Tells `Host::start_ping` that the ping has begun.
+            // `Host::start_ping` waits for this line.
             println!();
         }
         next += interval;

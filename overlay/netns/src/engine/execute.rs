@@ -72,11 +72,7 @@ impl Session {
         let mut index = |name: &str| self.index(&op.place, name);
         Ok(match &op.change {
             Change::DeleteLink { name } => {
-                let target = match op.place {
-                    Place::Numbered(id) => vec![requests::numbered(id)],
-                    _ => Vec::new(),
-                };
-                requests::deletion(requests::at(index(name)?, target))
+                requests::deletion(requests::at(index(name)?, requests::target(&op.place)))
             }
             Change::AddAddress { name, address } => {
                 RtnlRequest::add_address(index(name)?, *address)

@@ -34,10 +34,7 @@ impl Session {
 
     /// Reads all links.
     pub fn links(&mut self, place: &Place) -> Result<Vec<LinkView>, String> {
-        let target = match place {
-            Place::Numbered(id) => vec![requests::numbered(*id)],
-            _ => Vec::new(),
-        };
+        let target = requests::target(place);
         let links = self.rtnl(place)?.links(&target, LinkView::new);
         let links = links.map_err(text)?.into_iter();
         Ok(links.map(|link| self.seen(place, link)).collect())

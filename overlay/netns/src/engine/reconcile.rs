@@ -103,7 +103,7 @@ pub fn reconcile<R: Reconciler>(session: &mut Session, component: &mut R, limit:
 
 impl Outcome {
     /// Whether all steps succeeded.
-    pub fn is_complete(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.failed.is_none() && self.endpoints.is_empty()
     }
 

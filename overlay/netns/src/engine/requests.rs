@@ -13,7 +13,7 @@ use netlink_packet_route::link::{
     InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 
-use super::{Kind, Link, SegmentDevice, Setting};
+use super::{Kind, Link, Place, SegmentDevice, Setting};
 use crate::rtnl::{RtnlError, RtnlRequest};
 use crate::{Family, Netns};
 
@@ -70,11 +70,15 @@ pub fn inside(netns: &Netns) -> LinkAttribute {
     LinkAttribute::NetNsFd(netns.as_fd().as_raw_fd())
 }
 
-/// Returns the attribute that directs a request to the namespace with this id.
-pub(super) fn numbered(id: i32) -> LinkAttribute {
+/// Returns the attributes that direct a request to a place. Only a numbered namespace has no socket of its own.
+pub(super) fn target(place: &Place) -> Vec<LinkAttribute> {
     /// `IFLA_TARGET_NETNSID` (linux/if_link.h).
     const TARGET_NAMESPACE: u16 = 46;
-    LinkAttribute::Other(DefaultNla::new(TARGET_NAMESPACE, id.to_ne_bytes().into()))
+    let Place::Numbered(id) = place else {
+        return Vec::new();
+    };
+    let id = DefaultNla::new(TARGET_NAMESPACE, id.to_ne_bytes().into());
+    vec![LinkAttribute::Other(id)]
 }
 
 /// Builds the request that deletes a link, which may be missing.

@@ -52,7 +52,7 @@ pub struct Session {
 
 /// A namespace and a socket in it.
 #[derive(Debug)]
-pub(super) struct Handle {
+struct Handle {
     pub(super) netns: Arc<Netns>,
     pub(super) rtnl: Rtnl,
 }
@@ -184,7 +184,7 @@ impl Session {
         crate::delete(&self.path).map_err(|e| e.to_string())
     }
 
-    pub(super) fn handle(&mut self, place: &Place) -> Result<&mut Handle, String> {
+    fn handle(&mut self, place: &Place) -> Result<&mut Handle, String> {
         let handle = match place {
             Place::Host => Some(&mut self.host),
             Place::Own | Place::Numbered(_) => self.own.as_mut(),

@@ -1,6 +1,5 @@
 use std::fmt;
 use std::net::Ipv6Addr;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -36,25 +35,6 @@ impl fmt::Display for Mac {
 impl fmt::Debug for Mac {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
-    }
-}
-
-impl FromStr for Mac {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let refused = || format!("`{text}` is not a MAC address; write it like 02:42:0a:00:01:02");
-        let mut bytes = [0; 6];
-        let mut parts = text.split(':');
-        for byte in &mut bytes {
-            let part = parts.next().filter(|p| p.len() == 2).ok_or_else(refused)?;
-            *byte = u8::from_str_radix(part, 16).map_err(|_| refused())?;
-        }
-        if parts.next().is_some() {
-            Err(refused())
-        } else {
-            Ok(Self(bytes))
-        }
     }
 }
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use weft_netns::Netns;
-use weft_netns::engine::{self, Place, Reconciler, Session, Step};
+use weft_netns::engine::{Place, Reconciler, Session, Step};
 
 pub(super) use self::sources::source_routes;
 use super::plan::{self, Assigned, EnableForwarding};
@@ -46,9 +46,7 @@ pub(super) fn reconcile(
         assigned: Assigned::default(),
         no_mesh: None,
     };
-    let outcome = kernel::run(host, spec.and_then(GatewaySpec::fault), |session| {
-        engine::reconcile(session, &mut gateway, limit)
-    });
+    let outcome = kernel::run(host, spec.and_then(GatewaySpec::fault), &mut gateway, limit);
     let mut assigned = gateway.assigned;
     assigned
         .legs

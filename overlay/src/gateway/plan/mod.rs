@@ -96,7 +96,10 @@ pub(super) fn removal(observed: &ObservedGateway) -> Vec<Step<EnableForwarding>>
 /// Reduces a plan to the host's missing routes and rules that can be added before the rest: none that needs
 /// `weft-gw` before this interface exists.
 pub(super) fn preparation(mut steps: Vec<Step<EnableForwarding>>) -> Vec<Step<EnableForwarding>> {
-    let creates_interface = |step: &Step<EnableForwarding>| matches!(step, Step::Engine(Op { change: Change::CreateLink { name, .. }, .. }) if name == UPLINK);
+    let creates_interface = |step: &Step<EnableForwarding>| match step {
+        Step::Engine(op) => matches!(&op.change, Change::CreateLink { name, .. } if name == UPLINK),
+        Step::Custom(_) => false,
+    };
     let is_absent = steps.iter().any(creates_interface);
     steps.retain(|step| match step {
         Step::Engine(op) if op.place == Place::Host => match &op.change {

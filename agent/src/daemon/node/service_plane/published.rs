@@ -14,8 +14,7 @@ use weft_lb::ingress::IngressSpec;
 use weft_lb::relay::RelaySpec;
 use weft_lb::spec::{Scheduler, ServiceKey, Spec};
 use weft_netns::NamespaceIdentity;
-use weft_overlay::gateway::Family;
-use weft_overlay::gateway::{Gateway, GatewaySpec, LegAddresses, SourceRoutes};
+use weft_overlay::gateway::{Family, Gateway, GatewaySpec, LegAddresses, SourceRoutes};
 use weft_raft::model::View;
 
 use super::dead_backends::Suspect;

@@ -139,7 +139,7 @@ fn any_observed() -> impl Strategy<Value = State> {
     ]
 }
 
-/// Applies operations, and fails where the kernel would reject one or an endpoint would lose a path needlessly.
+/// Applies operations, and fails where the kernel would reject one.
 fn apply(kernel: &mut State, ops: &[Op]) {
     for op in ops {
         let link = |name: &str| kernel.link(&op.place, name);
