@@ -7,6 +7,8 @@
 mod changes;
 #[path = "kernel/drift.rs"]
 mod drift;
+#[path = "kernel/failures.rs"]
+mod failures;
 #[path = "kernel/gateway/mod.rs"]
 mod gateway;
 #[path = "kernel/lab.rs"]
@@ -41,6 +43,7 @@ fn main() {
     let mut cases: Vec<(&'static str, fn())> = [
         changes::CASES,
         drift::CASES,
+        failures::CASES,
         life::CASES,
         mesh::CASES,
         namespaces::CASES,
