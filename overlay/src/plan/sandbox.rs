@@ -103,7 +103,10 @@ pub(crate) fn sysctls() -> BTreeMap<String, String> {
 
 /// Returns a link that is up and sends nothing by itself.
 pub(crate) fn quiet(kind: Kind, mtu: u32) -> Link {
-    Link::new(kind, [Setting::Mtu(mtu), Setting::NoLinkLocal, Setting::Up])
+    // With IPv6, each port has a multicast route, and the kernel visits all routes when a link comes up or down.
+    let no_ipv6 = matches!(kind, Kind::Veth(_)).then_some(Setting::NoIpv6);
+    let settings = [Setting::Mtu(mtu), Setting::NoLinkLocal, Setting::Up];
+    Link::new(kind, settings.into_iter().chain(no_ipv6))
 }
 
 /// Returns a port of the bridge. Its entries are static, so that no port can take over another's address, and
@@ -137,11 +140,13 @@ impl Containers {
 
     /// Returns an endpoint's objects in its container.
     pub(crate) fn objects(&self, id: &str, local: &LocalEndpoint) -> Objects {
-        // The source filter expects the link-local address that derives from the MAC address.
+        // The source filter expects the link-local address that derives from the MAC address. It is unique, and
+        // a probe for duplicates would be flooded to every other container.
         let settings = [
             Setting::Mac(local.mac),
             Setting::Mtu(self.mtu),
             Setting::PlainLinkLocal,
+            Setting::NoDad,
         ];
         let gso = if local.forwards { FORWARDED_GSO } else { GSO };
         let count = self

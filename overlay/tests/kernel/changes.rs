@@ -10,6 +10,7 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("changed_endpoints_are_applied_alone", endpoints_change),
     ("known_changes_need_no_spec", known_changes),
     ("shared_links_are_repaired_with_a_change", shared_links),
+    ("new_endpoint_probes_no_address", no_probes),
     ("attach_time_does_not_grow_with_the_network", attach_time),
 ];
 
@@ -48,6 +49,31 @@ fn known_changes() {
             assert!(overlay.change(NETWORK, changes).await.is_none());
         }
         assert!(pings(&third, address(3)));
+    });
+}
+
+/// Each of these frames and routes costs time in proportion to the number of containers.
+fn no_probes() {
+    run(async {
+        let mut pair = Pair::new();
+        pair.settle().await;
+        let neighbour = Capture::start(&pair.containers[0]);
+        let third = pair.lab.namespace("c3");
+        attach(&mut pair.specs, 1, &third, 4);
+        pair.settle().await;
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while sh(&third, "ip -6 address show dev eth0 scope link -tentative").is_empty() {
+            assert!(Instant::now() < deadline, "no link-local address");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        let is_probe = |Frame(frame): &Frame| {
+            // IPv6 from the unspecified address.
+            frame[6..14] == [&mac(4).0[..], &[0x86, 0xdd]].concat() && frame[22..38] == [0; 16]
+        };
+        assert!(!neighbour.take().iter().any(is_probe));
+        let routes = sh(&pair.hosts[0].sandbox(), "ip -6 route show table all");
+        assert!(!routes.contains(&port_name(4)), "{routes}");
+        assert!(pings(&third, address6(2)));
     });
 }
 

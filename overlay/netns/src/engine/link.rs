@@ -120,6 +120,10 @@ pub enum Setting {
     PlainLinkLocal,
     /// Accepts IPv6 addresses.
     Ipv6,
+    /// Has no IPv6 addresses and routes. A bridge port still forwards IPv6 packets.
+    NoIpv6,
+    /// Uses its IPv6 addresses without duplicate address detection (RFC 4862 section 5.4).
+    NoDad,
     /// Answers and sends ARP with its own addresses only.
     OwnArp,
     /// Accepts packets whose source is routed through another interface (`rp_filter` 2).
@@ -129,6 +133,16 @@ pub enum Setting {
     /// Administratively up.
     Up,
 }
+
+/// Settings of IPv6. A link without it reports nothing about them, and needs no change.
+pub(super) const IPV6_SETTINGS: [Setting; 6] = [
+    Setting::NoLinkLocal,
+    Setting::FixedRoutes,
+    Setting::PlainLinkLocal,
+    Setting::Ipv6,
+    Setting::NoIpv6,
+    Setting::NoDad,
+];
 
 impl Link {
     /// Returns a link without addresses and entries.
@@ -217,7 +231,7 @@ impl Link {
         match (new, setting) {
             (S::Bridge(_), S::NoLearning | S::Isolated) => true,
             // IPv6 returns with the namespace's defaults.
-            (S::Mtu(_), S::NoLinkLocal | S::FixedRoutes | S::PlainLinkLocal | S::Ipv6) => {
+            (S::Mtu(_), setting) if IPV6_SETTINGS.contains(setting) => {
                 self.mtu().is_some_and(|mtu| mtu < IPV6_MTU_MIN)
             }
             _ => false,

@@ -146,6 +146,8 @@ pub(super) fn sysctls(name: &str, setting: &Setting) -> Vec<(String, &'static st
         ],
         Setting::PlainLinkLocal => &[("ipv6", "addr_gen_mode", "0")],
         Setting::Ipv6 => &[("ipv6", "disable_ipv6", "0")],
+        Setting::NoIpv6 => &[("ipv6", "disable_ipv6", "1")],
+        Setting::NoDad => &[("ipv6", "accept_dad", "0")],
         Setting::OwnArp => &[("ipv4", "arp_ignore", "1"), ("ipv4", "arp_announce", "2")],
         Setting::LooseSources => &[("ipv4", "rp_filter", "2")],
         Setting::Announces => &[("ipv6", "ndisc_notify", "1"), ("ipv4", "arp_notify", "1")],

@@ -8,6 +8,7 @@ use netlink_packet_route::link::{
     LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage,
 };
 
+use super::link::IPV6_SETTINGS;
 use super::requests::OUTER_TTL;
 use super::{Kind, Link, SegmentDevice, Setting};
 use crate::Family;
@@ -44,11 +45,7 @@ impl LinkView {
         use Setting as S;
         let mut view = Self {
             index: message.header.index,
-            // A link without IPv6 reports nothing about these, and needs no change.
-            link: Link::new(
-                Kind::Other,
-                [S::NoLinkLocal, S::FixedRoutes, S::PlainLinkLocal, S::Ipv6],
-            ),
+            link: Link::new(Kind::Other, IPV6_SETTINGS),
             ..Self::default()
         };
         view.note(S::Up, message.header.flags.contains(LinkFlags::Up));
@@ -137,6 +134,8 @@ impl LinkView {
             AfSpecInet6::DevConf(sysctls) => {
                 let accepted = (sysctls.accept_ra, sysctls.accept_redirects);
                 self.require(&Setting::Ipv6, sysctls.disable_ipv6 == 0);
+                self.require(&Setting::NoIpv6, sysctls.disable_ipv6 != 0);
+                self.require(&Setting::NoDad, sysctls.accept_dad <= 0);
                 self.require(&Setting::FixedRoutes, accepted == (0, 0));
             }
             _ => {}

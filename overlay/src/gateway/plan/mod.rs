@@ -195,7 +195,7 @@ impl Gateway<'_> {
     /// Returns the far end of a veth pair. Its MAC and IPv6 addresses derive from `v4`.
     fn end(&self, v4: Ipv4Addr) -> Link {
         let (mac, mtu) = (Setting::Mac(mac(v4)), Setting::Mtu(self.spec.mtu));
-        let settings = [mac, mtu, Setting::FixedRoutes, Setting::Up];
+        let settings = [mac, mtu, Setting::FixedRoutes, Setting::NoDad, Setting::Up];
         let mut end = Link::new(Kind::Borrowed, settings);
         end.addresses.insert(self.spec.net4(v4));
         if self.observed.ipv6 {
