@@ -1,14 +1,15 @@
 //! Sysctls below `/proc/sys/net`.
 //!
-//! That directory shows the sysctls of the accessing thread's namespace. The kernel caches the entries of all
-//! namespaces together, and compares them one by one during a lookup (`proc_sys_compare`): with a thousand
-//! containers, each lookup of `/proc/sys/net/ipv4` took 0.1 ms. Below it, names are looked up at once.
+//! That directory shows the sysctls of the accessing thread's namespace.
+
+mod private;
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::Arc;
 
 use nix::fcntl::{OFlag, open, openat};
 use nix::sys::stat::Mode;
@@ -21,10 +22,23 @@ const ROOT: &str = "/proc/sys/net";
 /// once. Every call must come from a thread in the same namespace.
 #[derive(Debug, Default)]
 pub struct Sysctls {
+    /// Replaces [`ROOT`].
+    root: Option<Arc<OwnedFd>>,
     directories: BTreeMap<String, OwnedFd>,
 }
 
 impl Sysctls {
+    fn of(netns: &Netns) -> Self {
+        Self {
+            root: private::root(netns),
+            ..Self::default()
+        }
+    }
+
+    fn read_all(mut self, names: &[&str]) -> Result<Vec<Option<String>>, NetnsError> {
+        names.iter().map(|name| self.read(name)).collect()
+    }
+
     /// Reads a sysctl, such as `ipv4/ip_forward`; `None` if this kernel does not have it.
     ///
     /// # Errors
@@ -50,9 +64,11 @@ impl Sysctls {
     fn open(&mut self, name: &str, access: OFlag) -> io::Result<File> {
         let (directory, rest) = name.split_once('/').ok_or(io::ErrorKind::NotFound)?;
         if !self.directories.contains_key(directory) {
-            let path = Path::new(ROOT).join(directory);
             let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-            let opened = open(&path, flags, Mode::empty())?;
+            let opened = match &self.root {
+                Some(root) => openat(root, &*format!("sys/net/{directory}"), flags, Mode::empty())?,
+                None => open(&Path::new(ROOT).join(directory), flags, Mode::empty())?,
+            };
             self.directories.insert(directory.to_owned(), opened);
         }
         let within = self.directories.get(directory);
@@ -77,7 +93,7 @@ impl Netns {
     /// If the namespace cannot be entered, the sysctl does not exist, or it rejects the value.
     pub fn set_sysctl(&self, name: &str, value: &str) -> Result<(), NetnsError> {
         self.visit(|| {
-            let written = Sysctls::default().write(name, value);
+            let written = Sysctls::of(self).write(name, value);
             written.map_err(|source| rejected(name, value, source))
         })?
     }
@@ -88,7 +104,7 @@ impl Netns {
     /// # Errors
     /// If the namespace cannot be entered or a value cannot be read.
     pub fn sysctls(&self, names: &[&str]) -> Result<Vec<Option<String>>, NetnsError> {
-        self.visit(|| sysctls(names))?
+        self.visit(|| Sysctls::of(self).read_all(names))?
     }
 
     /// Writes sysctls below `/proc/sys/net` in this namespace and skips those that this kernel lacks.
@@ -97,7 +113,7 @@ impl Netns {
     /// If the namespace cannot be entered or a value is rejected.
     pub fn set_sysctls(&self, values: &[(&str, &str)]) -> Result<(), NetnsError> {
         self.visit(|| {
-            let mut sysctls = Sysctls::default();
+            let mut sysctls = Sysctls::of(self);
             let mut write = |(name, value): &(&str, &str)| match sysctls.write(name, value) {
                 Err(source) if source.kind() != io::ErrorKind::NotFound => {
                     Err(rejected(name, value, source))
@@ -114,8 +130,7 @@ impl Netns {
 /// # Errors
 /// If a value cannot be read.
 pub fn sysctls(names: &[&str]) -> Result<Vec<Option<String>>, NetnsError> {
-    let mut sysctls = Sysctls::default();
-    names.iter().map(|name| sysctls.read(name)).collect()
+    Sysctls::default().read_all(names)
 }
 
 fn rejected(name: &str, value: &str, source: io::Error) -> NetnsError {

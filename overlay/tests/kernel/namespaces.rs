@@ -12,6 +12,8 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("partial_namespaces_are_repaired", half_states),
     ("caller_namespace_never_changes", callers_namespace),
     ("sysctls_apply_to_the_namespace", switches),
+    ("sysctls_outlast_a_procfs_instance", many_visits),
+    ("mounts_on_host_sysctls_apply", masked_sysctl),
     ("sockets_stay_in_their_namespace", sockets),
     ("non_namespace_file_is_rejected", refused),
 ];
@@ -31,6 +33,33 @@ fn by_its_file() {
     assert_eq!(link_names(&path), ["lo".to_owned()].into());
     weft_netns::delete(&path).unwrap();
     assert!(!path.exists());
+}
+
+fn many_visits() {
+    const TTL: &str = "ipv4/ip_default_ttl";
+    let lab = Lab::new();
+    let paths = ["a", "b"].map(|name| lab.namespace(name));
+    let [a, b] = paths.each_ref().map(|path| Netns::open(path).unwrap());
+    for ttl in 1..=200 {
+        a.set_sysctl(TTL, &ttl.to_string()).unwrap();
+        assert_eq!(b.sysctl(TTL).unwrap().as_deref(), Some("64"));
+    }
+    assert_eq!(
+        sh(&paths[0], &format!("cat /proc/sys/net/{TTL}")).trim(),
+        "200"
+    );
+}
+
+fn masked_sysctl() {
+    const NAME: &str = "ipv4/tcp_retries1";
+    let lab = Lab::new();
+    let (mask, path) = (lab.path().join("mask"), format!("/proc/sys/net/{NAME}"));
+    fs::write(&mask, "masked").unwrap();
+    let bind = nix::mount::MsFlags::MS_BIND;
+    nix::mount::mount(Some(&mask), &*path, None::<&str>, bind, None::<&str>).unwrap();
+    let read = Netns::current().unwrap().sysctl(NAME);
+    nix::mount::umount2(&*path, nix::mount::MntFlags::MNT_DETACH).unwrap();
+    assert_eq!(read.unwrap().as_deref(), Some("masked"));
 }
 
 fn half_states() {
