@@ -1,9 +1,13 @@
 //! Restricts a reconciliation to the endpoints that differ from the previous spec, so that its cost does not
 //! grow with the network.
 
+mod claims;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use self::claims::Claim;
+pub(crate) use self::claims::Claims;
 use crate::diff;
 use crate::spec::{LocalEndpoint, Mac, Remote, SandboxSpec};
 
@@ -48,23 +52,27 @@ impl SandboxChange {
     /// Includes endpoints of this node that are `unsettled`, even if their specs are equal. Returns `None` if
     /// more than a few endpoints are concerned, or anything else differs.
     pub(crate) fn between(
-        before: &SandboxSpec,
+        (before, claims): (&SandboxSpec, &Claims),
         after: &SandboxSpec,
         unsettled: &BTreeSet<String>,
     ) -> Option<Self> {
         if !has_same_settings(before, after) {
             return None;
         }
-        Self::of(before, EndpointChanges::between(before, after), unsettled)
+        Self::of(
+            (before, claims),
+            EndpointChanges::between(before, after),
+            unsettled,
+        )
     }
 
     /// Like [`SandboxChange::between`], for known changes of `spec`.
     pub(crate) fn of(
-        spec: &SandboxSpec,
+        (spec, claims): (&SandboxSpec, &Claims),
         changes: EndpointChanges,
         unsettled: &BTreeSet<String>,
     ) -> Option<Self> {
-        let locals = concerned(spec, &changes.locals, unsettled);
+        let locals = concerned((spec, claims), &changes.locals, unsettled);
         if locals.len() + changes.remotes.len() > MAX_ENDPOINTS {
             return None;
         }
@@ -76,27 +84,22 @@ impl SandboxChange {
             before,
             after,
         };
-        (!change.conflicts(spec)).then_some(change)
+        (!change.conflicts(spec, claims)).then_some(change)
     }
 
     /// Whether another endpoint has an address of this change. Which one gets the frames then depends on both.
-    fn conflicts(&self, spec: &SandboxSpec) -> bool {
+    fn conflicts(&self, spec: &SandboxSpec, claims: &Claims) -> bool {
         let (macs, addresses) = (self.macs(), self.addresses());
         // The source filter accepts a reserved address from every endpoint.
         if !addresses.is_disjoint(&spec.reserved) {
             return true;
         }
-        let other_local = |(id, local): (&String, &LocalEndpoint)| {
-            !self.before.locals.contains_key(id)
-                && (macs.contains(&local.mac) || { local.addresses.iter() }
-                    .any(|net| addresses.contains(&net.addr())))
-        };
-        let other_remote = |(mac, remote): (&Mac, &Remote)| {
-            !self.before.remotes.contains_key(mac)
-                && (macs.contains(mac) || { remote.addresses.iter() }
-                    .any(|address| addresses.contains(address)))
-        };
-        spec.locals.iter().any(other_local) || spec.remotes.iter().any(other_remote)
+        let own = Claims::of(&self.before);
+        let is_shared = |claim| claims.count(claim) > own.count(claim);
+        let is_other_remote =
+            |mac| spec.remotes.contains_key(mac) && !self.before.remotes.contains_key(mac);
+        addresses.into_iter().map(Claim::Address).any(is_shared) || { macs.iter() }
+            .any(|mac| is_shared(Claim::LocalMac(*mac)) || is_other_remote(mac))
     }
 
     /// Returns the MAC addresses of all endpoints concerned.
@@ -121,15 +124,17 @@ impl SandboxChange {
     }
 
     /// Updates the previous spec of the whole network.
-    pub(crate) fn apply(&self, spec: &mut SandboxSpec) {
+    pub(crate) fn apply(&self, spec: &mut SandboxSpec, claims: &mut Claims) {
         EndpointChanges::between(&self.before, &self.after).apply(spec);
+        claims.remove(&self.before);
+        claims.add(&self.after);
     }
 }
 
 /// Returns the endpoints of this node whose containers need not be read, because neither their specs nor the
 /// settings of the network have changed.
 pub(crate) fn unconcerned(
-    before: &SandboxSpec,
+    (before, claims): (&SandboxSpec, &Claims),
     after: &SandboxSpec,
     unsettled: &BTreeSet<String>,
 ) -> BTreeSet<String> {
@@ -137,7 +142,7 @@ pub(crate) fn unconcerned(
         return BTreeSet::new();
     }
     let concerned = concerned(
-        before,
+        (before, claims),
         &diff::between(&before.locals, &after.locals),
         unsettled,
     );
@@ -147,21 +152,24 @@ pub(crate) fn unconcerned(
 
 /// Returns the endpoints of this node that differ or are unsettled, and all others in their containers.
 fn concerned(
-    before: &SandboxSpec,
+    (before, claims): (&SandboxSpec, &Claims),
     changes: &BTreeMap<String, Option<LocalEndpoint>>,
     unsettled: &BTreeSet<String>,
 ) -> BTreeSet<String> {
     let mut locals: BTreeSet<String> = changes.keys().chain(unsettled).cloned().collect();
     // The interfaces of one container on this network depend on each other.
-    let containers: BTreeSet<_> = { locals.iter() }
-        .filter_map(|id| before.locals.get(id))
-        .chain(changes.values().flatten())
-        .map(container)
-        .collect();
-    let siblings = { before.locals.iter() }
-        .filter(|(_, local)| containers.contains(&container(local)))
-        .map(|(id, _)| id.clone());
-    locals.extend(siblings);
+    let mut containers: BTreeMap<Claim, u32> = BTreeMap::new();
+    for local in locals.iter().filter_map(|id| before.locals.get(id)) {
+        *containers.entry(Claim::container(local)).or_default() += 1;
+    }
+    for local in changes.values().flatten() {
+        containers.entry(Claim::container(local)).or_default();
+    }
+    if { containers.iter() }.any(|(container, known)| claims.count(*container) > *known) {
+        let siblings = { before.locals.iter() }
+            .filter(|(_, local)| containers.contains_key(&Claim::container(local)));
+        locals.extend(siblings.map(|(id, _)| id.clone()));
+    }
     locals
 }
 
@@ -182,10 +190,6 @@ fn has_same_settings(before: &SandboxSpec, after: &SandboxSpec) -> bool {
         && before.multicast == *multicast
         && (!multicast || before.flood == *flood)
         && before.reserved == *reserved
-}
-
-fn container(local: &LocalEndpoint) -> (u64, u64) {
-    (local.netns.device, local.netns.inode)
 }
 
 /// Reduces a spec to some endpoints, without the entries that belong to the whole network.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::change::{self, EndpointChanges, SandboxChange};
+use crate::change::{self, Claims, EndpointChanges, SandboxChange};
 use crate::kernel::{self, OverlayContext, Scope};
 use crate::{ReconcileReport, SandboxSpec, blocking};
 
@@ -11,6 +11,7 @@ use crate::{ReconcileReport, SandboxSpec, blocking};
 #[derive(Debug)]
 pub(crate) struct AppliedNetwork {
     spec: SandboxSpec,
+    claims: Claims,
     /// Endpoints that may differ from the spec.
     pub(crate) unsettled: BTreeSet<String>,
     /// Whether everything outside the containers matches the spec.
@@ -21,7 +22,8 @@ impl AppliedNetwork {
     /// Returns the part that these changes concern; `None` if more must be read.
     pub(crate) fn change(&self, changes: EndpointChanges) -> Option<SandboxChange> {
         let is_settled = self.is_sandbox_known && self.unsettled.is_empty();
-        is_settled.then(|| SandboxChange::of(&self.spec, changes, &self.unsettled))?
+        is_settled
+            .then(|| SandboxChange::of((&self.spec, &self.claims), changes, &self.unsettled))?
     }
 }
 
@@ -37,7 +39,7 @@ enum NetworkWork {
     /// network.
     Whole(Option<SandboxSpec>, BTreeSet<String>),
     /// Read and compare the endpoints that differ from the spec before.
-    Change(SandboxSpec, Box<SandboxChange>),
+    Change(SandboxSpec, Claims, Box<SandboxChange>),
 }
 
 impl NetworkJob {
@@ -67,7 +69,7 @@ impl NetworkJob {
         Self {
             context,
             network,
-            work: NetworkWork::Change(before.spec, Box::new(change)),
+            work: NetworkWork::Change(before.spec, before.claims, Box::new(change)),
         }
     }
 
@@ -86,20 +88,21 @@ impl NetworkJob {
             NetworkWork::Whole(spec, settled) => {
                 let wanted = (spec.as_ref(), Scope::Except(&settled));
                 let (report, _) = kernel::reconcile(context, network, wanted, usize::MAX);
-                (report, spec)
+                (report, spec.map(|spec| (Claims::of(&spec), spec)))
             }
-            NetworkWork::Change(mut spec, change) => {
-                change.apply(&mut spec);
+            NetworkWork::Change(mut spec, mut claims, change) => {
+                change.apply(&mut spec, &mut claims);
                 let wanted = (Some(&spec), Scope::Change(&change));
                 let (report, _) = kernel::reconcile(context, network, wanted, usize::MAX);
-                (report, Some(spec))
+                (report, Some((claims, spec)))
             }
         };
         let failed = report.endpoints_failed.keys();
         let unsettled = failed.chain(&report.endpoints_gone).cloned().collect();
         let applied = spec.filter(|_| report.failed.is_empty());
-        let applied = applied.map(|spec| AppliedNetwork {
+        let applied = applied.map(|(claims, spec)| AppliedNetwork {
             spec,
+            claims,
             unsettled,
             is_sandbox_known: true,
         });
@@ -111,14 +114,16 @@ impl NetworkWork {
     fn since(before: AppliedNetwork, wanted: &SandboxSpec) -> Self {
         let AppliedNetwork {
             spec,
+            claims,
             unsettled,
             is_sandbox_known,
         } = before;
-        if is_sandbox_known && let Some(change) = SandboxChange::between(&spec, wanted, &unsettled)
+        if is_sandbox_known
+            && let Some(change) = SandboxChange::between((&spec, &claims), wanted, &unsettled)
         {
-            return Self::Change(spec, Box::new(change));
+            return Self::Change(spec, claims, Box::new(change));
         }
-        let settled = change::unconcerned(&spec, wanted, &unsettled);
+        let settled = change::unconcerned((&spec, &claims), wanted, &unsettled);
         Self::Whole(Some(wanted.clone()), settled)
     }
 }

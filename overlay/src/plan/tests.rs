@@ -9,6 +9,7 @@ use weft_netns::engine::{Link, Setting};
 use weft_netns::objects::Forward;
 
 use super::*;
+use crate::change::Claims;
 use crate::spec::*;
 
 const NETWORK: &str = "networkaaaaaaaaa";
@@ -200,6 +201,20 @@ proptest! {
     }
 
     #[test]
+    fn sandbox_is_independent_of_history(before in any_spec(), mut after in any_spec()) {
+        // Endpoints that cannot be attached keep their earlier state.
+        let faults = endpoint_faults(&after.locals);
+        after.locals.retain(|id, _| !faults.contains_key(id));
+        let (mut new, mut changed) = (fresh(), fresh());
+        settle(Some(&after), &mut new);
+        settle(Some(&before), &mut changed);
+        changed.unavailable.clear();
+        settle(Some(&after), &mut changed);
+        prop_assert_eq!(changed.state.at(Place::Own), new.state.at(Place::Own));
+        prop_assert_eq!(changed.filter, new.filter);
+    }
+
+    #[test]
     fn missing_spec_removes_everything(mut kernel in any_observed()) {
         settle(None, &mut kernel);
         prop_assert_eq!(kernel.state.namespace, EntryState::Absent);
@@ -287,10 +302,10 @@ proptest! {
             open_tap(&mut kernel);
             settle(Some(&before), &mut kernel);
         }
-        let change = SandboxChange::between(&before, &after, &BTreeSet::new()).expect("few endpoints");
-        let mut whole = before.clone();
-        change.apply(&mut whole);
-        prop_assert_eq!(&whole, &after);
+        let change = SandboxChange::between((&before, &Claims::of(&before)), &after, &BTreeSet::new()).expect("few endpoints");
+        let (mut whole, mut claims) = (before.clone(), Claims::of(&before));
+        change.apply(&mut whole, &mut claims);
+        prop_assert_eq!((&whole, claims), (&after, Claims::of(&after)));
         let ops = plan_change(NETWORK, &change, &part(&kernel, &change)).expect("a settled network");
         for op in &ops {
             apply(&mut kernel, op);
@@ -333,7 +348,12 @@ fn other_differences_need_a_full_comparison() {
         vtep: vtep(3),
     };
     let differs = |change: &dyn Fn(&mut SandboxSpec)| {
-        SandboxChange::between(&before, &spec(change), &BTreeSet::new()).is_none()
+        SandboxChange::between(
+            (&before, &Claims::of(&before)),
+            &spec(change),
+            &BTreeSet::new(),
+        )
+        .is_none()
     };
     assert!(!differs(&|_| {}));
     assert!(!differs(&|spec| drop(
@@ -354,7 +374,8 @@ fn other_differences_need_a_full_comparison() {
     let mut kernel = ObservedNetwork::default();
     settle(Some(&before), &mut kernel);
     let after = spec(&|spec| drop(spec.remotes.insert(mac(3), remote(3))));
-    let change = SandboxChange::between(&before, &after, &BTreeSet::new()).unwrap();
+    let change =
+        SandboxChange::between((&before, &Claims::of(&before)), &after, &BTreeSet::new()).unwrap();
     assert!(plan_change(NETWORK, &change, &part(&kernel, &change)).is_some());
     let bridge = kernel.state.at(Place::Own).links.get_mut(names::BRIDGE);
     bridge.unwrap().settings.remove(&Setting::Up);
