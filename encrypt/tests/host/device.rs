@@ -19,6 +19,8 @@ crate::cases!(
     lost_device_fails_closed,
     damaged_device_is_repaired,
     kernel_path_leaves_device_unused,
+    other_device_with_the_name_is_refused,
+    host_without_ipv6_routes_ipv4,
 );
 
 /// Returns a datagram from a peer's VXLAN device, as the data-plane process delivers it.
@@ -178,4 +180,32 @@ fn kernel_path_leaves_device_unused() {
     socket.set_nonblocking(true).unwrap();
     let got = socket.recv(&mut [0; 16]).map_err(|error| error.kind());
     assert_eq!(got, Err(ErrorKind::WouldBlock));
+}
+
+fn other_device_with_the_name_is_refused() {
+    let pair = Pair::new();
+    run(
+        &pair.node,
+        "ip",
+        &["link", "add", "wf-esp", "type", "bridge"],
+    );
+    let mut host = pair.host();
+    let error = host.reconcile(Some(&userspace())).unwrap_err();
+    assert!(error.to_string().contains("not a TAP"), "{error}");
+    pair.assert_closed("with another device");
+}
+
+fn host_without_ipv6_routes_ipv4() {
+    let pair = Pair::new();
+    let off = || std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1");
+    pair.node.run(off).unwrap();
+    let tap = Tap::open(&pair.node);
+    let mut host = pair.host();
+    reconciled(&mut host, &userspace());
+    pair.send(&pair.node, NODE4, SocketAddr::new(ip(PEER4), INNER), "only");
+    await_frame(&tap, "only");
+    let error = host
+        .reconcile(Some(&spec(Mode::Userspace, NODE6)))
+        .unwrap_err();
+    assert!(error.to_string().contains("IPv6 is disabled"), "{error}");
 }
