@@ -113,7 +113,7 @@ impl Driver {
         };
         self.daemon
             .control
-            .with_index(|view, index| index.endpoints_on(view, this).find(is_wanted).cloned())
+            .with_index(|_, index| index.endpoints_on(this).find(is_wanted).cloned())
     }
 
     async fn create_network(&self, request: CreateNetwork) -> Result<Value, ApiError> {

@@ -306,8 +306,8 @@ impl Synchroniser {
         self.connected = false;
         let daemon = &self.driver.daemon;
         let this = daemon.control.membership().map(|member| member.node);
-        let absent: BTreeSet<EndpointId> = daemon.control.with_view(|view| {
-            let rows = { view.endpoints.values() }.filter(|row| Some(row.node) == this);
+        let absent: BTreeSet<EndpointId> = daemon.control.with_index(|_, index| {
+            let rows = this.into_iter().flat_map(|this| index.endpoints_on(this));
             let absent = rows.filter(|row| {
                 matches!(&row.kind, EndpointKind::Docker { endpoint } if !present.contains(endpoint))
             });

@@ -2,6 +2,7 @@
 //! them.
 
 mod current;
+mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,7 +10,8 @@ use std::net::IpAddr;
 use weft_lb::dns::{SrvTarget, Zone};
 use weft_netns::NamespaceIdentity;
 use weft_raft::model::{
-    Change, Endpoint, EndpointMode, Network, NetworkId, Node, NodeId, NodeStatus, Service, View,
+    Change, Endpoint, EndpointMode, Network, NetworkId, Node, NodeId, NodeStatus, Service,
+    ServiceId, View,
 };
 
 pub(crate) use self::current::{ContainerDns, container_key};
@@ -17,53 +19,24 @@ use super::services::{LocalNode, weight};
 use super::{EndpointIndex, netns};
 use crate::dataplane::dns::PlaceSpec;
 
-/// Returns the networks whose zones may be affected by changes to `before`.
-fn affected_networks(before: &View, changes: &[Change]) -> BTreeSet<NetworkId> {
-    let mut networks = BTreeSet::new();
-    for change in changes {
-        match change {
-            Change::Network(row) => {
-                networks.insert(row.id);
-            }
-            Change::NetworkGone(id) => {
-                networks.insert(*id);
-            }
-            Change::Endpoint(row) => {
-                networks.insert(row.network);
-                networks.extend(before.endpoints.get(&row.id).map(|row| row.network));
-            }
-            Change::EndpointGone(id) => {
-                networks.extend(before.endpoints.get(id).map(|row| row.network));
-            }
-            Change::Service(row) => {
-                networks.extend(row.networks.iter().map(|on| on.network));
-                networks.extend(networks_of(before.services.get(&row.id).map(AsRef::as_ref)));
-            }
-            Change::ServiceGone(id) => {
-                networks.extend(networks_of(before.services.get(id).map(AsRef::as_ref)));
-            }
-            Change::Node(row) => {
-                let part = |node: &Node| (node.status, node.availability);
-                let old = before.nodes.get(&row.id).map(|old| part(old));
-                if old != Some(part(row)) {
-                    networks.extend(networks_on(before, row.id));
-                }
-            }
-            Change::NodeGone(id) => networks.extend(networks_on(before, *id)),
-            Change::Cluster(_) => {}
+/// Returns the networks whose whole zones may be affected by a change to `before`.
+fn affected_networks(before: &View, index: &EndpointIndex, change: &Change) -> Vec<NetworkId> {
+    match change {
+        Change::Network(row) => vec![row.id],
+        Change::NetworkGone(id) => vec![*id],
+        Change::Node(row) => {
+            let part = |node: &Node| (node.status, node.availability);
+            let old = before.nodes.get(&row.id).map(|old| part(old));
+            let networks = index.networks_of(row.id);
+            networks.filter(|_| old != Some(part(row))).collect()
         }
+        Change::NodeGone(id) => index.networks_of(*id).collect(),
+        Change::Endpoint(_)
+        | Change::EndpointGone(_)
+        | Change::Service(_)
+        | Change::ServiceGone(_)
+        | Change::Cluster(_) => Vec::new(),
     }
-    networks
-}
-
-fn networks_of(service: Option<&Service>) -> impl Iterator<Item = NetworkId> {
-    let networks = service.into_iter().flat_map(|row| &row.networks);
-    networks.map(|on| on.network)
-}
-
-fn networks_on(view: &View, node: NodeId) -> BTreeSet<NetworkId> {
-    let rows = view.endpoints.values().filter(|row| row.node == node);
-    rows.map(|row| row.network).collect()
 }
 
 /// Returns the DNS configuration of the containers of these endpoints, by network namespace.
@@ -101,9 +74,8 @@ fn places<'a>(
     places
 }
 
-/// Returns the zone of a network as seen from `local`; `None` if the network does not exist.
-fn zone(view: &View, index: &EndpointIndex, network: NetworkId, local: NodeId) -> Option<Zone> {
-    let network = view.networks.get(&network)?;
+/// Returns the zone of a network as seen from `local`.
+fn zone(view: &View, index: &EndpointIndex, network: &Network, local: NodeId) -> Zone {
     // On a shared segment, the host's DNS servers know the names of the other machines.
     let subnets = network
         .subnets
@@ -114,14 +86,29 @@ fn zone(view: &View, index: &EndpointIndex, network: NetworkId, local: NodeId) -
         subnets: subnets.map(|one| one.cidr).collect(),
         ..Zone::default()
     };
-    let rows = index.endpoints(view, network.id);
-    let rows: Vec<&Endpoint> = rows.filter(|row| is_listed(network, row, local)).collect();
-    endpoints(view, &rows, &mut zone);
-    let services = view.services.values().map(AsRef::as_ref);
-    for row in services {
-        service(view, network, row, &rows, &mut zone);
+    let rows = index.endpoints(network.id);
+    let rows = rows.filter(|row| is_listed(network, row, local));
+    let mut holders: BTreeMap<&String, Vec<&Endpoint>> = BTreeMap::new();
+    let mut members: BTreeMap<ServiceId, Vec<&Endpoint>> = BTreeMap::new();
+    for row in rows {
+        for name in names_of(row).collect::<BTreeSet<_>>() {
+            holders.entry(name).or_default().push(row);
+        }
+        for address in row.addresses() {
+            zone.reverse.insert(address, row.name.clone());
+        }
+        if let Some(service) = row.service {
+            members.entry(service).or_default().push(row);
+        }
     }
-    Some(zone)
+    for (name, rows) in holders {
+        set_name(view, name, &rows, &mut zone);
+    }
+    for row in view.services.values() {
+        let members = members.remove(&row.id).unwrap_or_default();
+        service(view, network, row, &members, &mut zone);
+    }
+    zone
 }
 
 /// Whether an endpoint has records in the zone that `local` serves.
@@ -130,35 +117,37 @@ fn is_listed(network: &Network, row: &Endpoint, local: NodeId) -> bool {
     (!network.driver.is_local() || row.node == local) && !row.attachment.is_reserved()
 }
 
-/// Adds the names and aliases of endpoints. Endpoints on a node that is down have no address. An endpoint
-/// that is not a ready backend of its service resolves only by its own name.
-fn endpoints(view: &View, rows: &[&Endpoint], zone: &mut Zone) {
-    for row in rows {
-        let addresses = addresses(row);
-        let is_up =
-            { view.nodes.get(&row.node) }.is_some_and(|node| node.status != NodeStatus::Down);
-        add(zone, &row.name, addresses.clone().filter(|_| is_up));
-        let is_there = is_up && (row.service.is_none() || share(view, row).is_some());
-        for alias in &row.aliases {
-            add(zone, alias, addresses.clone().filter(|_| is_there));
-        }
-        for address in addresses {
-            zone.reverse.insert(address, row.name.clone());
-        }
+/// Returns the name and aliases of an endpoint.
+fn names_of(row: &Endpoint) -> impl Iterator<Item = &String> {
+    row.aliases.iter().chain([&row.name])
+}
+
+/// Sets the record of a name that these endpoints have, or removes it if there are none. Endpoints on a node that is
+/// down have no address. An endpoint that is not a ready backend of its service resolves only by its own name.
+fn set_name(view: &View, name: &String, rows: &[&Endpoint], zone: &mut Zone) {
+    if rows.is_empty() {
+        return zone.names.remove(name);
     }
+    let resolves = |row: &&&Endpoint| {
+        let node = view.nodes.get(&row.node);
+        node.is_some_and(|node| node.status != NodeStatus::Down)
+            && (row.name == *name || row.service.is_none() || share(view, row).is_some())
+    };
+    let addresses = rows.iter().filter(resolves).flat_map(|row| row.addresses());
+    zone.names.insert(name.clone(), addresses.collect());
 }
 
 /// Adds a service's name, the `tasks` name of all its endpoints, and its SRV records.
-fn service(view: &View, network: &Network, row: &Service, rows: &[&Endpoint], zone: &mut Zone) {
+fn service(view: &View, network: &Network, row: &Service, members: &[&Endpoint], zone: &mut Zone) {
     let Some(on) = row.networks.iter().find(|on| on.network == network.id) else {
         return;
     };
-    let members = rows.iter().filter(|member| member.service == Some(row.id));
     let ready: Vec<(&Endpoint, u16)> = members
+        .iter()
         .filter_map(|member| Some((*member, share(view, member)?)))
         .collect();
     let tasks = format!("tasks.{}", row.name);
-    let all = ready.iter().flat_map(|(member, _)| addresses(member));
+    let all = ready.iter().flat_map(|(member, _)| member.addresses());
     let all: Vec<IpAddr> = all.collect();
     let vips = on.vips().filter(|_| row.mode == EndpointMode::Vip);
     let vips: Vec<IpAddr> = vips.collect();
@@ -198,20 +187,6 @@ fn service(view: &View, network: &Network, row: &Service, rows: &[&Endpoint], zo
 fn share(view: &View, row: &Endpoint) -> Option<u16> {
     let node = view.nodes.get(&row.node)?;
     weight(row, node).filter(|weight| *weight > 0)
-}
-
-fn addresses(row: &Endpoint) -> impl Iterator<Item = IpAddr> + Clone + use<> {
-    row.addresses()
-}
-
-fn add(zone: &mut Zone, name: &str, addresses: impl Iterator<Item = IpAddr>) {
-    let mut known = zone.names.get(name).cloned().unwrap_or_default();
-    for address in addresses {
-        if !known.contains(&address) {
-            known.push(address);
-        }
-    }
-    zone.names.insert(name.to_owned(), known);
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(crate) fn router(view: &View, index: &EndpointIndex, local: NodeId) -> Route
     };
     let networks = { view.networks.values() }.filter(|network| network.driver.has_hosts());
     for network in networks {
-        let endpoints: Vec<&Endpoint> = index.endpoints(view, network.id).collect();
+        let endpoints: Vec<&Endpoint> = index.endpoints(network.id).collect();
         let Some(host) = host_of(&endpoints, local) else {
             continue;
         };
@@ -77,7 +77,7 @@ pub(crate) fn blocked(
         .map(|node| node.data_path_addr.to_string());
     let networks = view.networks.values().filter(|network| is_routed(network));
     for network in networks.filter(|_| !apart.is_empty()) {
-        let endpoints: Vec<&Endpoint> = index.endpoints(view, network.id).collect();
+        let endpoints: Vec<&Endpoint> = index.endpoints(network.id).collect();
         if host_of(&endpoints, local).is_none() {
             continue;
         }

@@ -67,7 +67,7 @@ pub(crate) fn sandbox(
     let cluster = view.cluster.as_ref()?;
     let here = view.nodes.get(&local)?;
     index.nodes(network.id).find(|node| *node == local)?;
-    let endpoints: Vec<&Endpoint> = index.endpoints(view, network.id).collect();
+    let endpoints: Vec<&Endpoint> = index.endpoints(network.id).collect();
     let mut locals = BTreeMap::new();
     let mut remotes = BTreeMap::new();
     let mut flood = BTreeSet::new();

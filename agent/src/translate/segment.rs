@@ -21,7 +21,7 @@ pub(crate) fn segment(
 ) -> Option<SegmentSpec> {
     let network = view.networks.get(&network)?;
     let device = device(&network.driver)?;
-    let endpoints = index.endpoints(view, network.id);
+    let endpoints = index.endpoints(network.id);
     let locals = endpoints
         .filter(|endpoint| endpoint.node == local)
         .map(|endpoint| {

@@ -212,7 +212,7 @@ fn endpoint_change_affects_its_network() {
     let dirty = Dirty::of(&mut index, &view, &gone);
     view.apply(6, &gone);
     assert_eq!(dirty.networks, BTreeSet::from([NetworkId::new([1; 10])]));
-    assert_eq!(index.endpoints(&view, NetworkId::new([1; 10])).count(), 1);
+    assert_eq!(index.endpoints(NetworkId::new([1; 10])).count(), 1);
     assert!(sandbox(&view, &index, NetworkId::new([1; 10]), NodeId::new([1; 10])).is_none());
 }
 

@@ -36,6 +36,11 @@ impl<K: Ord, V> Records<K, V> {
         (found.borrow() == key).then_some(value)
     }
 
+    /// Whether there are no entries.
+    pub fn is_empty(&self) -> bool {
+        self.pages.is_empty()
+    }
+
     /// Whether a key has a value.
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where

@@ -1,13 +1,15 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Change, Endpoint, EndpointId, NetworkId, NodeId, View};
+
+type Rows = BTreeMap<EndpointId, Arc<Endpoint>>;
 
 /// Endpoints by network and node, so that the cost of a request or change does not grow with the cluster.
 /// Updated with the changes of a [`View`].
 #[derive(Clone, Debug, Default)]
 pub struct EndpointIndex {
-    by_network: BTreeMap<NetworkId, BTreeMap<NodeId, BTreeSet<EndpointId>>>,
+    by_network: BTreeMap<NetworkId, BTreeMap<NodeId, Rows>>,
     location: BTreeMap<EndpointId, (NetworkId, NodeId)>,
 }
 
@@ -22,18 +24,10 @@ impl EndpointIndex {
     }
 
     /// Returns the endpoints of a network.
-    pub fn endpoints<'a>(
-        &'a self,
-        view: &'a View,
-        network: NetworkId,
-    ) -> impl Iterator<Item = &'a Endpoint> {
-        self.by_network
-            .get(&network)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-            .flatten()
-            .filter_map(|id| view.endpoints.get(id))
-            .map(AsRef::as_ref)
+    pub fn endpoints(&self, network: NetworkId) -> impl Iterator<Item = &Endpoint> {
+        let nodes = self.by_network.get(&network).into_iter();
+        let rows = nodes.flat_map(BTreeMap::values).flat_map(Rows::values);
+        rows.map(AsRef::as_ref)
     }
 
     /// Returns the nodes with endpoints on a network.
@@ -46,16 +40,10 @@ impl EndpointIndex {
     }
 
     /// Returns the endpoints of a node.
-    pub fn endpoints_on<'a>(
-        &'a self,
-        view: &'a View,
-        node: NodeId,
-    ) -> impl Iterator<Item = &'a Arc<Endpoint>> {
-        let ids = self
-            .by_network
-            .values()
-            .filter_map(move |nodes| nodes.get(&node));
-        ids.flatten().filter_map(|id| view.endpoints.get(id))
+    pub fn endpoints_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Endpoint>> {
+        let networks = self.by_network.values();
+        let rows = networks.filter_map(move |nodes| nodes.get(&node));
+        rows.flat_map(Rows::values)
     }
 
     /// Whether the index has an endpoint on the network and node of this row.
@@ -66,7 +54,8 @@ impl EndpointIndex {
     /// Updates the index for a change of its view. Returns the networks that a node has joined or left.
     pub fn apply(&mut self, change: &Change) -> impl Iterator<Item = NetworkId> + use<> {
         let networks = match change {
-            Change::Endpoint(row) if !self.has(row) => [self.remove(row.id), self.insert(row)],
+            Change::Endpoint(row) if self.has(row) => [None, self.insert(row)],
+            Change::Endpoint(row) => [self.remove(row.id), self.insert(row)],
             Change::EndpointGone(id) => [self.remove(*id), None],
             _ => [None; 2],
         };
@@ -79,13 +68,14 @@ impl EndpointIndex {
         networks.filter_map(move |(id, nodes)| nodes.contains_key(&node).then_some(*id))
     }
 
-    /// Adds an endpoint. Returns its network if it is the first one of its node there.
-    fn insert(&mut self, row: &Endpoint) -> Option<NetworkId> {
+    /// Adds or replaces an endpoint. Returns its network if its node had none there.
+    fn insert(&mut self, row: &Arc<Endpoint>) -> Option<NetworkId> {
         self.location.insert(row.id, (row.network, row.node));
         let nodes = self.by_network.entry(row.network).or_default();
         let endpoints = nodes.entry(row.node).or_default();
-        endpoints.insert(row.id);
-        (endpoints.len() == 1).then_some(row.network)
+        let is_first = endpoints.is_empty();
+        endpoints.insert(row.id, row.clone());
+        is_first.then_some(row.network)
     }
 
     /// Removes an endpoint. Returns its network if it was the last one of its node there.

@@ -115,10 +115,7 @@ fn index_follows_the_view() {
     installed.reset(source.state.view().clone());
     for hub in [&source.hub, &installed] {
         hub.with_index(|view, index| {
-            let rows = view
-                .nodes
-                .keys()
-                .flat_map(|node| index.endpoints_on(view, *node));
+            let rows = view.nodes.keys().flat_map(|node| index.endpoints_on(*node));
             assert_eq!(rows.count(), 5);
         });
     }

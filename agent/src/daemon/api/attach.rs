@@ -68,8 +68,8 @@ pub(super) async fn remove_predecessor(
     next: &Attachment,
 ) -> Result<(), ApiError> {
     let this = daemon.this()?;
-    let holder = daemon.control.with_index(|view, index| {
-        let mut rows = index.endpoints_on(view, this);
+    let holder = daemon.control.with_index(|_, index| {
+        let mut rows = index.endpoints_on(this);
         rows.find(|row| row.network == network && row.name == name)
             .cloned()
     });

@@ -177,7 +177,7 @@ fn check_second(
     let there =
         |row: &&Arc<model::Endpoint>| row.network == network && is_in_namespace(row, identity);
     let first = daemon.control.with_index(|view, index| {
-        let first = &index.endpoints_on(view, this).find(there)?.name;
+        let first = &index.endpoints_on(this).find(there)?.name;
         let node = &view.nodes.get(&this)?.name;
         let network = &view.networks.get(&network)?.name;
         Some(format!("{network} as endpoint {first} on node {node}"))
@@ -204,9 +204,9 @@ fn is_in_namespace(row: &model::Endpoint, identity: &NetnsIdentity) -> bool {
 /// the container, such as a runtime's `eth0`, are known only to this host. `None` if there is no conflict.
 fn free_ifname(daemon: &Daemon, this: NodeId, identity: &NetnsIdentity) -> Option<String> {
     let numbered = |number: usize| format!("eth{number}");
-    let taken = daemon.control.with_index(|view, index| {
+    let taken = daemon.control.with_index(|_, index| {
         let own: BTreeSet<&str> = index
-            .endpoints_on(view, this)
+            .endpoints_on(this)
             .filter(|row| is_in_namespace(row, identity))
             .map(|row| row.ifname.as_str())
             .collect();

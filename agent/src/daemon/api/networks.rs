@@ -102,7 +102,7 @@ impl Daemon {
             return Vec::new();
         }
         let takes_part = |node| {
-            let mut endpoints = index.endpoints(view, row.id);
+            let mut endpoints = index.endpoints(row.id);
             row.ingress || endpoints.any(|endpoint| endpoint.node == node)
         };
         let report = self.encryption.borrow().clone();

@@ -81,9 +81,10 @@ impl Reservations {
             self.since.clear();
             return;
         };
-        let reserved: Vec<EndpointId> = daemon.control.with_view(|view| {
-            let rows = view.endpoints.values();
-            let reserved = rows.filter(|row| row.node == this && row.attachment.is_reserved());
+        let reserved: Vec<EndpointId> = daemon.control.with_index(|_, index| {
+            let reserved = index
+                .endpoints_on(this)
+                .filter(|row| row.attachment.is_reserved());
             reserved.map(|row| row.id).collect()
         });
         for id in self.expired(&reserved, Instant::now()) {

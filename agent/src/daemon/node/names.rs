@@ -117,8 +117,8 @@ impl Names {
     }
 
     /// Marks the zones that these changes affect.
-    pub(super) fn changes(&mut self, before: &View, changes: &[Change]) {
-        self.dns.changes(before, changes);
+    pub(super) fn changes(&mut self, before: &View, index: &EndpointIndex, changes: &[Change]) {
+        self.dns.changes(before, index, changes);
     }
 
     /// Sends the current configuration to the process. For new containers, waits until it is applied, because
@@ -148,7 +148,11 @@ impl Names {
     }
 
     /// Returns this node's endpoints in whose containers DNS fails, with the reason.
-    pub(super) fn failed(&self, view: &View, here: LocalNode<'_>) -> BTreeMap<EndpointId, String> {
+    pub(super) fn failed(
+        &self,
+        index: &EndpointIndex,
+        here: LocalNode<'_>,
+    ) -> BTreeMap<EndpointId, String> {
         let report = self.report.borrow().clone();
         let Some(state) = report
             .state
@@ -157,7 +161,7 @@ impl Names {
         else {
             return BTreeMap::new();
         };
-        let rows = view.endpoints.values().filter(|row| row.node == here.node);
+        let rows = index.endpoints_on(here.node);
         rows.filter_map(|row| {
             let why = state.failed.get(&container_key(container_of(row).1))?;
             Some((row.id, format!("DNS does not work in its container: {why}")))
@@ -166,7 +170,7 @@ impl Names {
     }
 
     fn want(&mut self) -> u64 {
-        let zones = self.dns.zones.iter();
+        let zones = self.dns.zones();
         let spec = DnsSpec {
             resolv_conf: self.resolv_conf.clone(),
             zones: zones

@@ -174,10 +174,10 @@ impl Reconciler {
             }
             WatchItem::Changes { revision, changes } => {
                 let local = self.control.membership().map(|member| member.node);
+                self.names.changes(&self.view, &self.index, &changes);
                 self.dirty
                     .merge(Dirty::of(&mut self.index, &self.view, &changes));
                 self.services.changes(&self.view, local, &changes);
-                self.names.changes(&self.view, &changes);
                 self.view.apply(revision, &changes);
             }
         }
@@ -243,7 +243,7 @@ impl Reconciler {
         self.names
             .reconcile(&self.view, (&self.index, self.services.index()), here)
             .await;
-        next.names_failed = self.names.failed(&self.view, here);
+        next.names_failed = self.names.failed(&self.index, here);
         self.tell_ready(member.node, &next);
         self.watch_containers(member.node, full);
         self.dirty = Dirty::default();

@@ -10,6 +10,7 @@ mod other_server;
 mod precedence;
 mod recent;
 mod server;
+mod sites;
 mod spec;
 mod upstream;
 
@@ -27,6 +28,7 @@ use weft_netns::{NamespaceIdentity, Netns};
 
 use self::recent::RecentNames;
 use self::server::{DnsContext, DnsServer, Serving, Sockets};
+use self::sites::{Site, Sites};
 pub(crate) use counts::DnsCounts;
 pub(crate) use spec::{DnsSpec, DnsUpdate, PlaceSpec};
 
@@ -100,8 +102,12 @@ struct DnsServerState {
     number: Option<u64>,
     spec: DnsSpec,
     recent: RecentNames,
+    sites: Sites,
     serving: BTreeMap<String, Serving>,
+    /// Containers of the spec without a server, with the reason.
     failed: BTreeMap<String, String>,
+    /// Containers to serve with the next update, although they have not changed.
+    unsettled: BTreeSet<String>,
 }
 
 impl Dns {
@@ -163,10 +169,11 @@ impl Dns {
         inner.needed = true;
         inner.number = Some(update.number);
         let before = inner.spec.zones.clone();
-        inner.spec.apply(update);
+        let touched = inner.spec.apply(update);
         inner.note_removed(&before);
         self.shared.upstreams.read_from(&inner.spec.resolv_conf);
-        inner.serve(&self.shared);
+        inner.refresh();
+        inner.serve(&self.shared, touched);
         Ok(self.state(&inner))
     }
 
@@ -176,13 +183,14 @@ impl Dns {
         let mut inner = self.inner();
         let current = inner.spec.zones.clone();
         if inner.note_removed(&current) {
-            inner.serve(&self.shared);
+            inner.refresh();
         }
-        let DnsServerState { spec, serving, .. } = &mut *inner;
-        serving.retain(|key, _| {
-            let place = spec.places.get(key);
-            place.is_some_and(|place| !place.netns.iter().all(|netns| netns.is_gone()))
+        let inner = &mut *inner;
+        let ended = inner.serving.extract_if(.., |key, _| {
+            let place = inner.spec.places.get(key);
+            place.is_none_or(|place| place.netns.iter().all(|netns| netns.is_gone()))
         });
+        inner.unsettled.extend(ended.map(|(key, _)| key));
     }
 
     /// Returns the state for a successor. This process keeps answering queries for now.
@@ -206,6 +214,9 @@ impl Dns {
         let mut inner = self.inner();
         inner.needed = true;
         inner.number = Some(handed.number);
+        inner.unsettled = { handed.spec.places.iter() }
+            .map(|(key, _)| key.clone())
+            .collect();
         inner.spec = handed.spec;
         self.shared.upstreams.read_from(&inner.spec.resolv_conf);
         let mut sockets = sockets.into_iter();
@@ -213,15 +224,15 @@ impl Dns {
             let (Some(udp), Some(tcp)) = (sockets.next(), sockets.next()) else {
                 break;
             };
-            let Some(place) = inner.spec.places.get(&key) else {
+            let Some(place) = inner.spec.places.get(&key).cloned() else {
                 continue;
             };
-            let Ok(netns) = find(place) else {
+            let Ok(netns) = find(&place) else {
                 continue;
             };
-            let site = inner.spec.site(place, &inner.recent);
+            let site = inner.site(&place);
             let sockets = Sockets::adopt(udp, tcp)?;
-            let serving = DnsServer::start(&self.shared, netns, site, sockets);
+            let serving = DnsServer::start(&self.shared, (&key, netns), site, sockets);
             inner.serving.insert(key, serving);
         }
         Ok(())
@@ -229,17 +240,13 @@ impl Dns {
 
     fn state(&self, inner: &DnsServerState) -> DnsState {
         let (upstreams, upstream_error) = self.shared.upstreams.known();
-        let preceded = inner.serving.iter();
-        let preceded =
-            preceded.filter_map(|(key, one)| Some((key.clone(), one.precedence.error()?)));
-        let permanent = inner.serving.iter();
-        let permanent = permanent.filter(|(_, one)| one.precedence.is_permanent());
+        let exceptions = self.shared.precedence.exceptions();
         DnsState {
             serving: inner.serving.len(),
             failed: { inner.failed.clone().into_iter() }
-                .chain(preceded)
+                .chain(exceptions.errors)
                 .collect(),
-            to_release: permanent.map(|(key, _)| key.clone()).collect(),
+            to_release: exceptions.permanent,
             upstreams: upstreams.iter().map(|at| at.ip().to_string()).collect(),
             upstream_error,
             counts: self.shared.counter.read(),
@@ -258,37 +265,52 @@ impl DnsServerState {
         self.recent.update(before, &self.spec.zones, Instant::now())
     }
 
-    fn serve(&mut self, shared: &Arc<DnsContext>) {
-        let places = &self.spec.places;
-        self.serving.retain(|key, _| places.contains_key(key));
-        let mut failed = BTreeMap::new();
-        for (key, place) in places {
-            let site = self.spec.site(place, &self.recent);
-            if let Some(serving) = self.serving.get(key) {
-                serving.server.set(site);
-                serving.precedence.retry();
+    /// Gives the current zones to all servers.
+    fn refresh(&mut self) {
+        self.sites.refresh(|key| self.spec.site(key, &self.recent));
+    }
+
+    fn site(&mut self, place: &PlaceSpec) -> Arc<Site> {
+        self.sites
+            .of(place, |key| self.spec.site(key, &self.recent))
+    }
+
+    /// Starts, changes or stops the servers of these containers, and retries what has failed.
+    fn serve(&mut self, shared: &Arc<DnsContext>, mut keys: BTreeSet<String>) {
+        keys.append(&mut self.unsettled);
+        keys.extend(self.failed.keys().cloned());
+        keys.extend(shared.precedence.exceptions().errors.into_keys());
+        for key in keys {
+            let known = self.failed.remove(&key);
+            let Err(why) = self.serve_one(shared, &key) else {
                 continue;
+            };
+            match why.as_str() {
+                _ if known.as_ref() == Some(&why) => {}
+                ENDED => info!(container = key, "not starting DNS: the container has ended"),
+                _ => warn!(container = key, why, "cannot start DNS"),
             }
-            match find(place).and_then(|netns| Ok((Sockets::open(&netns)?, netns))) {
-                Ok((sockets, netns)) => {
-                    let serving = DnsServer::start(shared, netns, site, sockets);
-                    self.serving.insert(key.clone(), serving);
-                    info!(container = key, "DNS started");
-                }
-                Err(why) => {
-                    if self.failed.get(key) != Some(&why) {
-                        match why.as_str() {
-                            ENDED => {
-                                info!(container = key, "not starting DNS: the container has ended")
-                            }
-                            _ => warn!(container = key, why, "cannot start DNS"),
-                        }
-                    }
-                    failed.insert(key.clone(), why);
-                }
-            }
+            self.failed.insert(key, why);
         }
-        self.failed = failed;
+    }
+
+    fn serve_one(&mut self, shared: &Arc<DnsContext>, key: &str) -> Result<(), String> {
+        let Some(place) = self.spec.places.get(key).cloned() else {
+            self.serving.remove(key);
+            return Ok(());
+        };
+        let site = self.site(&place);
+        if let Some(serving) = self.serving.get(key) {
+            serving.server.set(site);
+            serving.precedence.retry();
+            return Ok(());
+        }
+        let netns = find(&place)?;
+        let sockets = Sockets::open(&netns)?;
+        let serving = DnsServer::start(shared, (key, netns), site, sockets);
+        self.serving.insert(key.to_owned(), serving);
+        info!(container = key, "DNS started");
+        Ok(())
     }
 }
 

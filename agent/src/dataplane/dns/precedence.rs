@@ -1,6 +1,7 @@
 //! Keeps the server of a container ahead of Docker's, which appears and disappears with the container's Docker
 //! networks.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -31,16 +32,45 @@ struct PrecedenceState {
     precedence: Option<DnsPrecedence>,
     server: Weak<DnsServer>,
     error: Option<String>,
+    /// Key of the container.
+    key: String,
+    reports: PrecedenceReports,
+}
+
+/// Collects the exceptions of all containers, so that a report does not visit each one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PrecedenceReports(Arc<Mutex<PrecedenceExceptions>>);
+
+/// Containers whose precedence needs attention.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PrecedenceExceptions {
+    /// Those in which another server answers instead, with the reason.
+    pub(super) errors: BTreeMap<String, String>,
+    /// Those whose precedence outlives this process without its sockets.
+    pub(super) permanent: BTreeSet<String>,
+}
+
+impl PrecedenceReports {
+    pub(super) fn exceptions(&self) -> PrecedenceExceptions {
+        lock(&self.0).clone()
+    }
 }
 
 impl PrecedenceWatch {
     /// Takes precedence over an existing server, and over later ones once they appear. Must be called inside a
     /// tokio runtime.
-    pub(super) fn start(netns: &Arc<Netns>, server: &Arc<DnsServer>) -> Self {
+    pub(super) fn start(
+        key: &str,
+        netns: &Arc<Netns>,
+        server: &Arc<DnsServer>,
+        reports: &PrecedenceReports,
+    ) -> Self {
         let state = Arc::new(Mutex::new(PrecedenceState {
             precedence: Some(DnsPrecedence::new(netns.clone())),
             server: Arc::downgrade(server),
             error: None,
+            key: key.to_owned(),
+            reports: reports.clone(),
         }));
         let task = match Ipv4TableMonitor::open(netns) {
             Ok(monitor) => Some(crate::task::spawn(follow(monitor, state.clone())).abort_handle()),
@@ -51,17 +81,6 @@ impl PrecedenceWatch {
         };
         lock(&state).update();
         Self { state, task }
-    }
-
-    /// Returns why another server answers instead, if so.
-    pub(super) fn error(&self) -> Option<String> {
-        lock(&self.state).error.clone()
-    }
-
-    /// Whether the precedence outlives this process without its sockets.
-    pub(super) fn is_permanent(&self) -> bool {
-        let state = lock(&self.state);
-        { state.precedence.as_ref() }.is_some_and(DnsPrecedence::is_permanent)
     }
 
     /// Tries again after an error.
@@ -75,12 +94,12 @@ impl PrecedenceWatch {
     /// Ends the precedence for good.
     pub(super) fn end(&self) {
         // The task may hold the state for longer.
-        lock(&self.state).precedence = None;
+        lock(&self.state).end();
     }
 
     /// Leaves the precedence to a successor process.
     pub(super) fn hand_over(&self) {
-        if let Some(mut precedence) = lock(&self.state).precedence.take() {
+        if let Some(mut precedence) = lock(&self.state).end() {
             precedence.hand_over();
         }
     }
@@ -123,6 +142,25 @@ impl PrecedenceState {
                 None
             }
         };
+        self.report();
+    }
+
+    /// Removes the precedence, which ends when it is dropped.
+    fn end(&mut self) -> Option<DnsPrecedence> {
+        let precedence = self.precedence.take()?;
+        self.error = None;
+        self.report();
+        Some(precedence)
+    }
+
+    fn report(&self) {
+        let mut all = lock(&self.reports.0);
+        all.errors.remove(&self.key);
+        all.errors
+            .extend(self.error.clone().map(|error| (self.key.clone(), error)));
+        all.permanent.remove(&self.key);
+        let is_permanent = { self.precedence.as_ref() }.is_some_and(DnsPrecedence::is_permanent);
+        all.permanent.extend(is_permanent.then(|| self.key.clone()));
     }
 }
 
@@ -135,7 +173,7 @@ async fn follow(monitor: Ipv4TableMonitor, state: Arc<Mutex<PrecedenceState>>) {
     }
 }
 
-fn lock(state: &Mutex<PrecedenceState>) -> MutexGuard<'_, PrecedenceState> {
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     // Every change leaves the state consistent, so a poisoned lock is usable.
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }

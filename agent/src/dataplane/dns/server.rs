@@ -7,7 +7,7 @@ use std::net::{
     SocketAddr, SocketAddrV4, TcpListener as StdTcpListener, UdpSocket as StdUdpSocket,
 };
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,8 @@ use weft_netns::Netns;
 
 use super::counts::{DnsCounters, add};
 use super::other_server::OtherServer;
-use super::precedence::PrecedenceWatch;
+use super::precedence::{PrecedenceReports, PrecedenceWatch};
+use super::sites::Site;
 use super::upstream::{Upstreams, write};
 
 /// Connections waiting to be accepted.
@@ -55,6 +56,7 @@ thread_local! {
 pub(super) struct DnsContext {
     pub(super) counter: DnsCounters,
     pub(super) upstreams: Upstreams,
+    pub(super) precedence: PrecedenceReports,
     pending: Arc<Semaphore>,
     started: Instant,
 }
@@ -64,6 +66,7 @@ impl DnsContext {
         Self {
             counter: DnsCounters::default(),
             upstreams: Upstreams::new(),
+            precedence: PrecedenceReports::default(),
             pending: Arc::new(Semaphore::new(PENDING_ALL_MAX)),
             started: Instant::now(),
         }
@@ -80,7 +83,8 @@ impl DnsContext {
 pub(super) struct DnsServer {
     shared: Arc<DnsContext>,
     other: OtherServer,
-    site: RwLock<Arc<ContainerZones>>,
+    site: RwLock<Arc<Site>>,
+    has_other_server: AtomicBool,
     turn: AtomicU64,
     budget: Mutex<Budget>,
     pending: Arc<Semaphore>,
@@ -185,15 +189,16 @@ impl DnsServer {
     /// Starts the server of a container. Must be called inside a tokio runtime. Blocks for some milliseconds.
     pub(super) fn start(
         shared: &Arc<DnsContext>,
-        netns: Netns,
-        site: ContainerZones,
+        (key, netns): (&str, Netns),
+        site: Arc<Site>,
         sockets: Sockets,
     ) -> Serving {
         let netns = Arc::new(netns);
         let server = Arc::new(Self {
             shared: shared.clone(),
             other: OtherServer::new(netns.clone()),
-            site: RwLock::new(Arc::new(site)),
+            site: RwLock::new(site),
+            has_other_server: AtomicBool::new(false),
             turn: AtomicU64::new(0),
             budget: Mutex::new(Budget::new(FORWARD_RATE.0, FORWARD_RATE.1)),
             pending: Arc::new(Semaphore::new(PENDING_MAX)),
@@ -203,34 +208,26 @@ impl DnsServer {
         let streams = crate::task::spawn(server.clone().streams(sockets.tcp.clone()));
         let tasks = [datagrams.abort_handle(), streams.abort_handle()];
         Serving {
-            precedence: PrecedenceWatch::start(&netns, &server),
+            precedence: PrecedenceWatch::start(key, &netns, &server, &shared.precedence),
             server,
             sockets,
             tasks,
         }
     }
 
-    /// Replaces the DNS data.
-    pub(super) fn set(&self, mut site: ContainerZones) {
-        let mut current = self.site.write().unwrap_or_else(PoisonError::into_inner);
-        site.has_other_server = current.has_other_server;
-        *current = Arc::new(site);
+    /// Replaces the DNS data, after a change of the container's networks.
+    pub(super) fn set(&self, site: Arc<Site>) {
+        *self.site.write().unwrap_or_else(PoisonError::into_inner) = site;
     }
 
     /// Sets whether the container has another server, which gets unknown names. Returns whether this changes.
     pub(super) fn set_other_server(&self, exists: bool) -> bool {
-        let mut current = self.site.write().unwrap_or_else(PoisonError::into_inner);
-        let changes = current.has_other_server != exists;
-        if changes {
-            Arc::make_mut(&mut current).has_other_server = exists;
-        }
-        changes
+        self.has_other_server.swap(exists, Ordering::SeqCst) != exists
     }
 
-    /// Returns the current DNS data. Each response is computed from one version of it.
     fn site(&self) -> Arc<ContainerZones> {
         let site = self.site.read().unwrap_or_else(PoisonError::into_inner);
-        site.clone()
+        site.current(self.has_other_server.load(Ordering::SeqCst))
     }
 
     fn resolve(

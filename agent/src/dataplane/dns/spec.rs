@@ -11,6 +11,7 @@ use weft_overlay::NetnsRef;
 use weft_overlay::diff::{self, MapChanges};
 
 use super::recent::RecentNames;
+use super::sites::SiteKey;
 
 /// DNS zones and the containers that use them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +21,7 @@ pub(crate) struct DnsSpec {
     /// Zones of networks, by network id.
     pub(crate) zones: BTreeMap<String, Arc<Zone>>,
     /// Containers, by namespace.
-    pub(crate) places: BTreeMap<String, Arc<PlaceSpec>>,
+    pub(crate) places: Records<String, Arc<PlaceSpec>>,
 }
 
 /// DNS configuration of a container.
@@ -116,32 +117,35 @@ impl DnsSpec {
             resolv_conf: self.resolv_conf.clone(),
             zones,
             records,
-            places: diff::between(&old.places, &self.places),
+            places: changes(&old.places, &self.places),
         }
     }
 
-    /// Applies an update.
-    pub(super) fn apply(&mut self, update: DnsUpdate) {
+    /// Applies an update. Returns the containers that it adds, changes or removes.
+    pub(super) fn apply(&mut self, update: DnsUpdate) -> BTreeSet<String> {
+        let mut touched: BTreeSet<String> = update.places.keys().cloned().collect();
         if update.after.is_none() {
+            touched.extend(self.places.iter().map(|(key, _)| key.clone()));
             *self = Self::default();
         }
         self.resolv_conf = update.resolv_conf;
         diff::apply(&mut self.zones, update.zones);
-        diff::apply(&mut self.places, update.places);
+        apply(&mut self.places, update.places);
         for (id, changes) in update.records {
             if let Some(zone) = self.zones.get_mut(&id) {
                 changes.apply(Arc::make_mut(zone));
             }
         }
+        touched
     }
 
-    /// Returns the DNS data of a container.
-    pub(super) fn site(&self, place: &PlaceSpec, recent: &RecentNames) -> ContainerZones {
-        let zones = place.zones.iter().filter_map(|id| self.zones.get(id));
+    /// Returns the DNS data of a site.
+    pub(super) fn site(&self, (ids, forwards): &SiteKey, recent: &RecentNames) -> ContainerZones {
+        let zones = ids.iter().filter_map(|id| self.zones.get(id));
         ContainerZones {
             zones: zones.cloned().collect(),
-            recent: place.zones.iter().filter_map(|id| recent.of(id)).collect(),
-            forwards: place.forwards,
+            recent: ids.iter().filter_map(|id| recent.of(id)).collect(),
+            forwards: *forwards,
             has_other_server: false,
         }
     }
@@ -200,6 +204,15 @@ mod tests {
     }
 
     #[test]
+    fn update_names_the_containers_concerned() {
+        let (mut have, wanted) = (spec(&[], &["a", "b"]), spec(&[], &["b", "c"]));
+        let touched = have.clone().apply(wanted.since(Some((1, &have)), 2));
+        assert_eq!(Vec::from_iter(touched), ["a", "c"]);
+        let touched = have.apply(wanted.since(None, 2));
+        assert_eq!(Vec::from_iter(touched), ["a", "b", "c"]);
+    }
+
+    #[test]
     fn update_does_not_grow_with_the_zone() {
         let with_hosts = |hosts: std::ops::Range<u8>| {
             let mut spec = spec(&[("1", "web")], &["a"]);
@@ -221,9 +234,8 @@ mod tests {
     #[test]
     fn container_gets_zones_of_its_networks() {
         let spec = spec(&[("1", "web"), ("2", "db")], &["a"]);
-        let mut place = PlaceSpec::clone(&spec.places["a"]);
-        place.zones = vec!["2".to_owned(), "gone".to_owned()];
-        let site = spec.site(&place, &RecentNames::default());
+        let zones = vec!["2".to_owned(), "gone".to_owned()];
+        let site = spec.site(&(zones, true), &RecentNames::default());
         assert_eq!(site.zones.len(), 1);
         assert_eq!(site.zones[0].name, "db");
     }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use weft_lb::dns::Zone;
+use weft_lb::dns::{Records, Zone};
 use weft_netns::NamespaceIdentity;
-use weft_raft::model::{Change, Endpoint, EndpointId, NetworkId, NodeId, ServiceId, View};
+use weft_raft::model::{Change, Endpoint, EndpointId, NetworkId, Service, ServiceId, View};
 
-use super::{affected_networks, endpoints, is_listed, places, service, zone};
+use super::records::{ChangedRows, IndexedZone, ZoneSource};
+use super::{affected_networks, places};
 use crate::dataplane::dns::PlaceSpec;
 use crate::translate::EndpointIndex;
 use crate::translate::services::{ContainerKey, LocalNode, ServiceIndex, container_of};
@@ -15,9 +16,11 @@ use crate::translate::services::{ContainerKey, LocalNode, ServiceIndex, containe
 /// The containers of this node and their zones.
 #[derive(Debug, Default)]
 pub(crate) struct ContainerDns {
-    pub(crate) zones: BTreeMap<NetworkId, Arc<Zone>>,
+    zones: BTreeMap<NetworkId, IndexedZone>,
     /// By [`container_key`].
-    pub(crate) places: BTreeMap<String, Arc<PlaceSpec>>,
+    pub(crate) places: Records<String, Arc<PlaceSpec>>,
+    /// Number of containers that use each zone.
+    users: BTreeMap<String, usize>,
     /// `None` if anything may have changed.
     pending: Option<PendingChanges>,
 }
@@ -26,46 +29,59 @@ pub(crate) struct ContainerDns {
 struct PendingChanges {
     /// Zones to derive again.
     zones: BTreeSet<NetworkId>,
-    /// Endpoints that have had no records so far.
-    added: BTreeSet<EndpointId>,
-    /// Services whose own records in a zone must be derived again.
-    services: BTreeSet<(NetworkId, ServiceId)>,
+    /// Rows whose records to replace, by zone.
+    rows: BTreeMap<NetworkId, ChangedRows>,
     containers: BTreeSet<ContainerKey>,
     all_containers: bool,
 }
 
+impl PendingChanges {
+    fn endpoint(&mut self, before: &View, id: EndpointId, new: Option<&Arc<Endpoint>>) {
+        let old = before.endpoints.get(&id);
+        for row in old.into_iter().chain(new) {
+            self.containers.insert(container_of(row));
+            let changed = &mut self.rows.entry(row.network).or_default().endpoints;
+            changed.entry(id).or_insert_with(|| old.cloned());
+        }
+    }
+
+    fn service(&mut self, before: &View, id: ServiceId, new: Option<&Arc<Service>>) {
+        let old = before.services.get(&id);
+        for on in old.into_iter().chain(new).flat_map(|row| &row.networks) {
+            let changed = &mut self.rows.entry(on.network).or_default().services;
+            changed.entry(id).or_insert_with(|| old.cloned());
+        }
+    }
+}
+
 impl ContainerDns {
+    /// Returns the zones that the containers use.
+    pub(crate) fn zones(&self) -> impl Iterator<Item = (NetworkId, &Arc<Zone>)> {
+        self.zones.iter().map(|(id, indexed)| (*id, &indexed.zone))
+    }
+
     /// Marks everything as changed, after the view was replaced.
     pub(crate) fn snapshot(&mut self) {
         self.pending = None;
     }
 
     /// Marks what these changes of the view `before` affect.
-    pub(crate) fn changes(&mut self, before: &View, changes: &[Change]) {
+    pub(crate) fn changes(&mut self, before: &View, index: &EndpointIndex, changes: &[Change]) {
         let Some(pending) = &mut self.pending else {
             return;
         };
         for change in changes {
-            let (old, new) = match change {
-                Change::Endpoint(row) => (before.endpoints.get(&row.id), Some(row)),
-                Change::EndpointGone(id) => (before.endpoints.get(id), None),
-                _ => (None, None),
-            };
-            let rows = old.into_iter().chain(new);
-            pending.containers.extend(rows.map(|row| container_of(row)));
-            pending.all_containers |= matches!(change, Change::Network(_) | Change::NetworkGone(_));
-            let is_new = old.is_none_or(|old| old.attachment.is_reserved());
-            let is_share = |row: &Endpoint| old.is_some_and(|old| only_share_differs(old, row));
-            if let Some(row) = new.filter(|row| is_new || is_share(row)) {
-                pending.added.extend(is_new.then_some(row.id));
-                pending
-                    .services
-                    .extend(row.service.map(|id| (row.network, id)));
-            } else {
-                pending
-                    .zones
-                    .extend(affected_networks(before, std::slice::from_ref(change)));
+            match change {
+                Change::Endpoint(row) => pending.endpoint(before, row.id, Some(row)),
+                Change::EndpointGone(id) => pending.endpoint(before, *id, None),
+                Change::Service(row) => pending.service(before, row.id, Some(row)),
+                Change::ServiceGone(id) => pending.service(before, *id, None),
+                Change::Network(_) | Change::NetworkGone(_) => pending.all_containers = true,
+                Change::Node(_) | Change::NodeGone(_) | Change::Cluster(_) => {}
             }
+            pending
+                .zones
+                .extend(affected_networks(before, index, change));
         }
     }
 
@@ -88,22 +104,27 @@ impl ContainerDns {
             ..PendingChanges::default()
         });
         let has_new = self.update_places(view, containers, here, &pending);
-        let mut used = BTreeSet::new();
-        used.extend(self.places.values().flat_map(|place| &place.zones));
-        let used: BTreeSet<NetworkId> = used.iter().filter_map(|id| id.parse().ok()).collect();
+        let used = self.users.keys().filter_map(|id| id.parse().ok());
+        let used: BTreeSet<NetworkId> = used.collect();
         self.zones
             .retain(|network, _| used.contains(network) && !pending.zones.contains(network));
-        for row in pending.added.iter().filter_map(|id| view.endpoints.get(id)) {
-            self.add(view, row, here.node);
-        }
-        for service in &pending.services {
-            self.update_service(view, containers, *service, here.node);
-        }
-        for network in used {
-            if !self.zones.contains_key(&network)
-                && let Some(zone) = zone(view, networks, network, here.node)
-            {
-                self.zones.insert(network, Arc::new(zone));
+        for network in used.iter().filter_map(|id| view.networks.get(id)) {
+            let local = here.node;
+            let source = ZoneSource {
+                view,
+                network,
+                local,
+            };
+            match (
+                self.zones.get_mut(&network.id),
+                pending.rows.get(&network.id),
+            ) {
+                (Some(zone), Some(changed)) => zone.update(source, containers, changed),
+                (Some(_), None) => {}
+                (None, _) => drop(
+                    self.zones
+                        .insert(network.id, IndexedZone::new(source, networks)),
+                ),
             }
         }
         has_new
@@ -116,73 +137,43 @@ impl ContainerDns {
         here: LocalNode<'_>,
         pending: &PendingChanges,
     ) -> bool {
-        let (former, current) = if pending.all_containers {
-            let rows = index.endpoints_on(here.node);
-            (std::mem::take(&mut self.places), places(view, rows, here))
+        let (former, current): (Vec<String>, _) = if pending.all_containers {
+            let keys = self.places.iter().map(|(key, _)| key.clone());
+            (
+                keys.collect(),
+                places(view, index.endpoints_on(here.node), here),
+            )
         } else {
-            let local = pending
-                .containers
-                .iter()
-                .filter(|(node, _)| *node == here.node);
+            let local = { pending.containers.iter() }.filter(|(node, _)| *node == here.node);
             let rows = local.clone().flat_map(|place| index.endpoints_at(*place));
-            let former =
-                local.filter_map(|(_, place)| self.places.remove_entry(&container_key(*place)));
-            (former.collect(), places(view, rows, here))
+            let keys = local.map(|(_, place)| container_key(*place));
+            (keys.collect(), places(view, rows, here))
         };
-        let mut has_new = false;
-        for (place, spec) in current {
-            let key = container_key(place);
-            has_new |= !former.contains_key(&key);
+        let current = current
+            .into_iter()
+            .map(|(place, spec)| (container_key(place), spec));
+        let current: Vec<(String, PlaceSpec)> = current.collect();
+        let has_new = current
+            .iter()
+            .any(|(key, _)| !self.places.contains_key(key));
+        for key in former {
+            let zones = self.places.get(&key).into_iter().flat_map(|old| &old.zones);
+            for zone in zones {
+                self.users
+                    .entry(zone.clone())
+                    .and_modify(|users| *users -= 1);
+            }
+            self.places.remove(&key);
+        }
+        for (key, spec) in current {
+            for zone in &spec.zones {
+                *self.users.entry(zone.clone()).or_default() += 1;
+            }
             self.places.insert(key, Arc::new(spec));
         }
+        self.users.retain(|_, users| *users > 0);
         has_new
     }
-
-    /// Adds the records of a new endpoint. Drops the zone instead if a name exists, because precedence then matters.
-    fn add(&mut self, view: &View, row: &Endpoint, local: NodeId) {
-        let network = view.networks.get(&row.network);
-        let is_listed = network.is_some_and(|network| is_listed(network, row, local));
-        let Some(zone) = self.zones.get_mut(&row.network).filter(|_| is_listed) else {
-            return;
-        };
-        let mut names = row.aliases.iter().chain([&row.name]);
-        if names.any(|name| zone.names.contains_key(name)) {
-            self.zones.remove(&row.network);
-        } else {
-            endpoints(view, &[row], Arc::make_mut(zone));
-        }
-    }
-
-    /// Derives the records of a service's own names in a zone.
-    fn update_service(
-        &mut self,
-        view: &View,
-        index: &ServiceIndex,
-        (network, id): (NetworkId, ServiceId),
-        local: NodeId,
-    ) {
-        let rows = view.networks.get(&network).zip(view.services.get(&id));
-        let Some(((network, row), zone)) = rows.zip(self.zones.get_mut(&network)) else {
-            return;
-        };
-        let members = index.members(id).filter_map(|id| view.endpoints.get(&id));
-        let mut members: Vec<&Endpoint> = members.map(AsRef::as_ref).collect();
-        members.retain(|member| member.network == network.id && is_listed(network, member, local));
-        // The order in which a whole zone is derived.
-        members.sort_by_key(|member| (member.node, member.id));
-        service(view, network, row, &members, Arc::make_mut(zone));
-    }
-}
-
-/// Whether a change of an endpoint affects only the records of its service. Aliases also depend on its readiness.
-fn only_share_differs(old: &Endpoint, new: &Endpoint) -> bool {
-    let same = Endpoint {
-        backend: new.backend,
-        weight: new.weight,
-        revision: new.revision,
-        ..old.clone()
-    };
-    same == *new && new.aliases.is_empty()
 }
 
 /// Returns the key of a container in the configuration of the data-plane process.
@@ -193,75 +184,95 @@ pub(crate) fn container_key(place: NamespaceIdentity) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use weft_raft::model::{Attachment, BackendState};
+    use weft_raft::model::{Attachment, BackendState, EndpointMode};
 
     use super::*;
+    use crate::translate::dns::tests::PORT;
     use crate::translate::services::testing::{HERE, IndexedView, client, service};
 
+    /// Returns a change of an endpoint or, from kind 12, of a service.
     fn change(number: u8, kind: u8) -> Change {
         let mut row = client(number, 1 + number % 2, 1 + number / 5);
+        let mut group = service(1 + number % 2, &[1]);
         match kind {
             0 | 1 => return Change::EndpointGone(row.id),
             2 => row.attachment = Attachment::reserved(row.id),
             3 => row.attachment = client(1, 1, 1).attachment,
             4 => row.aliases.extend(["s1".to_owned(), "shared".to_owned()]),
-            5..=7 => {
+            5..=8 => {
                 row.service = Some(service(1, &[1]).id);
-                row.backend = if kind == 5 {
-                    BackendState::Starting
-                } else {
-                    BackendState::Ready
-                };
+                row.aliases
+                    .extend(kind.is_multiple_of(2).then(|| "shared".to_owned()));
+                row.backend = [BackendState::Starting, BackendState::Ready][usize::from(kind > 6)];
             }
+            9 => row.aliases.extend([row.name.clone(), client(2, 1, 1).name]),
+            12 => return Change::ServiceGone(group.id),
+            13 => group.mode = EndpointMode::DnsRr,
+            14 => group.networks = service(1 + number % 2, &[2]).networks,
+            15 => group.ports.push(PORT),
             _ => {}
         }
-        Change::Endpoint(Arc::new(row))
+        match kind {
+            ..12 => Change::Endpoint(Arc::new(row)),
+            _ => Change::Service(Arc::new(group)),
+        }
     }
 
-    #[test]
-    fn new_member_keeps_the_other_records() {
-        let rows: Vec<Endpoint> = (10..=255).map(|number| client(number, 1, 1)).collect();
-        let mut known = IndexedView::of(&[service(1, &[1])], &rows);
-        let mut kept = ContainerDns::default();
-        kept.update(
+    fn update(dns: &mut ContainerDns, known: &IndexedView) -> bool {
+        dns.update(
             &known.view,
             (&EndpointIndex::of(&known.view), &known.index),
             HERE,
-        );
-        let before = kept.zones.first_key_value().unwrap().1.clone();
-        for kind in [5, 6] {
-            let changes = [change(2, kind)];
-            kept.changes(&known.view, &changes);
-            known.apply(&changes);
-            kept.update(
-                &known.view,
-                (&EndpointIndex::of(&known.view), &known.index),
-                HERE,
-            );
+        )
+    }
+
+    fn apply(dns: &mut ContainerDns, known: &mut IndexedView, change: Change) {
+        let changes = [change];
+        dns.changes(&known.view, &EndpointIndex::of(&known.view), &changes);
+        known.apply(&changes);
+    }
+
+    #[test]
+    fn change_keeps_the_other_records() {
+        let other = |number: u16| {
+            let [high, low] = number.to_be_bytes();
+            Endpoint {
+                id: EndpointId::new([high, low, 0xff, 0, 0, 0, 0, 0, 0, 0]),
+                name: format!("other{number}"),
+                ipv4: Some([10, 1, high, low].into()),
+                ..client(10, 1, 1)
+            }
+        };
+        let rows: Vec<Endpoint> = (0..1000).map(other).collect();
+        let mut known = IndexedView::of(&[service(1, &[1])], &rows);
+        let mut kept = ContainerDns::default();
+        update(&mut kept, &known);
+        let zone = |dns: &ContainerDns| dns.zones().next().unwrap().1.clone();
+        for (kind, tasks) in [(6, 0), (8, 1), (15, 1), (0, 0)] {
+            let before = zone(&kept);
+            apply(&mut kept, &mut known, change(2, kind));
+            update(&mut kept, &known);
+            let after = zone(&kept);
+            assert_eq!(after.names["tasks.s1"].len(), tasks, "{kind}");
+            let copied = after.reverse.unshared(&before.reverse).count();
+            assert!(copied < rows.len() / 4, "{kind}: {copied}");
         }
-        let after = kept.zones.first_key_value().unwrap().1;
-        assert_eq!(after.names["tasks.s1"].len(), 1);
-        let copied = after.names.unshared(&before.names).count();
-        assert!(copied < rows.len(), "{copied}");
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn updates_match_a_fresh_start(steps in prop::collection::vec((1..8_u8, 0..10_u8, any::<bool>()), 40)) {
+        fn updates_match_a_fresh_start(steps in prop::collection::vec((1..8_u8, 0..17_u8, any::<bool>()), 40)) {
             let mut known = IndexedView::of(&[service(1, &[1])], &[]);
             let mut kept = ContainerDns::default();
             for (number, kind, updates) in steps {
-                let changes = [change(number, kind)];
-                kept.changes(&known.view, &changes);
-                known.apply(&changes);
+                apply(&mut kept, &mut known, change(number, kind));
                 if updates {
-                    let indices = (&EndpointIndex::of(&known.view), &known.index);
                     let mut fresh = ContainerDns::default();
-                    fresh.update(&known.view, indices, HERE);
-                    let has_new = fresh.places.keys().any(|key| !kept.places.contains_key(key));
-                    prop_assert_eq!(kept.update(&known.view, indices, HERE), has_new);
+                    update(&mut fresh, &known);
+                    let has_new = fresh.places.iter().any(|(key, _)| !kept.places.contains_key(key));
+                    prop_assert_eq!(update(&mut kept, &known), has_new);
                     prop_assert_eq!((&kept.zones, &kept.places), (&fresh.zones, &fresh.places));
                 }
             }

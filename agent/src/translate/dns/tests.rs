@@ -7,10 +7,21 @@ use super::*;
 use crate::translate::services::testing::{HERE, IndexedView, client, member, on, service};
 use crate::translate::tests::{network, node};
 
+pub(super) const PORT: PublishedPort = PublishedPort {
+    published: 8080,
+    target: 80,
+    protocol: Protocol::Tcp,
+    mode: PublishMode::Ingress,
+    ip: None,
+    source: SourceMode::Preserve,
+    allow_from: Vec::new(),
+    force: false,
+};
+
 fn names(known: &IndexedView, network: u8) -> Zone {
     let index = EndpointIndex::of(&known.view);
-    let network = NetworkId::new([network; 10]);
-    zone(&known.view, &index, network, HERE.node).unwrap()
+    let network = &known.view.networks[&NetworkId::new([network; 10])];
+    zone(&known.view, &index, network, HERE.node)
 }
 
 fn hosts(addresses: &[IpAddr]) -> Vec<u8> {
@@ -48,16 +59,7 @@ fn service_resolves_to_vip_and_ready_tasks() {
     drained.weight = 0;
     let rows = [member(1, 1, 1, 1), starting, drained];
     let mut published = service(1, &[1]);
-    published.ports = vec![PublishedPort {
-        published: 8080,
-        target: 80,
-        protocol: Protocol::Tcp,
-        mode: PublishMode::Ingress,
-        ip: None,
-        source: SourceMode::Preserve,
-        allow_from: Vec::new(),
-        force: false,
-    }];
+    published.ports = vec![PORT];
     let known = IndexedView::of(&[published.clone()], &rows);
     let zone = names(&known, 1);
     assert_eq!(hosts(&zone.names["s1"]), [201]);
@@ -148,24 +150,17 @@ fn internal_only_container_has_no_forwarding() {
 }
 
 #[test]
-fn change_affects_zones_of_its_networks() {
+fn node_affects_zones_of_its_networks() {
     let known = IndexedView::of(
         &[service(1, &[1, 2])],
         &[member(1, 1, 2, 1), client(2, 2, 3)],
     );
     let affected_networks = |change: Change| -> Vec<u8> {
-        let networks = affected_networks(&known.view, &[change]);
+        let networks = affected_networks(&known.view, &EndpointIndex::of(&known.view), &change);
         let found = [1, 2].map(|n| (n, NetworkId::new([n; 10])));
         let found = found.into_iter().filter(|(_, id)| networks.contains(id));
         found.map(|(number, _)| number).collect()
     };
-    let mut moved = client(2, 1, 3);
-    moved.id = EndpointId::new([2; 10]);
-    assert_eq!(affected_networks(Change::Endpoint(Arc::new(moved))), [1, 2]);
-    let gone = EndpointId::new([1; 10]);
-    assert_eq!(affected_networks(Change::EndpointGone(gone)), [1]);
-    let fewer = service(1, &[1]);
-    assert_eq!(affected_networks(Change::Service(Arc::new(fewer))), [1, 2]);
     let mut reported = node(2, 1500);
     reported.revision = 9;
     assert!(affected_networks(Change::Node(Arc::new(reported.clone()))).is_empty());

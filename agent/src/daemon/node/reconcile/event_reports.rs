@@ -16,7 +16,7 @@ impl Reconciler {
         let ids = { next.notices.keys() }.filter_map(|id| id.parse::<EndpointId>().ok());
         let local = self.control.membership().map(|member| member.node);
         let apart = { next.apart.keys() }
-            .flat_map(|network| self.index.endpoints(&self.view, *network))
+            .flat_map(|network| self.index.endpoints(*network))
             .filter(|row| Some(row.node) == local);
         let ids = ids.chain(apart.map(|row| row.id));
         let ids: BTreeSet<EndpointId> = ids.chain(next.names_failed.keys().copied()).collect();
