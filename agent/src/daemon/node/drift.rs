@@ -122,17 +122,18 @@ impl Drift {
     }
 
     /// Ends a reconciliation. Changes reported during it are checked later, when no further run follows.
-    /// `full`: the run compared everything.
-    pub(super) fn settled(&mut self, full: bool) {
+    /// `full`: the run compared everything. `may_switch`: it may have changed sysctls of the host.
+    pub(super) fn settled(&mut self, full: bool, may_switch: bool) {
         if full {
             self.monitor.compared_all();
         }
         // The gateway comes and goes independently of networks.
         self.monitor
             .set(&DriftLocation::Hub, kept_at(self.hub.clone()).as_ref());
-        let before = std::mem::replace(&mut self.switches, switches(&mut self.sysctls));
-        let switched = (before != self.switches).then_some(DriftLocation::Host);
-        self.monitor.defer(switched);
+        let now = may_switch.then(|| switches(&mut self.sysctls));
+        let before = now.map(|now| std::mem::replace(&mut self.switches, now));
+        let switched = before.is_some_and(|before| before != self.switches);
+        self.monitor.defer(switched.then_some(DriftLocation::Host));
     }
 
     /// Stops monitoring, because this node has no weft objects left.

@@ -235,6 +235,7 @@ impl Reconciler {
         let routes = looks || self.routing.is_due();
         self.networks_pass(member.node, (full, quiet, routes), &mut next)
             .await;
+        let may_switch = full || !self.dirty.networks.is_empty() || self.services.ports_are_dirty();
         if full || !self.services.is_clean() {
             self.services_pass(member.node, full, quiet, &mut next)
                 .await;
@@ -248,7 +249,7 @@ impl Reconciler {
         self.watch_containers(member.node, full);
         self.dirty = Dirty::default();
         if looks {
-            self.drift.settled(full);
+            self.drift.settled(full, may_switch);
         }
         if full {
             self.last_full = Some(now);
