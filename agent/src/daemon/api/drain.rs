@@ -69,7 +69,7 @@ async fn wait_for_drain(daemon: &Daemon, row: &Endpoint, revision: Revision, gra
 
 /// Waits until the backend has no flows left. Never returns if that cannot be determined.
 async fn idle(daemon: &Daemon, row: &Endpoint) {
-    let inbound = (daemon.control).with_view(|view| server_flows::of(view, row));
+    let inbound = (daemon.control).with_index(|view, index| server_flows::of(view, index, row));
     let failed = daemon.kernel.borrow().failure(row).is_some();
     let Some(inbound) = inbound.filter(|_| !failed) else {
         return std::future::pending().await;

@@ -9,10 +9,9 @@ use weft_lb::stats::{NamespaceTotals, StatsSpec, TrafficCounts};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
 use weft_overlay::gateway::layout::{LEG, MARK_LEG};
-use weft_raft::model::{Endpoint, EndpointId, NodeId, Protocol, ServiceId, View};
+use weft_raft::model::{Endpoint, EndpointId, EndpointIndex, NodeId, Protocol, ServiceId, View};
 
 use super::index::identity;
-use super::{LocalNode, ServiceIndex};
 use crate::translate::netns;
 
 /// A container of this node with backends, and their counters' keys.
@@ -33,27 +32,25 @@ pub(crate) struct CountedContainer {
 /// Target port of a published port in a container.
 pub(crate) type TargetPort = (lb::Protocol, NonZeroU16);
 
-/// Returns the containers of this node whose traffic is counted.
+/// Returns the containers of these endpoints whose traffic is counted. Skips those of an earlier boot.
 pub(crate) fn counted(
     view: &View,
-    index: &ServiceIndex,
-    here: LocalNode<'_>,
+    mut rows: Vec<&Endpoint>,
+    boot_id: &str,
 ) -> BTreeMap<NamespaceIdentity, CountedContainer> {
-    let rows = index.endpoints_on(here.node);
-    let rows = rows.filter(|row| row.attachment.boot_id == here.boot_id);
-    of_rows(view, &rows.collect::<Vec<_>>())
+    rows.retain(|row| row.attachment.boot_id == boot_id);
+    of_rows(view, &rows)
 }
 
-/// Returns the counted containers of any node, without an index.
+/// Returns the counted containers of a node.
 pub(crate) fn counted_on(
     view: &View,
+    index: &EndpointIndex,
     node: NodeId,
 ) -> BTreeMap<NamespaceIdentity, CountedContainer> {
-    let rows = view.endpoints.values().map(AsRef::as_ref);
-    of_rows(
-        view,
-        &rows.filter(|row| row.node == node).collect::<Vec<_>>(),
-    )
+    let mut rows: Vec<&Endpoint> = index.endpoints_on(node).map(AsRef::as_ref).collect();
+    rows.sort_by_key(|row| row.id);
+    of_rows(view, &rows)
 }
 
 /// Expects the rows of each container in the order of their ids, so that the first endpoint stays the first
@@ -192,25 +189,30 @@ mod tests {
         IndexedView::of(&[shop], &rows)
     }
 
+    fn counted_here(known: &IndexedView) -> BTreeMap<NamespaceIdentity, CountedContainer> {
+        let rows = known.index.endpoints_on(HERE.node);
+        counted(&known.view, rows.collect(), HERE.boot_id)
+    }
+
     #[test]
     fn local_backends_are_counted_per_container() {
         let known = known();
-        let found = counted(&known.view, &known.index, HERE);
+        let found = counted_here(&known);
         assert_eq!(found.keys().copied().collect::<Vec<_>>(), [place(2)]);
-        assert_eq!(found, counted_on(&known.view, HERE.node));
+        assert_eq!(
+            found,
+            counted_on(&known.view, &EndpointIndex::of(&known.view), HERE.node)
+        );
         let spec = found[&place(2)].spec();
         assert_eq!((spec.addresses.len(), spec.ports.len()), (2, 1));
-        let later = LocalNode {
-            boot_id: "the next boot",
-            ..HERE
-        };
-        assert_eq!(counted(&known.view, &known.index, later), BTreeMap::new());
+        let rows = known.index.endpoints_on(HERE.node).collect();
+        assert_eq!(counted(&known.view, rows, "the next boot"), BTreeMap::new());
     }
 
     #[test]
     fn published_connection_is_counted_once() {
         let known = known();
-        let found = &counted(&known.view, &known.index, HERE)[&place(2)];
+        let found = &counted_here(&known)[&place(2)];
         let addresses: Vec<IpAddr> = found.addresses.keys().copied().collect();
         let mut totals = NamespaceTotals {
             addresses: [(addresses[0], counts(3)), (addresses[1], counts(4))].into(),
@@ -234,7 +236,7 @@ mod tests {
     #[test]
     fn flow_counts_for_its_backend() {
         let known = known();
-        let found = &counted(&known.view, &known.index, HERE)[&place(2)];
+        let found = &counted_here(&known)[&place(2)];
         let at = |address: IpAddr, target| found.backends_at(address, target).collect::<Vec<_>>();
         let [first, second] = [2, 3].map(|number| EndpointId::new([number; 10]));
         let address = |id| known.view.endpoints[&id].addresses().next().unwrap();

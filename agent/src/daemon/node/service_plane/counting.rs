@@ -6,10 +6,12 @@ use tracing::{debug, warn};
 use weft_lb::stats::{Stats, StatsError, StatsSpec};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
+use weft_raft::model::{Change, View};
 
 use super::namespace::{NamespaceUnavailable, open};
 use super::plan::TableInputs;
 use crate::translate::services::counted::{self, CountedContainer};
+use crate::translate::services::{ContainerKey, container_of};
 
 /// Name of the nftables table with the counters of a container.
 pub(super) const TABLE: &str = "weft-stats";
@@ -26,6 +28,8 @@ pub(super) struct Counting {
     failed: BTreeMap<NamespaceIdentity, String>,
     /// Whether tables of an earlier agent have been searched for.
     swept: bool,
+    /// Containers whose endpoints have changed; `None` if any container may need other counters.
+    touched: Option<BTreeSet<ContainerKey>>,
 }
 
 #[derive(Debug)]
@@ -54,14 +58,47 @@ impl From<StatsError> for NamespaceUnavailable {
 }
 
 impl Counting {
+    /// Marks the containers that these changes of the view `before` affect.
+    pub(super) fn changes(&mut self, before: &View, changes: &[Change]) {
+        for change in changes {
+            let (old, new) = match change {
+                Change::Endpoint(row) => (before.endpoints.get(&row.id), Some(row)),
+                Change::EndpointGone(id) => (before.endpoints.get(id), None),
+                Change::Service(_) | Change::ServiceGone(_) => return self.touch_all(),
+                _ => continue,
+            };
+            if let Some(touched) = &mut self.touched {
+                touched.extend(old.into_iter().chain(new).map(|row| container_of(row)));
+            }
+        }
+    }
+
+    /// Marks all containers.
+    pub(super) fn touch_all(&mut self) {
+        self.touched = None;
+    }
+
     /// Reconciles the counters and returns the number of changes. `full` checks every container, even if
     /// nothing has changed.
     pub(super) async fn reconcile(&mut self, wanted: TableInputs<'_>, full: bool) -> usize {
         let TableInputs {
             view, index, here, ..
         } = wanted;
-        let counted = counted::counted(view, index, here);
-        let mut jobs = self.removals(|place| counted.contains_key(place));
+        let touched = self.touched.replace(BTreeSet::new()).filter(|_| !full);
+        let places = touched.map(|touched| {
+            let local = touched.into_iter().filter(|(node, _)| *node == here.node);
+            let failed = self.failed.keys().copied();
+            BTreeSet::from_iter(local.map(|(_, place)| place).chain(failed))
+        });
+        let rows: Vec<_> = match &places {
+            Some(places) => { places.iter() }
+                .flat_map(|place| index.endpoints_at((here.node, *place)))
+                .collect(),
+            None => index.endpoints_on(here.node).collect(),
+        };
+        let counted = counted::counted(view, rows, here.boot_id);
+        let is_untouched = |place: &_| places.as_ref().is_some_and(|all| !all.contains(place));
+        let mut jobs = self.removals(|place| counted.contains_key(place) || is_untouched(place));
         if !std::mem::replace(&mut self.swept, true) {
             jobs.extend(sweeps(wanted, &counted));
         }

@@ -100,12 +100,14 @@ impl ServicePlane {
         self.index = ServiceIndex::of(view);
         self.dirty = ServicesDirty::everything();
         self.containers.drop_backlog();
+        self.counting.touch_all();
         self.ports_dirty = true;
     }
 
     /// Handles changes of the view. `local` is this node.
     pub(super) fn changes(&mut self, before: &View, local: Option<NodeId>, changes: &[Change]) {
         self.dirty.merge(self.index.apply(before, changes));
+        self.counting.changes(before, changes);
         self.egress_dirty |=
             { changes.iter() }.any(|change| concerns_egress(before, local, change));
         self.ports_dirty |= changes.iter().any(|change| concerns_ports(before, change));

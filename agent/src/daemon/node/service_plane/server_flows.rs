@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
-use weft_raft::model::{Endpoint, EndpointId, NodeId, View};
+use weft_raft::model::{Endpoint, EndpointId, EndpointIndex, NodeId, View};
 
 use super::flows;
 use crate::translate;
@@ -22,8 +22,8 @@ pub(crate) struct BackendContainer {
 }
 
 /// Returns the container of a backend on this node; `None` if its flows are not tracked.
-pub(crate) fn of(view: &View, row: &Endpoint) -> Option<BackendContainer> {
-    let mut places = places(view, row.node, |other| other.id == row.id);
+pub(crate) fn of(view: &View, index: &EndpointIndex, row: &Endpoint) -> Option<BackendContainer> {
+    let mut places = places(view, index, row.node, |other| other.id == row.id);
     places.pop_first().map(|(_, place)| place)
 }
 
@@ -31,10 +31,11 @@ pub(crate) fn of(view: &View, row: &Endpoint) -> Option<BackendContainer> {
 /// itself balances an address of the service.
 fn places(
     view: &View,
+    index: &EndpointIndex,
     node: NodeId,
     wanted: impl Fn(&Endpoint) -> bool,
 ) -> BTreeMap<NamespaceIdentity, BackendContainer> {
-    let local = || view.endpoints.values().filter(|row| row.node == node);
+    let local = || index.endpoints_on(node);
     let place = |row: &Endpoint| NamespaceIdentity {
         device: row.attachment.device,
         inode: row.attachment.inode,

@@ -34,12 +34,14 @@ pub(crate) async fn numbers(
         let asked = service.is_none_or(|service| row.service == Some(service));
         asked.then(|| (id, kernel.failure(row).cloned()))
     };
-    let places: Vec<(CountedContainer, RequestedBackends)> = control.with_view(|view| {
-        let places = counted_on(view, member.node).into_values().map(|counted| {
-            let ids = counted.addresses.values().flatten();
-            let asked: RequestedBackends = ids.filter_map(|id| wanted(view, *id)).collect();
-            (counted, asked)
-        });
+    let places: Vec<(CountedContainer, RequestedBackends)> = control.with_index(|view, index| {
+        let places = counted_on(view, index, member.node)
+            .into_values()
+            .map(|counted| {
+                let ids = counted.addresses.values().flatten();
+                let asked: RequestedBackends = ids.filter_map(|id| wanted(view, *id)).collect();
+                (counted, asked)
+            });
         places.filter(|(_, asked)| !asked.is_empty()).collect()
     });
     let read = move || {
