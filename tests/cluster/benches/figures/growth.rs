@@ -31,9 +31,10 @@ pub(crate) fn growth(table: &mut Table) -> Result<()> {
         if name.is_empty() || exe.is_some() {
             of_release(table, name, exe)?;
             members(table, name, exe)?;
+            large_cluster(table, name, exe)?;
         }
     }
-    large_cluster(table)
+    Ok(())
 }
 
 fn of_release(table: &mut Table, name: &str, exe: Option<&Path>) -> Result<()> {
@@ -88,9 +89,9 @@ fn members(table: &mut Table, name: &str, exe: Option<&Path>) -> Result<()> {
 }
 
 /// The other endpoints belong to a simulated node, and to one network.
-fn large_cluster(table: &mut Table) -> Result<()> {
+fn large_cluster(table: &mut Table, name: &str, exe: Option<&Path>) -> Result<()> {
     let state = State::new()?;
-    let cluster = cluster(&state, None)?;
+    let cluster = cluster(&state, exe)?;
     cluster.weft(1, "network create big --subnet 10.128.0.0/16")?;
     cluster.weft(1, "network create small")?;
     many(&cluster, &state, IN_CLUSTER)?;
@@ -98,10 +99,15 @@ fn large_cluster(table: &mut Table) -> Result<()> {
         cluster.container(1, network, "first")?;
         cluster.settle(1)?;
         let times = attach(&cluster, first..first + ROUNDS, network, "")?;
-        table.times(
-            &format!("weft attach, {IN_CLUSTER} endpoints on {place} network"),
-            &times,
-        );
+        let among = format!("{IN_CLUSTER} endpoints on {place} network");
+        table.times(&format!("{name}weft attach, {among}"), &times);
+        let times = timed(
+            &cluster,
+            first..first + ROUNDS,
+            ":",
+            "weft detach n$n >/dev/null",
+        )?;
+        table.times(&format!("{name}weft detach, {among}"), &times);
     }
     Ok(())
 }
@@ -121,10 +127,22 @@ fn attach(
     network: &str,
     then: &str,
 ) -> Result<Vec<Duration>> {
+    let attach =
+        format!("weft attach --netns /run/netns/n$n --name n$n {network} >/dev/null; {then}");
+    timed(cluster, numbers, "ip netns add n$n", &attach)
+}
+
+/// Runs both scripts for each number `$n`, and returns the times of the second one.
+fn timed(
+    cluster: &Cluster,
+    numbers: std::ops::Range<usize>,
+    prepare: &str,
+    measured: &str,
+) -> Result<Vec<Duration>> {
     let (first, end) = (numbers.start, numbers.end);
     let script = format!(
-        "set -e; for ((n = {first}; n < {end}; n++)); do ip netns add n$n; start=$EPOCHREALTIME
-         weft attach --netns /run/netns/n$n --name n$n {network} >/dev/null; {then}
+        "set -e; for ((n = {first}; n < {end}; n++)); do {prepare}; start=$EPOCHREALTIME
+         {measured}
          echo ${{start/./}} ${{EPOCHREALTIME/./}}; done"
     );
     let printed = cluster.sh(1, &["bash", "-c", &script])?;
