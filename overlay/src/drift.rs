@@ -60,6 +60,8 @@ struct Deferred {
     first: Option<Instant>,
     /// Time at which the places are returned.
     due: Option<Instant>,
+    /// Earliest time for any of them.
+    not_before: Option<Instant>,
 }
 
 impl Deferred {
@@ -70,7 +72,7 @@ impl Deferred {
         self.places.extend(places);
         let (pause, longest) = RECHECK;
         let first = *self.first.get_or_insert(now);
-        self.due = Some((now + pause).min(first + longest));
+        self.due = Some((now + pause).min(first + longest)).max(self.not_before);
     }
 
     fn take(&mut self) -> BTreeSet<DriftLocation> {
@@ -138,6 +140,11 @@ impl DriftMonitor {
         self.deferred = Deferred::default();
     }
 
+    /// Keeps the places that are deferred from now on until at least `until`, because comparing them is costly.
+    pub fn pace(&mut self, until: Instant) {
+        self.deferred.not_before = Some(until);
+    }
+
     /// Defers all changes reported so far, and `also`. Call it after making changes: an external change
     /// may have followed the caller's last read.
     pub fn defer(&mut self, also: Option<DriftLocation>) {
@@ -172,5 +179,18 @@ mod tests {
             [DriftLocation::Host, DriftLocation::Hub].into()
         );
         assert_eq!(deferred.due, None);
+    }
+
+    #[test]
+    fn costly_comparison_delays_the_next_one() {
+        let start = Instant::now();
+        let due = |pause| {
+            let mut monitor = DriftMonitor::default();
+            monitor.pace(start + pause);
+            monitor.deferred.add([DriftLocation::Hub].into(), start);
+            monitor.deferred.due.unwrap() - start
+        };
+        assert_eq!(due(RECHECK.0 / 2), RECHECK.0);
+        assert_eq!(due(RECHECK.1 * 3), RECHECK.1 * 3);
     }
 }

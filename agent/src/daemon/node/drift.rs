@@ -136,6 +136,11 @@ impl Drift {
         self.monitor.defer(switched.then_some(DriftLocation::Host));
     }
 
+    /// Postpones the check of changes that may be weft's own. Call it before [`Drift::settled`].
+    pub(super) fn pace(&mut self, until: Instant) {
+        self.monitor.pace(until);
+    }
+
     /// Stops monitoring, because this node has no weft objects left.
     pub(super) fn stop(&mut self) {
         self.monitor.watch(&BTreeMap::new());

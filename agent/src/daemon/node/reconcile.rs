@@ -208,46 +208,54 @@ impl Reconciler {
             self.next_full = now + self.resync;
             return;
         }
-        translate::mark_up(&mut self.view, member.node);
+        self.reconcile_member(member.node, now).await;
+    }
+
+    /// Applies the current view, as `node` of its cluster.
+    async fn reconcile_member(&mut self, node: NodeId, now: Instant) {
+        translate::mark_up(&mut self.view, node);
         // Record the revision before any kernel change, even if some changes fail: an agent that restarts
         // with an older state must not revert those that succeeded.
         if let Some(cluster) = &self.view.cluster {
             self.marker.record(cluster.id, self.view.revision);
         }
-        self.facts.keep(&self.view, member.node).await;
-        self.mesh_pass(member.node);
+        self.facts.keep(&self.view, node).await;
+        self.mesh_pass(node);
         let drifted = self.drift.take();
         if drifted.host {
             self.host_drifted(now);
         }
         let full = now >= self.next_full || self.dirty.all;
         let quiet = self.dirty.is_clean() && self.services.is_clean();
-        let looks = full || !quiet || !drifted.is_empty();
+        let has_drifted = !drifted.is_empty();
+        let looks = full || !quiet || has_drifted;
         self.recheck(drifted.networks, &NetworkPart::Sandbox);
         for endpoint in drifted.endpoints {
             self.recheck_container(endpoint);
         }
         if full || !quiet {
-            self.encryption_pass(member.node).await;
+            self.encryption_pass(node).await;
         }
         let mut next = (**self.state.borrow()).clone();
         next.seen = self.view.revision;
         let routes = looks || self.routing.is_due();
-        self.networks_pass(member.node, (full, quiet, routes), &mut next)
+        self.networks_pass(node, (full, quiet, routes), &mut next)
             .await;
         let may_switch = full || !self.dirty.networks.is_empty() || self.services.ports_are_dirty();
         if full || !self.services.is_clean() {
-            self.services_pass(member.node, full, quiet, &mut next)
-                .await;
+            self.services_pass(node, full, quiet, &mut next).await;
         }
-        let here = here(member.node, &self.boot_id, &self.host_netns, self.ipv6);
+        let here = here(node, &self.boot_id, &self.host_netns, self.ipv6);
         self.names
             .reconcile(&self.view, (&self.index, self.services.index()), here)
             .await;
         next.names_failed = self.names.failed(&self.index, here);
-        self.tell_ready(member.node, &next);
-        self.watch_containers(member.node, full);
+        self.tell_ready(node, &next);
+        self.watch_containers(node, full);
         self.dirty = Dirty::default();
+        if has_drifted && !full {
+            self.pace_drift(now, &next);
+        }
         if looks {
             self.drift.settled(full, may_switch);
         }

@@ -29,6 +29,15 @@ pub(super) fn next_full(resync: Duration, started: Instant, ended: Instant) -> I
 }
 
 impl Reconciler {
+    /// Limits comparisons after weft's own changes to the same share of a processor as full reconciliations.
+    pub(super) fn pace_drift(&mut self, started: Instant, next: &KernelState) {
+        let only_compared = next.ops == self.state.borrow().ops;
+        if only_compared && self.resync >= DEFAULT_RESYNC {
+            self.drift
+                .pace(Instant::now() + started.elapsed() * PAUSE_PER_WORK);
+        }
+    }
+
     /// Marks all failed objects for another attempt.
     pub(super) fn mark_failed(&mut self) {
         let state = self.state.borrow().clone();
