@@ -187,8 +187,7 @@ mod tests {
     use weft_raft::model::{Attachment, BackendState, EndpointMode};
 
     use super::*;
-    use crate::translate::dns::tests::PORT;
-    use crate::translate::services::testing::{HERE, IndexedView, client, service};
+    use crate::translate::services::testing::{HERE, IndexedView, PORT, client, service};
 
     /// Returns a change of an endpoint or, from kind 12, of a service.
     fn change(number: u8, kind: u8) -> Change {
@@ -206,6 +205,7 @@ mod tests {
                 row.backend = [BackendState::Starting, BackendState::Ready][usize::from(kind > 6)];
             }
             9 => row.aliases.extend([row.name.clone(), client(2, 1, 1).name]),
+            10 => row = client(number, 2 - number % 2, 1 + number / 5),
             12 => return Change::ServiceGone(group.id),
             13 => group.mode = EndpointMode::DnsRr,
             14 => group.networks = service(1 + number % 2, &[2]).networks,

@@ -4,19 +4,8 @@ use std::sync::Arc;
 use weft_raft::model::*;
 
 use super::*;
-use crate::translate::services::testing::{HERE, IndexedView, client, member, on, service};
+use crate::translate::services::testing::{HERE, IndexedView, PORT, client, member, on, service};
 use crate::translate::tests::{network, node};
-
-pub(super) const PORT: PublishedPort = PublishedPort {
-    published: 8080,
-    target: 80,
-    protocol: Protocol::Tcp,
-    mode: PublishMode::Ingress,
-    ip: None,
-    source: SourceMode::Preserve,
-    allow_from: Vec::new(),
-    force: false,
-};
 
 fn names(known: &IndexedView, network: u8) -> Zone {
     let index = EndpointIndex::of(&known.view);

@@ -1,12 +1,10 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use weft_raft::model::{
-    Change, Network, Node, NodeStatus, Protocol, PublishMode, PublishedPort, Service, SourceMode,
-};
+use weft_raft::model::{Change, Network, Node, NodeStatus, Service};
 
 use super::*;
-use crate::translate::services::testing::service;
+use crate::translate::services::testing::{PORT, service};
 use crate::translate::tests::{encrypted_settings, endpoint, network, node, view};
 
 fn id(number: u8) -> NodeId {
@@ -153,18 +151,8 @@ fn published_port_makes_all_nodes_peers() {
     view.apply(6, &[ingress]);
     view.apply(7, &nodes);
     assert_eq!(peers(&view), None);
-    let port = PublishedPort {
-        published: 8080,
-        target: 80,
-        protocol: Protocol::Tcp,
-        mode: PublishMode::Ingress,
-        ip: None,
-        source: SourceMode::Preserve,
-        allow_from: Vec::new(),
-        force: false,
-    };
     let published = Service {
-        ports: vec![port],
+        ports: vec![PORT],
         ..service(1, &[1])
     };
     view.apply(8, &[Change::Service(Arc::new(published))]);

@@ -144,21 +144,18 @@ fn target(protocol: Protocol, port: u16) -> Option<TargetPort> {
 
 #[cfg(test)]
 mod tests {
-    use weft_raft::model::{PublishMode, PublishedPort, SourceMode};
+    use weft_raft::model::PublishedPort;
 
     use super::*;
-    use crate::translate::services::testing::{HERE, IndexedView, client, member, place, service};
+    use crate::translate::services::testing::{
+        HERE, IndexedView, PORT, client, member, place, service,
+    };
 
     fn published(target: u16) -> PublishedPort {
         PublishedPort {
             published: 8000 + target,
             target,
-            protocol: Protocol::Tcp,
-            mode: PublishMode::Ingress,
-            ip: None,
-            source: SourceMode::Preserve,
-            allow_from: Vec::new(),
-            force: false,
+            ..PORT
         }
     }
 

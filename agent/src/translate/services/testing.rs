@@ -18,6 +18,16 @@ pub(crate) const HERE: LocalNode<'static> = LocalNode {
     },
     ipv6: true,
 };
+pub(crate) const PORT: PublishedPort = PublishedPort {
+    published: 8080,
+    target: 80,
+    protocol: Protocol::Tcp,
+    mode: PublishMode::Ingress,
+    ip: None,
+    source: SourceMode::Preserve,
+    allow_from: Vec::new(),
+    force: false,
+};
 
 /// A service on the given networks, with address `.200` on each.
 pub(crate) fn service(number: u8, networks: &[u8]) -> Service {
