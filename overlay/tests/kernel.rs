@@ -21,6 +21,8 @@ mod mesh;
 mod namespaces;
 #[path = "kernel/ports.rs"]
 mod ports;
+#[path = "kernel/probes.rs"]
+mod probes;
 #[path = "kernel/scale.rs"]
 mod scale;
 #[path = "kernel/segments.rs"]
@@ -48,6 +50,7 @@ fn main() {
         mesh::CASES,
         namespaces::CASES,
         ports::CASES,
+        probes::CASES,
         scale::CASES,
         segments::CASES,
         sources::CASES,

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use rustix::net::sockopt::{
     Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, set_ip_mtu_discover, set_ipv6_mtu_discover,
 };
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 
 /// Length of an IPv4 header without options (RFC 791). Raw sockets return this header with received packets.
@@ -72,7 +72,7 @@ impl EchoSocket {
             let sum = checksum(&packet);
             packet[2..4].copy_from_slice(&sum.to_be_bytes());
         }
-        let _ = self.socket.try_send_to(&packet, SocketAddr::new(peer, 0));
+        send_probe(&self.socket, &packet, peer);
     }
 
     /// Waits for the next response to a request of this socket. Returns its source and the size of its IP
@@ -105,6 +105,12 @@ impl EchoSocket {
             && message.get(ECHO_HEADER..ECHO_HEADER + COOKIE)? == self.cookie;
         ours.then(|| u32::try_from(header + message.len()).ok())?
     }
+}
+
+/// Sends a packet from a raw socket without waiting. A failure counts as packet loss.
+pub(crate) fn send_probe(socket: &UdpSocket, packet: &[u8], peer: IpAddr) {
+    // tokio's `try_send_to` sends nothing until the runtime has polled a new socket.
+    let _ = SockRef::from(socket).send_to(packet, &SocketAddr::new(peer, 0).into());
 }
 
 /// Computes the internet checksum (RFC 1071).

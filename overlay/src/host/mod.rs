@@ -17,7 +17,7 @@ mod search;
 mod vxlan;
 
 pub use echo::EchoSocket;
-pub(crate) use echo::checksum;
+pub(crate) use echo::{checksum, send_probe};
 pub use facts::{HostAddress, HostError, HostFacts, HostLink, RouteNextHop, is_own_link};
 pub(crate) use monitor::link_name;
 pub use monitor::{HostMonitor, monitor};

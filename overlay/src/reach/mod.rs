@@ -9,7 +9,7 @@ mod message;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ipnet::IpNet;
@@ -23,6 +23,7 @@ use weft_netns::objects::{Entry, Forward, Route};
 use weft_netns::rtnl::{Rtnl, RtnlRequest};
 use weft_netns::{Family, Netns, fnv1a};
 
+use crate::host::send_probe;
 use crate::kernel::test_device;
 use crate::plan::interface::{ROUTE_METRIC, ROUTE_PROTOCOL};
 use crate::spec::{Mac, Vtep};
@@ -146,9 +147,7 @@ pub async fn ask(socket: &UdpSocket, peers: &BTreeSet<IpAddr>) -> BTreeMap<IpAdd
     for _ in 0..ATTEMPTS {
         let asked = Instant::now();
         for peer in { peers.iter() }.filter(|peer| !answers.contains_key(*peer)) {
-            let packet = message::request(Family::of(*peer), now_ms());
-            // A failed send counts as a lost packet.
-            let _ = socket.try_send_to(&packet, SocketAddr::new(*peer, 0));
+            request(socket, *peer);
         }
         while answers.len() < peers.len() {
             let received = timeout_at(asked + PATIENCE, socket.recv_from(&mut buffer)).await;
@@ -172,10 +171,12 @@ pub async fn ask(socket: &UdpSocket, peers: &BTreeSet<IpAddr>) -> BTreeMap<IpAdd
 /// Sends requests to a host and ignores its replies. [`hear`] returns them there.
 pub fn send(socket: &UdpSocket, peer: IpAddr) {
     for _ in 0..ATTEMPTS {
-        let packet = message::request(Family::of(peer), now_ms());
-        // A failed send counts as a lost packet.
-        let _ = socket.try_send_to(&packet, SocketAddr::new(peer, 0));
+        request(socket, peer);
     }
+}
+
+fn request(socket: &UdpSocket, peer: IpAddr) {
+    send_probe(socket, &message::request(Family::of(peer), now_ms()), peer);
 }
 
 /// Waits for a request of another host. Returns the host's VTEP address.
