@@ -43,7 +43,8 @@ impl Output {
     /// Copies the remaining output and ends the log with `line`.
     pub(super) fn end(mut self, line: &str) {
         while let Some(pipe) = &self.pipe {
-            match pipe.try_read(&mut self.chunk) {
+            // tokio's `try_read` misses output that arrived after the runtime's last poll.
+            match nix::unistd::read(pipe, &mut self.chunk) {
                 Ok(len) if len > 0 => self.write(len),
                 _ => self.pipe = None,
             }
@@ -54,5 +55,25 @@ impl Output {
     fn write(&mut self, len: usize) {
         // A full disk must not block the command.
         let _ = self.log.append(self.chunk.get(..len).unwrap_or_default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn output_right_before_the_end_is_logged() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("log");
+        let (reader, mut writer) = io::pipe().unwrap();
+        let output = Output::new(reader.into(), &log).unwrap();
+        writer.write_all(b"last words\n").unwrap();
+        // The open writer must not block the end.
+        output.end("exited");
+        let logged = std::fs::read_to_string(log).unwrap();
+        assert_eq!(logged, "last words\nweft: exited\n");
     }
 }
