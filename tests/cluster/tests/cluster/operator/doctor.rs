@@ -105,7 +105,7 @@ fn network_faults_are_found() -> Result<()> {
         1,
         &[
             ("tunnel", "h2", from_h2),
-            ("tunnel", "h3", "in both directions"),
+            ("tunnel", "h3", "from this host to 198.18.0.3"),
             ("firewall", "h3", "4789/udp"),
             ("clock", "h4", "ahead of"),
             ("mtu", "h1", "h4"),
@@ -117,11 +117,16 @@ fn network_faults_are_found() -> Result<()> {
         ],
     )?;
     let to_h1 = "from this host to 198.18.0.1";
-    are_found(&cluster, 2, &[("tunnel", "h1", to_h1)])
+    let both = "198.18.0.3, in both directions";
+    are_found(
+        &cluster,
+        2,
+        &[("tunnel", "h1", to_h1), ("tunnel", "h3", both)],
+    )
 }
 
-/// Tunnels lose packets from h2 to h1 on the path, and all packets in the firewall of h3. The path to h4 is
-/// narrow, and its clock is an hour ahead.
+/// Tunnels lose packets from h2 to h1 and from h3 to h2 on the path, and all packets to h3 in its firewall. The
+/// path to h4 is narrow, and its clock is an hour ahead.
 fn plant_on_paths(cluster: &Cluster) -> Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
     let ahead = (now + 3_600_000) % 86_400_000;
@@ -130,6 +135,8 @@ fn plant_on_paths(cluster: &Cluster) -> Result<()> {
     let lost = "ip saddr 198.18.0.2 udp dport 4789 drop";
     let both = format!("{lost}; {clock}");
     filter(cluster, 1, "prerouting priority -400", &both)?;
+    let lost = "ip saddr 198.18.0.3 udp dport 4789 drop";
+    filter(cluster, 2, "prerouting priority -400", lost)?;
     filter(cluster, 3, "input priority 0", "udp dport 4789 drop")?;
     let narrow = "add table netdev narrow; add chain netdev narrow in { type filter hook ingress \
                   device eth0 priority 0; }; add rule netdev narrow in meta length > 1400 drop";
