@@ -3,6 +3,7 @@
 //! Only threads started for this purpose change their network namespace, and they end afterwards. The workers
 //! of an async runtime stay in the namespace in which the process started.
 
+mod background;
 pub mod conntrack;
 pub mod engine;
 mod family;
@@ -16,6 +17,7 @@ pub mod rtnl;
 mod sockets;
 mod sysctl;
 
+pub use background::close_later;
 pub use family::{Family, from_octets, octets};
 pub use namespace::{
     EntryState, NamespaceFile, NamespaceIdentity, Netns, NetnsError, create, delete, entry_state,

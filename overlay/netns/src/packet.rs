@@ -3,7 +3,6 @@
 #![expect(unsafe_code, reason = "no safe interface creates a `sockaddr_ll`")]
 
 use std::io;
-use std::thread;
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
@@ -47,9 +46,6 @@ impl FrameSender {
 impl Drop for FrameSender {
     /// Closes the socket on another thread, because the kernel waits for an RCU grace period: about 10 ms.
     fn drop(&mut self) {
-        let socket = self.0.take();
-        let closing = thread::Builder::new().name("close".to_owned());
-        // Without a thread, it is closed here.
-        let _ = closing.spawn(move || drop(socket));
+        crate::close_later(self.0.take());
     }
 }

@@ -88,7 +88,12 @@ impl Reconciler for Network<'_> {
         match step {
             NetworkStep::CreateFilter(all) => sources::create(self.filter(session)?, all),
             NetworkStep::Accept(new) => sources::change(self.filter(session)?, new, &none),
-            NetworkStep::Reject(old) => sources::change(self.filter(session)?, &none, old),
+            NetworkStep::Reject(old) => {
+                let changed = sources::change(self.filter(session)?, &none, old);
+                // The kernel frees deleted elements when the socket closes. The table has no owner.
+                weft_netns::close_later(self.filter.take());
+                changed
+            }
             NetworkStep::Announce(addresses) => {
                 let bridge = session.index(&Place::Own, names::BRIDGE)?;
                 announce(&*session.netns(&Place::Own)?, bridge, addresses)

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use nix::net::if_::if_nametoindex;
+use weft_netns::Netns;
 use weft_overlay::{EndpointChanges, NetworkPart, Overlay, ReconcileScope, Spec, diff};
 
 use crate::lab::*;
@@ -11,6 +13,7 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("known_changes_need_no_spec", known_changes),
     ("shared_links_are_repaired_with_a_change", shared_links),
     ("new_endpoint_probes_no_address", no_probes),
+    ("removal_does_not_wait_for_the_kernel", removal),
     ("attach_time_does_not_grow_with_the_network", attach_time),
 ];
 
@@ -74,6 +77,35 @@ fn no_probes() {
         let routes = sh(&pair.hosts[0].sandbox(), "ip -6 route show table all");
         assert!(!routes.contains(&port_name(4)), "{routes}");
         assert!(pings(&third, address6(2)));
+    });
+}
+
+/// Whether a thread of this process has this name.
+fn has_thread(name: &str) -> bool {
+    let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+    let mut names = threads.filter_map(|task| std::fs::read(task.path().join("comm")).ok());
+    names.any(|found| found.trim_ascii_end() == name.as_bytes())
+}
+
+/// A removed endpoint is gone at once and can return, while the kernel still frees its interfaces.
+fn removal() {
+    run(async {
+        let pair = Pair::new();
+        pair.settle().await;
+        let mut overlay = pair.hosts[0].overlay().await;
+        let (with, mut without) = (pair.spec(0), pair.spec(0));
+        without.get_mut(NETWORK).unwrap().locals.clear();
+        let container = Netns::open(&pair.containers[0]).unwrap();
+        let mut returned_early = false;
+        for _ in 0..20 {
+            assert!(change(&mut overlay, &without).await > 0);
+            assert!(container.run(|| if_nametoindex("eth0")).unwrap().is_err());
+            returned_early |= has_thread("delete-link");
+            assert!(change(&mut overlay, &with).await > 0);
+        }
+        assert!(returned_early);
+        assert_eq!(pair.hosts[0].apply(&with).await.ops, 0);
+        assert!(pings(&pair.containers[0], address(3)));
     });
 }
 

@@ -1,6 +1,8 @@
 //! Performs operations.
 
 use std::collections::BTreeSet;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
 
 use libc::{EBUSY, EEXIST};
 use netlink_packet_route::RouteNetlinkMessage;
@@ -9,8 +11,12 @@ use netlink_packet_route::nsid::NsidAttribute;
 
 use super::read::{about, text};
 use super::{Change, Kind, Link, Op, Place, RouteMode, Session, Setting, requests};
+use crate::background;
 use crate::objects::{Entry, Route, RoutingRule, is_link_local};
 use crate::rtnl::{Rtnl, RtnlError, RtnlRequest};
+
+/// Interval between checks whether a deleted link has disappeared.
+const DELETION_POLL: Duration = Duration::from_micros(500);
 
 impl Session {
     pub(super) fn perform(&mut self, op: &Op) -> Result<(), String> {
@@ -31,6 +37,7 @@ impl Session {
                 set.map_err(|e| e.to_string())
             }
             Change::CreateLink { name, link, peer } => self.create_link(place, name, link, peer),
+            Change::DeleteLink { name } => self.delete_link(place, name),
             Change::SetLink { name, settings } => self.set_link(place, name, settings),
             Change::RemoveRoute(route) if route.odd => self.remove_odd_route(place, route),
             Change::RemoveRule(rule) if rule.odd => self.remove_odd_rule(place, rule),
@@ -71,9 +78,6 @@ impl Session {
         use RouteNetlinkMessage as Message;
         let mut index = |name: &str| self.index(&op.place, name);
         Ok(match &op.change {
-            Change::DeleteLink { name } => {
-                requests::deletion(requests::at(index(name)?, requests::target(&op.place)))
-            }
             Change::AddAddress { name, address } => {
                 RtnlRequest::add_address(index(name)?, *address)
             }
@@ -152,6 +156,27 @@ impl Session {
             self.remember(there, other, index);
         }
         Ok(())
+    }
+
+    /// Deletes a link without waiting until the kernel has freed it (`netdev_run_todo`), which takes much longer
+    /// than the deletion. Another thread sends the request and does that wait.
+    fn delete_link(&mut self, place: &Place, name: &str) -> Result<(), String> {
+        let index = self.index(place, name)?;
+        let request = requests::deletion(requests::at(index, requests::target(place)));
+        // A numbered namespace has no socket in which to look for the link.
+        if !matches!(place, Place::Numbered(_))
+            && let Ok(mut other) = Rtnl::open(&*self.netns(place)?)
+        {
+            let (early, (done, is_done)) = (request.clone(), channel());
+            background::try_spawn("delete-link", move || drop(done.send(other.change(&early))));
+            let rtnl = self.rtnl(place)?;
+            while is_done.recv_timeout(DELETION_POLL) == Err(RecvTimeoutError::Timeout)
+                && matches!(rtnl.link_at(index), Ok(Some(_)))
+            {}
+        }
+        // Waits for the kernel's lock, and so for the rest of the deletion. If the thread failed, this request
+        // deletes the link or returns the reason.
+        self.send(place, &[request])
     }
 
     /// Returns the index of the bridge that the settings name.
