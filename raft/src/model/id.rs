@@ -77,6 +77,11 @@ macro_rules! ids {
         pub struct $name(pub Id);
 
         impl $name {
+            /// Lowest id, for ranges of ordered keys.
+            pub const MIN: Self = Self::new([0; Id::LEN]);
+            /// Highest id, for ranges of ordered keys.
+            pub const MAX: Self = Self::new([0xff; Id::LEN]);
+
             /// Creates an id from random bytes or from a digest.
             pub const fn new(bytes: [u8; Id::LEN]) -> Self {
                 Self(Id::new(bytes))

@@ -65,8 +65,8 @@ pub(super) struct NetworkIndex {
 impl NetworkIndex {
     /// Returns the endpoints with an alias.
     pub(super) fn aliased(&self, alias: &str) -> impl Iterator<Item = &EndpointId> {
-        let first = (alias.to_owned(), FIRST_ENDPOINT);
-        let last = (alias.to_owned(), LAST_ENDPOINT);
+        let first = (alias.to_owned(), EndpointId::MIN);
+        let last = (alias.to_owned(), EndpointId::MAX);
         self.aliases.range(first..=last).map(|(_, id)| id)
     }
 }
@@ -153,14 +153,14 @@ impl StateIndex {
     /// Returns a node's endpoints, ordered by namespace.
     pub(super) fn on_node(&self, node: NodeId) -> impl Iterator<Item = EndpointId> + '_ {
         self.namespaces
-            .range((node, (0, 0), FIRST_ENDPOINT)..=(node, (u64::MAX, u64::MAX), LAST_ENDPOINT))
+            .range((node, (0, 0), EndpointId::MIN)..=(node, (u64::MAX, u64::MAX), EndpointId::MAX))
             .map(|(_, _, endpoint)| *endpoint)
     }
 
     /// Returns the endpoints of a service.
     pub(super) fn backends(&self, service: ServiceId) -> impl Iterator<Item = EndpointId> + '_ {
         self.backends
-            .range((service, FIRST_ENDPOINT)..=(service, LAST_ENDPOINT))
+            .range((service, EndpointId::MIN)..=(service, EndpointId::MAX))
             .map(|(_, endpoint)| *endpoint)
     }
 
@@ -173,7 +173,7 @@ impl StateIndex {
     ) -> impl Iterator<Item = &'a Arc<Endpoint>> {
         let namespace = (attachment.device, attachment.inode);
         self.namespaces
-            .range((node, namespace, FIRST_ENDPOINT)..=(node, namespace, LAST_ENDPOINT))
+            .range((node, namespace, EndpointId::MIN)..=(node, namespace, EndpointId::MAX))
             .filter_map(|(_, _, endpoint)| view.endpoints.get(endpoint))
             .filter(|endpoint| endpoint.attachment.boot_id == attachment.boot_id)
     }
@@ -381,9 +381,6 @@ impl StateIndex {
         }
     }
 }
-
-const FIRST_ENDPOINT: EndpointId = EndpointId::new([0; 10]);
-const LAST_ENDPOINT: EndpointId = EndpointId::new([0xff; 10]);
 
 /// Returns the routes that a subnet must not overlap: all except default routes.
 pub(super) fn routes_that_count(routes: &[IpNet]) -> impl Iterator<Item = IpNet> + '_ {

@@ -31,7 +31,6 @@ struct PrecedenceState {
     /// `None` at the end.
     precedence: Option<DnsPrecedence>,
     server: Weak<DnsServer>,
-    error: Option<String>,
     /// Key of the container.
     key: String,
     reports: PrecedenceReports,
@@ -68,7 +67,6 @@ impl PrecedenceWatch {
         let state = Arc::new(Mutex::new(PrecedenceState {
             precedence: Some(DnsPrecedence::new(netns.clone())),
             server: Arc::downgrade(server),
-            error: None,
             key: key.to_owned(),
             reports: reports.clone(),
         }));
@@ -86,7 +84,8 @@ impl PrecedenceWatch {
     /// Tries again after an error.
     pub(super) fn retry(&self) {
         let mut state = lock(&self.state);
-        if state.error.is_some() {
+        let has_failed = lock(&state.reports.0).errors.contains_key(&state.key);
+        if has_failed {
             state.update();
         }
     }
@@ -133,7 +132,7 @@ impl PrecedenceState {
         if changed {
             info!(needed, "precedence over the container's own DNS server");
         }
-        self.error = match needed {
+        let error = match needed {
             true => precedence.take().err().map(|error| {
                 format!("cannot take precedence over the container's own DNS server: {error}")
             }),
@@ -142,22 +141,21 @@ impl PrecedenceState {
                 None
             }
         };
-        self.report();
+        self.report(error);
     }
 
     /// Removes the precedence, which ends when it is dropped.
     fn end(&mut self) -> Option<DnsPrecedence> {
         let precedence = self.precedence.take()?;
-        self.error = None;
-        self.report();
+        self.report(None);
         Some(precedence)
     }
 
-    fn report(&self) {
+    fn report(&self, error: Option<String>) {
         let mut all = lock(&self.reports.0);
         all.errors.remove(&self.key);
         all.errors
-            .extend(self.error.clone().map(|error| (self.key.clone(), error)));
+            .extend(error.map(|error| (self.key.clone(), error)));
         all.permanent.remove(&self.key);
         let is_permanent = { self.precedence.as_ref() }.is_some_and(DnsPrecedence::is_permanent);
         all.permanent.extend(is_permanent.then(|| self.key.clone()));

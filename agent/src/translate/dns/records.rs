@@ -110,7 +110,7 @@ impl IndexedZone {
         }
         for name in names.difference(&self.of_services) {
             let hash = fnv1a(name.as_bytes());
-            let candidates = self.holders.range((hash, EndpointId::new([0; 10]))..);
+            let candidates = self.holders.range((hash, EndpointId::MIN)..);
             let candidates = candidates.map_while(|(other, id)| (*other == hash).then_some(*id));
             let mut rows = source.rows(candidates);
             rows.retain(|row| names_of(row).any(|other| other == name));

@@ -45,8 +45,6 @@ pub(crate) struct ServicesDirty {
     pub(crate) departed: BTreeSet<(Vip, IpAddr)>,
 }
 
-const FIRST_ENDPOINT: EndpointId = EndpointId::new([0; 10]);
-const LAST_ENDPOINT: EndpointId = EndpointId::new([0xff; 10]);
 const FIRST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const LAST_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::from_bits(u128::MAX));
 const FIRST_PLACE: NamespaceIdentity = NamespaceIdentity {
@@ -166,7 +164,7 @@ impl ServiceIndex {
     pub(super) fn members_on(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
         let range = self
             .members_on
-            .range((node, FIRST_ENDPOINT)..=(node, LAST_ENDPOINT));
+            .range((node, EndpointId::MIN)..=(node, EndpointId::MAX));
         range.filter_map(|(_, id)| self.rows.get(id).map(AsRef::as_ref))
     }
 
@@ -174,14 +172,14 @@ impl ServiceIndex {
     pub(super) fn waiting_on(&self, node: NodeId) -> impl Iterator<Item = EndpointId> {
         let range = self
             .waiting
-            .range((node, FIRST_ENDPOINT)..=(node, LAST_ENDPOINT));
+            .range((node, EndpointId::MIN)..=(node, EndpointId::MAX));
         range.map(|(_, endpoint)| *endpoint)
     }
 
     /// Returns the containers of a node.
     pub(crate) fn places_on(&self, node: NodeId) -> BTreeSet<NamespaceIdentity> {
-        let first = (node, FIRST_PLACE, FIRST_ENDPOINT);
-        let last = (node, LAST_PLACE, LAST_ENDPOINT);
+        let first = (node, FIRST_PLACE, EndpointId::MIN);
+        let last = (node, LAST_PLACE, EndpointId::MAX);
         let range = self.at_place.range(first..=last);
         range.map(|((_, place, _), _)| *place).collect()
     }
@@ -192,8 +190,8 @@ impl ServiceIndex {
         node: NodeId,
         network: NetworkId,
     ) -> BTreeSet<NamespaceIdentity> {
-        let first = (network, node, FIRST_ENDPOINT);
-        let last = (network, node, LAST_ENDPOINT);
+        let first = (network, node, EndpointId::MIN);
+        let last = (network, node, EndpointId::MAX);
         let endpoints = self.on_network.range(first..=last);
         endpoints
             .filter_map(|(_, _, id)| Some(identity(&self.rows.get(id)?.attachment)))
@@ -205,15 +203,15 @@ impl ServiceIndex {
         &self,
         (node, netns): ContainerKey,
     ) -> impl Iterator<Item = &Endpoint> {
-        let first = (node, netns, FIRST_ENDPOINT);
-        let last = (node, netns, LAST_ENDPOINT);
+        let first = (node, netns, EndpointId::MIN);
+        let last = (node, netns, EndpointId::MAX);
         self.at_place.range(first..=last).map(|(_, row)| &**row)
     }
 
     /// Returns the endpoints of a node.
     pub(crate) fn endpoints_on(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
-        let first = (node, FIRST_PLACE, FIRST_ENDPOINT);
-        let last = (node, LAST_PLACE, LAST_ENDPOINT);
+        let first = (node, FIRST_PLACE, EndpointId::MIN);
+        let last = (node, LAST_PLACE, EndpointId::MAX);
         self.at_place.range(first..=last).map(|(_, row)| &**row)
     }
 

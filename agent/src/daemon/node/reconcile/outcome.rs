@@ -18,23 +18,24 @@ pub(super) const RETRY: (Duration, Duration) = (Duration::from_millis(200), Dura
 /// Time between full reconciliations, as a multiple of their duration: they use at most 1 % of a processor.
 const PAUSE_PER_WORK: u32 = 100;
 
-/// Returns the time of the next full reconciliation. Notifications report most changes earlier. An interval
-/// below the default is exact.
+/// Returns the pause that a comparison of this duration requires. There is none with an interval below the
+/// default, which is exact.
+fn pause_after(resync: Duration, work: Duration) -> Option<Duration> {
+    (resync >= DEFAULT_RESYNC).then(|| work * PAUSE_PER_WORK)
+}
+
+/// Returns the time of the next full reconciliation. Notifications report most changes earlier.
 pub(super) fn next_full(resync: Duration, started: Instant, ended: Instant) -> Instant {
-    let pause = match resync < DEFAULT_RESYNC {
-        true => resync,
-        false => resync.max(ended.duration_since(started) * PAUSE_PER_WORK),
-    };
-    ended + pause
+    let pause = pause_after(resync, ended.duration_since(started));
+    ended + resync.max(pause.unwrap_or_default())
 }
 
 impl Reconciler {
     /// Limits comparisons after weft's own changes to the same share of a processor as full reconciliations.
     pub(super) fn pace_drift(&mut self, started: Instant, next: &KernelState) {
         let only_compared = next.ops == self.state.borrow().ops;
-        if only_compared && self.resync >= DEFAULT_RESYNC {
-            self.drift
-                .pace(Instant::now() + started.elapsed() * PAUSE_PER_WORK);
+        if only_compared && let Some(pause) = pause_after(self.resync, started.elapsed()) {
+            self.drift.pace(Instant::now() + pause);
         }
     }
 
