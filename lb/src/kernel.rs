@@ -155,8 +155,8 @@ impl Balancer {
     ///
     /// # Errors
     /// [`BalancerError`], for example if another process owns the table.
-    pub fn remove(mut self) -> Result<(), BalancerError> {
-        Ok(self.table.remove()?)
+    pub fn remove(self) -> Result<(), BalancerError> {
+        Ok(self.table.discard()?)
     }
 
     /// Retries without flow timeouts, table owner or persistence on kernels that do not support them.

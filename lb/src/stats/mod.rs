@@ -141,7 +141,7 @@ impl Stats {
     ///
     /// # Errors
     /// [`StatsError`], for example when another process owns the table.
-    pub fn remove(mut self) -> Result<(), StatsError> {
-        Ok(self.table.remove()?)
+    pub fn remove(self) -> Result<(), StatsError> {
+        Ok(self.table.discard()?)
     }
 }

@@ -291,6 +291,16 @@ impl OwnedTable {
         batch.delete_table(&self.name);
         self.commit(batch)
     }
+
+    /// Removes the table, and closes the socket without waiting until the kernel has freed the table.
+    ///
+    /// # Errors
+    /// As [`remove`](Self::remove).
+    pub fn discard(mut self) -> Result<(), TableError> {
+        self.remove()?;
+        crate::close_later(self);
+        Ok(())
+    }
 }
 
 impl TableError {
