@@ -82,7 +82,7 @@ fn answers(site: &ContainerZones) {
     for (query_type, name, rtype) in [
         ("A", "w500", 1),
         ("A, name with network", "w500.web", 1),
-        ("A, unknown name", "nobody.web", 1),
+        ("SRV, unknown port", "_81._tcp.w500.web", 33),
         ("PTR", "5.1.0.10.in-addr.arpa", 12),
         ("SRV, 3 targets", "_80._tcp.shop.web", 33),
     ] {
