@@ -15,6 +15,7 @@ use super::client::Client;
 use super::socket::ApiSocket;
 use super::types::*;
 use super::{ApiBackend, ApiFuture, EventStream, WaitFor, server};
+use crate::translate::services::testing::PORT;
 
 /// See the module documentation.
 #[derive(Default)]
@@ -345,14 +346,8 @@ pub(crate) fn a_service() -> Service {
             vip6: None,
         }],
         ports: vec![Port {
-            published: 8080,
-            target: 80,
-            protocol: Protocol::Tcp,
-            mode: PublishMode::Ingress,
-            ip: None,
-            source: SourceMode::Preserve,
             allow_from: vec!["192.0.2.0/24".parse().unwrap()],
-            force: false,
+            ..Port::from(&PORT)
         }],
         mode: EndpointMode::Vip,
         scheduler: Scheduler::LeastConnections,

@@ -1,15 +1,11 @@
 use super::*;
+use crate::translate::services::testing::PORT;
 
 fn port(published: u16, target: u16) -> Port {
     Port {
         published,
         target,
-        protocol: Protocol::Tcp,
-        mode: PublishMode::Ingress,
-        ip: None,
-        source: SourceMode::Preserve,
-        allow_from: Vec::new(),
-        force: false,
+        ..Port::from(&PORT)
     }
 }
 
