@@ -90,7 +90,7 @@ impl Reconciler for Network<'_> {
             NetworkStep::Accept(new) => sources::change(self.filter(session)?, new, &none),
             NetworkStep::Reject(old) => {
                 let changed = sources::change(self.filter(session)?, &none, old);
-                // The kernel frees deleted elements when the socket closes. The table has no owner.
+                // Closing waits until the kernel has freed the elements. The socket owns no table.
                 weft_netns::close_later(self.filter.take());
                 changed
             }
