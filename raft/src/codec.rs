@@ -30,8 +30,9 @@ use thiserror::Error;
 pub const OLDEST_VERSION: u16 = 7;
 /// Newest version that this agent reads and writes. 8: managers that are locked at start. 9: the
 /// permissions of workers, and host ports that services may not take. 10: networks that are not attachable.
-/// 11: changes of endpoints other than their weight, and endpoints of Docker.
-pub const NEWEST_VERSION: u16 = 11;
+/// 11: changes of endpoints other than their weight, and endpoints of Docker. 12: names with `_`, dots and upper
+/// case, and replicas on workers.
+pub const NEWEST_VERSION: u16 = 12;
 
 /// Version limit set by [`speak_at_most`].
 static NEWEST: AtomicU16 = AtomicU16::new(NEWEST_VERSION);
