@@ -1,9 +1,8 @@
 //! Validates the format of names, independent of the cluster.
 
-use weft_raft::state::limits::NODE_NAME_BYTES;
+use weft_raft::model::name::{ALIAS_FORM, NAME_FORM, is_alias, is_name, is_plain};
+use weft_raft::state::limits::{DNS_LABEL_BYTES, NODE_NAME_BYTES};
 
-/// Maximum length of a DNS label (RFC 1035 section 2.3.4).
-const MAX_LABEL: usize = 63;
 /// `IFNAMSIZ` without the terminating zero byte.
 const MAX_IFNAME: usize = 15;
 
@@ -27,9 +26,17 @@ pub fn check_network(name: &str) -> Result<(), String> {
     check("a network name", name)
 }
 
-/// Checks the name of an endpoint, or an additional name.
+/// Checks the name of an endpoint.
 pub fn check_endpoint(name: &str) -> Result<(), String> {
     check("an endpoint name", name)
+}
+
+/// Checks an additional name of an endpoint.
+pub fn check_alias(alias: &str) -> Result<(), String> {
+    if is_alias(alias) {
+        return Ok(());
+    }
+    Err(format!("`{alias}` is not an alias; use {ALIAS_FORM}"))
 }
 
 /// Checks the name of a service.
@@ -39,7 +46,12 @@ pub fn check_service(name: &str) -> Result<(), String> {
 
 /// Checks the name of a lab.
 pub fn check_lab(name: &str) -> Result<(), String> {
-    check("a lab name", name)
+    if is_plain(name) {
+        return Ok(());
+    }
+    Err(format!(
+        "`{name}` is not a lab name; use 1 to 63 of a-z, 0-9 and -, not beginning or ending with -"
+    ))
 }
 
 /// Checks the name of an interface.
@@ -57,35 +69,32 @@ pub fn check_ifname(name: &str) -> Result<(), String> {
     }
 }
 
-/// Converts a name that a container runtime accepts into a DNS label: lower case, with - for other characters.
-/// `None` if nothing is left.
+/// Converts a name into the form that every protocol version accepts: lower case, with - for other characters
+/// than letters and digits. `None` if nothing is left.
 pub fn to_label(name: &str) -> Option<String> {
-    let allowed = |c: char| match c.to_ascii_lowercase() {
-        c @ ('a'..='z' | '0'..='9') => c,
-        _ => '-',
-    };
-    let label: String = name.chars().map(allowed).collect();
-    let label = label.trim_start_matches('-');
-    let label = label[..label.len().min(MAX_LABEL)].trim_end_matches('-');
-    (!label.is_empty()).then(|| label.to_owned())
+    to_name(&name.to_ascii_lowercase().replace('_', "-"))
+}
+
+/// Returns the text if it is a valid endpoint name, and otherwise the nearest valid one, with - for invalid
+/// characters. `None` if nothing is left.
+pub fn to_name(text: &str) -> Option<String> {
+    let name = text.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
+    let name = name.trim_start_matches('-');
+    let name = name[..name.len().min(DNS_LABEL_BYTES)].trim_end_matches('-');
+    (!name.is_empty()).then(|| name.to_owned())
+}
+
+/// Returns the text without a final dot if that is a valid alias, and otherwise the nearest valid endpoint name.
+pub fn to_alias(text: &str) -> Option<String> {
+    let alias = Some(text.strip_suffix('.').unwrap_or(text)).filter(|alias| is_alias(alias));
+    alias.map(str::to_owned).or_else(|| to_name(text))
 }
 
 fn check(what: &str, name: &str) -> Result<(), String> {
-    let edge = |byte: Option<&u8>| byte.is_some_and(|b| *b != b'-');
-    let bytes = name.as_bytes();
-    if bytes.len() <= MAX_LABEL
-        && bytes
-            .iter()
-            .all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-        && edge(bytes.first())
-        && edge(bytes.last())
-    {
-        Ok(())
-    } else {
-        Err(format!(
-            "`{name}` is not {what}; use 1 to 63 of a-z, 0-9 and -, not beginning or ending with -"
-        ))
+    if is_name(name) {
+        return Ok(());
     }
+    Err(format!("`{name}` is not {what}; use {NAME_FORM}"))
 }
 
 #[cfg(test)]
@@ -93,23 +102,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_is_a_dns_label() {
-        for name in ["a", "web", "web-1", "0", &"x".repeat(63)] {
-            assert_eq!(check_network(name), Ok(()), "{name}");
-        }
-        for name in [
-            "",
-            "-a",
-            "a-",
-            "A",
-            "a.b",
-            "a_b",
-            "a b",
-            "ä",
-            &"x".repeat(64),
+    fn only_aliases_have_dots() {
+        assert_eq!(check_network("My_Net"), Ok(()));
+        assert_eq!(check_alias("db.Shop_1.example"), Ok(()));
+        assert!(check_endpoint("db.example").is_err());
+        assert!(check_alias("db..example").is_err());
+        assert!(check_lab("My_Lab").is_err());
+    }
+
+    #[test]
+    fn valid_name_keeps_its_spelling() {
+        for (text, name, alias) in [
+            ("Shop_db", "Shop_db", "Shop_db"),
+            ("shop_Web.1", "shop_Web-1", "shop_Web.1"),
+            ("db.example.", "db-example", "db.example"),
+            ("-a b", "a-b", "a-b"),
+            (&"X".repeat(70), &"X".repeat(63), &"X".repeat(63)),
         ] {
-            assert!(check_network(name).is_err(), "{name}");
+            assert_eq!(to_name(text).as_deref(), Some(name), "{text}");
+            assert_eq!(to_alias(text).as_deref(), Some(alias), "{text}");
         }
+        assert_eq!((to_name(".-."), to_alias("..")), (None, None));
     }
 
     #[test]

@@ -3,6 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use weft_raft::model::name::is_plain;
+use weft_raft::state::WRITTEN_NAMES;
+
 use crate::api::client::Client;
 use crate::api::types::{AttachRequest, Endpoint, EndpointsQuery, ErrorCode};
 use crate::exit::CliError;
@@ -23,8 +26,9 @@ pub(crate) struct ContainerInterface {
     pub(crate) ifname: String,
 }
 
-/// Attaches a container's interface to `network`, under `name` or a similar free name. Runtimes repeat failed
-/// requests without removing the endpoint first, so an earlier endpoint of the interface is replaced.
+/// Attaches a container's interface to `network`, under `name` or a similar free name; `name` is an alias then.
+/// Runtimes repeat failed requests without removing the endpoint first, so an earlier endpoint of the interface is
+/// replaced.
 pub(crate) async fn attach(
     client: &Client,
     interface: &ContainerInterface,
@@ -33,21 +37,29 @@ pub(crate) async fn attach(
     mut request: AttachRequest,
 ) -> Result<Endpoint, CliError> {
     network.clone_into(&mut request.network);
-    request.name = Some(name.to_owned());
     request.ifname = Some(interface.ifname.clone());
     let container = interface.container.clone();
     request.labels.insert(CONTAINER.to_owned(), container);
-    request.aliases.retain(|alias| alias != name);
+    let mut names = vec![name.to_owned()];
+    names.append(&mut request.aliases);
+    let mut convert: fn(&str) -> Option<String> = name::to_name;
+    // The container must also start while the cluster is being upgraded.
+    if !names.iter().all(|name| is_plain(name)) && !accepts_written_names(client).await? {
+        convert = name::to_label;
+        names = names.iter().filter_map(|name| convert(name)).collect();
+    }
+    request.name = convert(name).or_else(|| convert(&name_of_container(&interface.container)?));
+    let name = request.name.clone().unwrap_or_default();
+    request.aliases = other_names(&names, &name);
     let mut result = client.attach(&request).await;
     if !is_conflict(&result) {
         return result;
     }
     detach(client, interface).await?;
     let node = client.node("self").await?.name;
-    for candidate in similar_names(name, &node, &interface.container) {
-        if candidate != name && !request.aliases.iter().any(|alias| alias == name) {
-            request.aliases.push(name.to_owned());
-        }
+    let candidates = similar_names(&name, &node, &interface.container);
+    for candidate in candidates.iter().filter_map(|name| convert(name)) {
+        request.aliases = other_names(&names, &candidate);
         request.name = Some(candidate.clone());
         result = client.attach(&request).await;
         // Services that are created with an endpoint have its name.
@@ -61,6 +73,19 @@ pub(crate) async fn attach(
         }
     }
     result
+}
+
+/// Whether all nodes support names with `_`, dots and upper case.
+async fn accepts_written_names(client: &Client) -> Result<bool, CliError> {
+    let nodes = client.nodes().await?;
+    Ok(nodes.iter().all(|node| node.protocol >= WRITTEN_NAMES))
+}
+
+/// Returns each of a container's names once, except the name of its endpoint.
+fn other_names(names: &[String], endpoint: &str) -> Vec<String> {
+    let mut seen = BTreeSet::from([endpoint.to_ascii_lowercase()]);
+    let others = { names.iter() }.filter(|name| seen.insert(name.to_ascii_lowercase()));
+    others.cloned().collect()
 }
 
 /// Returns the endpoints of a container's interface on this node: one, or none if it is not attached.
@@ -103,16 +128,16 @@ pub(crate) fn name_of_container(id: &str) -> Option<String> {
     if random.len() == 64 && random.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return name::to_label(&random[..SHORT_ID]);
     }
-    name::to_label(id)
+    name::to_name(id)
 }
 
-/// Converts additional names of a container into DNS labels.
+/// Converts additional names of a container into aliases.
 pub(crate) fn aliases(names: &[String]) -> Vec<String> {
-    let labels: BTreeSet<String> = names
+    let aliases: BTreeSet<String> = names
         .iter()
-        .filter_map(|name| name::to_label(name))
+        .filter_map(|name| name::to_alias(name))
         .collect();
-    labels.into_iter().collect()
+    aliases.into_iter().collect()
 }
 
 /// Returns names for a container in order of preference: runtimes give equal names on different hosts, but
@@ -122,7 +147,7 @@ pub(crate) fn similar_names(name: &str, node: &str, container: &str) -> Vec<Stri
         let suffix = suffix?;
         let room = 62_usize.saturating_sub(suffix.len());
         let name = name[..name.len().min(room)].trim_end_matches('-');
-        name::to_label(&format!("{name}-{suffix}"))
+        name::to_name(&format!("{name}-{suffix}"))
     };
     let others = [
         with(name::to_label(node)),
@@ -148,10 +173,16 @@ mod tests {
             (random.as_str(), "0220104b895f"),
             (&format!("default-{random}"), "0220104b895f"),
             ("default-k1", "default-k1"),
-            ("8F3C_a", "8f3c-a"),
+            ("8F3C_a", "8F3C_a"),
         ] {
             assert_eq!(name_of_container(id).as_deref(), Some(name), "{id}");
         }
+    }
+
+    #[test]
+    fn alias_differs_from_other_names() {
+        let names = ["my.app", "Web", "web", "MY-app"].map(str::to_owned);
+        assert_eq!(other_names(&names, "my-app"), ["my.app", "Web"]);
     }
 
     #[test]
@@ -160,6 +191,7 @@ mod tests {
             similar_names("web", "H2.example", "k1"),
             ["web", "web-h2-example", "web-k1"]
         );
+        assert_eq!(similar_names("Shop_db", "h2", "k1")[1], "Shop_db-h2");
         let long = "x".repeat(63);
         for name in similar_names(&long, &"n".repeat(64), "k1") {
             assert_eq!(name::check_endpoint(&name), Ok(()));

@@ -14,13 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, OLDEST_VERSION, since};
 use crate::identity::CaDigest;
+use crate::model::name::{is_alias, is_name, is_plain};
 use crate::model::{
     Affinity, Attachment, Availability, BackendState, Cluster, Driver, Endpoint, EndpointId,
     EndpointKind, EndpointMode, HealthCheck, Labels, Listener, MacAddr, Network, NetworkId,
     NetworkSettings, NetworkSettingsChange, Node, NodeCertificate, NodeId, NodeStatus, Notice,
     PublishedPort, Revision, Role, Route, Scheduler, Service, ServiceId, Vni,
 };
-use crate::state::{ADDRESS_RANGES, HOST_PORTS};
+use crate::state::{ADDRESS_RANGES, HOST_PORTS, WRITTEN_NAMES};
 
 /// Idempotent command. If `request` was applied before, the state machine returns the first outcome and
 /// changes nothing, so a client that lost the response can retry.
@@ -151,6 +152,32 @@ pub enum Command {
 impl Command {
     /// Returns the protocol version that introduced the command, see [`Cluster::protocol`].
     pub fn protocol(&self) -> u16 {
+        if self.has_written_names() {
+            return self.protocol_of_fields().max(WRITTEN_NAMES);
+        }
+        self.protocol_of_fields()
+    }
+
+    /// Whether the command assigns a name or alias that is invalid before [`WRITTEN_NAMES`].
+    fn has_written_names(&self) -> bool {
+        let name = |text: &String| is_name(text) && !is_plain(text);
+        let alias = |text: &String| is_alias(text) && !is_plain(text);
+        match self {
+            Self::CreateNetwork(spec) => name(&spec.name),
+            Self::CreateService(spec) => name(&spec.name),
+            Self::CreateEndpoint(spec) => {
+                name(&spec.name)
+                    || spec.aliases.iter().any(alias)
+                    || spec.new_service.iter().any(|service| name(&service.name))
+            }
+            Self::UpdateEndpoint { change, .. } => {
+                change.name.iter().any(name) || change.aliases_add.iter().any(alias)
+            }
+            _ => false,
+        }
+    }
+
+    fn protocol_of_fields(&self) -> u16 {
         let forced = |ports: &[PublishedPort]| ports.iter().any(|port| port.force);
         let needs_host_ports = match self {
             Self::SetUnlockKey(_) => return 8,

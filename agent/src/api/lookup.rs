@@ -1,5 +1,5 @@
 //! Finds objects by id, name or id prefix. A name takes precedence over an id prefix, because users choose
-//! names but not ids.
+//! names but not ids. Names are compared without case.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ pub const MIN_PREFIX: usize = 4;
 /// Maximum number of candidates in an error message.
 const MAX_CANDIDATES: usize = 5;
 
-/// Finds a node; names are case-insensitive like host names. `self` means `this` unless a node has that name.
+/// Finds a node. `self` means `this` unless a node has that name.
 pub fn node<'a>(
     view: &'a View,
     this: Option<NodeId>,
@@ -45,7 +45,7 @@ pub fn network<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Network>, Api
     let found = view
         .networks
         .values()
-        .find(|network| network.name == wanted);
+        .find(|network| network.name.eq_ignore_ascii_case(wanted));
     if let Some(network) = found {
         return Ok(network);
     }
@@ -64,7 +64,7 @@ pub fn service<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Service>, Api
     let found = view
         .services
         .values()
-        .find(|service| service.name == wanted);
+        .find(|service| service.name.eq_ignore_ascii_case(wanted));
     if let Some(service) = found {
         return Ok(service);
     }
@@ -95,13 +95,16 @@ pub fn endpoint<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Endpoint>, A
         return view
             .endpoints
             .values()
-            .find(|endpoint| endpoint.name == name && network_of(view, endpoint) == network)
+            .find(|endpoint| {
+                endpoint.name.eq_ignore_ascii_case(name)
+                    && network_of(view, endpoint).eq_ignore_ascii_case(network)
+            })
             .ok_or_else(absent);
     }
     let named: Vec<_> = view
         .endpoints
         .values()
-        .filter(|endpoint| endpoint.name == wanted)
+        .filter(|endpoint| endpoint.name.eq_ignore_ascii_case(wanted))
         .collect();
     match named.as_slice() {
         [] => by_prefix(

@@ -35,7 +35,7 @@ pub(super) fn attach_request(
     let runtime = call.config.runtime();
     let named = NAMES
         .iter()
-        .find_map(|key| name::to_label(call.args.get(*key)?));
+        .find_map(|key| name::to_alias(call.args.get(*key)?));
     let named = named.or_else(|| runtime::name_of_container(&interface.container));
     let named = named.ok_or_else(|| {
         let message = format!(

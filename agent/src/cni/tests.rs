@@ -68,11 +68,11 @@ fn podman_options_are_converted() {
         "runtimeConfig": {"aliases": {"app": ["My_db", "db"], "other": ["x"]}}});
     let args = "IgnoreUnknown=1;K8S_POD_NAME=shop_db;IP=10.0.1.9;MAC=02:00:00:00:00:77";
     let (name, found) = request(args, &config).unwrap();
-    assert_eq!(name, "shop-db");
+    assert_eq!(name, "shop_db");
     assert_eq!(found.network, "app");
     assert_eq!(found.ip, Some("10.0.1.9".parse().unwrap()));
     assert_eq!(found.mac.unwrap().to_string(), "02:00:00:00:00:77");
-    assert_eq!(found.aliases, ["db", "my-db"]);
+    assert_eq!(found.aliases, ["My_db", "db"]);
 
     // Capabilities take precedence over arguments.
     config["runtimeConfig"] =

@@ -109,7 +109,7 @@ pub(super) fn attach_request(
     input: &SetupInput,
     netns: &Path,
 ) -> Result<(String, AttachRequest), CliError> {
-    let named = name::to_label(&input.container_name);
+    let named = name::to_alias(&input.container_name);
     let named = named.or_else(|| runtime::name_of_container(&input.container_id));
     let named = named.ok_or_else(|| CliError::failed("the container has neither name nor id"))?;
     let wanted = &input.network_options;

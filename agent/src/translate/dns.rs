@@ -18,6 +18,7 @@ pub(crate) use self::current::{ContainerDns, container_key};
 use super::services::{LocalNode, weight};
 use super::{EndpointIndex, netns};
 use crate::dataplane::dns::PlaceSpec;
+use crate::name::{to_label, to_name};
 
 /// Returns the networks whose whole zones may be affected by a change to `before`.
 fn affected_networks(before: &View, index: &EndpointIndex, change: &Change) -> Vec<NetworkId> {
@@ -46,7 +47,7 @@ fn places<'a>(
     here: LocalNode<'_>,
 ) -> BTreeMap<NamespaceIdentity, PlaceSpec> {
     let mut places: BTreeMap<NamespaceIdentity, PlaceSpec> = BTreeMap::new();
-    let mut zones: BTreeMap<NamespaceIdentity, BTreeSet<(&str, NetworkId)>> = BTreeMap::new();
+    let mut zones: BTreeMap<NamespaceIdentity, Vec<&Network>> = BTreeMap::new();
     let own = |row: &&Endpoint| row.node == here.node && row.attachment.boot_id == here.boot_id;
     for row in rows.filter(own) {
         let Some(network) = view.networks.get(&row.network).filter(|row| !row.ingress) else {
@@ -59,16 +60,17 @@ fn places<'a>(
         if place == here.host {
             continue;
         }
-        let on = zones.entry(place).or_default();
-        on.insert((&network.name, network.id));
+        zones.entry(place).or_default().push(network);
         let place = places.entry(place).or_default();
         place.netns.insert(netns(&row.attachment));
         // One network with external connectivity is enough for external DNS.
         place.forwards |= !network.settings.internal;
     }
-    for (place, on) in zones {
+    for (place, mut on) in zones {
         // If several networks have a name, the first network's meaning applies.
-        let ids = on.into_iter().map(|(_, id)| id.to_string());
+        on.sort_by(|one, other| one.search_order(other));
+        on.dedup_by_key(|network| network.id);
+        let ids = on.into_iter().map(|network| network.id.to_string());
         places.entry(place).or_default().zones = ids.collect();
     }
     places
@@ -82,13 +84,13 @@ fn zone(view: &View, index: &EndpointIndex, network: &Network, local: NodeId) ->
         .iter()
         .filter(|_| !network.driver.is_shared());
     let mut zone = Zone {
-        name: network.name.clone(),
+        name: network.name.to_ascii_lowercase(),
         subnets: subnets.map(|one| one.cidr).collect(),
         ..Zone::default()
     };
     let rows = index.endpoints(network.id);
     let rows = rows.filter(|row| is_listed(network, row, local));
-    let mut holders: BTreeMap<&String, Vec<&Endpoint>> = BTreeMap::new();
+    let mut holders: BTreeMap<String, Vec<&Endpoint>> = BTreeMap::new();
     let mut members: BTreeMap<ServiceId, Vec<&Endpoint>> = BTreeMap::new();
     for row in rows {
         for name in names_of(row).collect::<BTreeSet<_>>() {
@@ -102,7 +104,7 @@ fn zone(view: &View, index: &EndpointIndex, network: &Network, local: NodeId) ->
         }
     }
     for (name, rows) in holders {
-        set_name(view, name, &rows, &mut zone);
+        set_name(view, &name, &rows, &mut zone);
     }
     for row in view.services.values() {
         let members = members.remove(&row.id).unwrap_or_default();
@@ -117,24 +119,65 @@ fn is_listed(network: &Network, row: &Endpoint, local: NodeId) -> bool {
     (!network.driver.is_local() || row.node == local) && !row.attachment.is_reserved()
 }
 
-/// Returns the name and aliases of an endpoint.
-fn names_of(row: &Endpoint) -> impl Iterator<Item = &String> {
-    row.aliases.iter().chain([&row.name])
+/// Returns the name and aliases of an endpoint, in lower case.
+fn names_of(row: &Endpoint) -> impl Iterator<Item = String> {
+    let names = row.aliases.iter().chain([&row.name]);
+    names.map(|name| name.to_ascii_lowercase())
 }
 
 /// Sets the record of a name that these endpoints have, or removes it if there are none. Endpoints on a node that is
 /// down have no address. An endpoint that is not a ready backend of its service resolves only by its own name.
 fn set_name(view: &View, name: &String, rows: &[&Endpoint], zone: &mut Zone) {
+    set_converted(name, !rows.is_empty(), zone);
+    let records = if name.contains('.') {
+        &mut zone.dotted
+    } else {
+        &mut zone.names
+    };
     if rows.is_empty() {
-        return zone.names.remove(name);
+        return records.remove(name);
     }
+    let has_owner = rows.iter().any(|row| !is_substitute(row, name));
     let resolves = |row: &&&Endpoint| {
         let node = view.nodes.get(&row.node);
+        let is_own = row.name.eq_ignore_ascii_case(name);
         node.is_some_and(|node| node.status != NodeStatus::Down)
-            && (row.name == *name || row.service.is_none() || share(view, row).is_some())
+            && (is_own || row.service.is_none() || share(view, row).is_some())
+            && !(has_owner && is_substitute(row, name))
     };
     let addresses = rows.iter().filter(resolves).flat_map(|row| row.addresses());
-    zone.names.insert(name.clone(), addresses.collect());
+    records.insert(name.clone(), addresses.collect());
+}
+
+/// Whether an endpoint has this name only because its container's is not a valid one: `my-app` for `my.app`, which
+/// is an alias then. Such a name yields to a container that is really called so.
+fn is_substitute(row: &Endpoint, name: &str) -> bool {
+    let leads_to_it = |alias: &String| {
+        !alias.eq_ignore_ascii_case(name)
+            && to_name(alias).is_some_and(|nearest| nearest.eq_ignore_ascii_case(name))
+    };
+    row.name.eq_ignore_ascii_case(name) && row.aliases.iter().any(leads_to_it)
+}
+
+/// Adds or removes the spelling that release 0.2.0 gave to a name, so that clients that use it keep working.
+fn set_converted(name: &str, exists: bool, zone: &mut Zone) {
+    let Some(label) = to_label(name).filter(|label| label != name) else {
+        return;
+    };
+    let mut originals = zone.converted.get(&label).cloned().unwrap_or_default();
+    match (
+        originals.binary_search_by(|one| one.as_str().cmp(name)),
+        exists,
+    ) {
+        (Err(at), true) => originals.insert(at, name.to_owned()),
+        (Ok(at), false) => drop(originals.remove(at)),
+        _ => return,
+    }
+    if originals.is_empty() {
+        zone.converted.remove(&label);
+    } else {
+        zone.converted.insert(label, originals);
+    }
 }
 
 /// Adds a service's name, the `tasks` name of all its endpoints, and its SRV records.
@@ -146,7 +189,8 @@ fn service(view: &View, network: &Network, row: &Service, members: &[&Endpoint],
         .iter()
         .filter_map(|member| Some((*member, share(view, member)?)))
         .collect();
-    let tasks = format!("tasks.{}", row.name);
+    let own = row.name.to_ascii_lowercase();
+    let tasks = format!("tasks.{own}");
     let all = ready.iter().flat_map(|(member, _)| member.addresses());
     let all: Vec<IpAddr> = all.collect();
     let vips = on.vips().filter(|_| row.mode == EndpointMode::Vip);
@@ -155,7 +199,7 @@ fn service(view: &View, network: &Network, row: &Service, members: &[&Endpoint],
         let target = |(member, weight): &(&Endpoint, u16)| SrvTarget {
             port,
             weight: *weight,
-            name: member.name.clone(),
+            name: member.name.to_ascii_lowercase(),
         };
         ready.iter().map(target).collect()
     };
@@ -165,11 +209,11 @@ fn service(view: &View, network: &Network, row: &Service, members: &[&Endpoint],
             false => vec![SrvTarget {
                 port: port.target,
                 weight: 0,
-                name: row.name.clone(),
+                name: own.clone(),
             }],
             true => targets(port.target),
         };
-        let name = format!("{label}.{}", row.name);
+        let name = format!("{label}.{own}");
         zone.services.insert(name, of_service);
         let name = format!("{label}.{tasks}");
         zone.services.insert(name, targets(port.target));
@@ -179,7 +223,8 @@ fn service(view: &View, network: &Network, row: &Service, members: &[&Endpoint],
     }
     let of_service = if vips.is_empty() { all.clone() } else { vips };
     // Services take precedence over endpoints with the same name.
-    zone.names.insert(row.name.clone(), of_service);
+    set_converted(&own, true, zone);
+    zone.names.insert(own, of_service);
     zone.names.insert(tasks, all);
 }
 

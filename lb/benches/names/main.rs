@@ -67,6 +67,7 @@ fn site() -> ContainerZones {
             .map(|n| (IpAddr::from(address(n)), name(n)))
             .collect(),
         services: Records::from_iter([("_80._tcp.shop".to_owned(), (1..=3).map(target).collect())]),
+        ..Zone::default()
     };
     ContainerZones {
         zones: vec![Arc::new(zone)],

@@ -10,6 +10,8 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod aliases;
+
 /// Processes a packet with a response buffer that contains old data.
 fn resolve(
     site: &ContainerZones,
@@ -53,6 +55,7 @@ fn zone(name: &str, network: u8) -> Zone {
             "_80._tcp.list".to_owned(),
             vec![target("one", 1), target("two", 2)],
         )]),
+        ..Zone::default()
     }
 }
 

@@ -23,6 +23,13 @@ pub struct Zone {
     pub subnets: Vec<IpNet>,
     /// Unique addresses of each name. A name without addresses exists as well.
     pub names: Records<String, Vec<IpAddr>>,
+    /// Like `names`, for aliases with dots. They never hide another name of the container's networks.
+    #[serde(default)]
+    pub dotted: Records<String, Vec<IpAddr>>,
+    /// Substitute spellings, each with the sorted names and aliases that it stands for. The first one answers,
+    /// unless a network of the container has a name with this spelling.
+    #[serde(default)]
+    pub converted: Records<String, Vec<String>>,
     /// Name of each address.
     pub reverse: Records<IpAddr, String>,
     /// Targets of SRV records, by `_port._protocol.name` (RFC 2782).
@@ -79,43 +86,68 @@ pub(super) struct NameRecords<'a> {
     pub(super) is_network: bool,
 }
 
+/// Looks up one kind of name in a zone.
+type ZoneLookup = for<'a> fn(&'a Zone, &str) -> Option<NameRecords<'a>>;
+
 impl ContainerZones {
     /// Looks up a name, given in lower case and without the final dot.
     pub(super) fn meaning(&self, name: &str) -> LookupResult<'_> {
-        if let Some(known) = self.zones.iter().find_map(|zone| zone.get(name)) {
+        if let Some(known) = self.find(name) {
             return LookupResult::Known(known);
         }
         if let Some(address) = reverse_address(name) {
             return self.owner(address);
         }
-        if self.zones.iter().any(|zone| zone.name == name) {
-            return LookupResult::Known(NameRecords {
-                is_network: true,
-                ..NameRecords::default()
-            });
-        }
-        // A name below a network's may also be external: `dev` is a top-level domain as well as a popular
-        // name for a network.
-        let mut inner = name;
-        if let Some((first, last)) = name.rsplit_once('.')
-            && self.zones.iter().any(|zone| zone.name == last)
-        {
-            let mut own = self.zones.iter().filter(|zone| zone.name == last);
-            if let Some(known) = own.find_map(|zone| zone.qualified(first)) {
-                return LookupResult::Known(known);
-            }
-            inner = first;
-        }
         if self.is_above_services(name) {
             return LookupResult::Known(NameRecords::default());
         }
-        if self.had(inner) || self.is_of_a_service(name) {
+        let dotted = self.find_qualified(name, Zone::get_dotted);
+        if let Some(known) = dotted.or_else(|| self.find_plain(name, Zone::get_dotted)) {
+            return LookupResult::Known(known);
+        }
+        // A name below a network's may also be external: `dev` is a top-level domain as well as a popular
+        // name for a network.
+        let inner = self.split(name).map_or(name, |(_, inner)| inner);
+        if self.had(inner) || self.had(name) || self.is_of_a_service(name) {
             return LookupResult::Missing;
         }
         match is_short(inner) {
             true => LookupResult::Ambiguous,
             false => LookupResult::Foreign,
         }
+    }
+
+    /// Looks up the name of an endpoint, service or network. Ignores aliases with dots: the names below them
+    /// belong to an external domain.
+    fn find(&self, name: &str) -> Option<NameRecords<'_>> {
+        let network = || {
+            let is_network = self.zones.iter().any(|zone| zone.name == name);
+            is_network.then(|| NameRecords {
+                is_network,
+                ..NameRecords::default()
+            })
+        };
+        self.find_plain(name, Zone::get)
+            .or_else(|| self.find_qualified(name, Zone::qualified))
+            .or_else(|| self.find_plain(name, Zone::get_converted))
+            .or_else(|| self.find_qualified(name, Zone::get_converted))
+            .or_else(network)
+    }
+
+    fn find_plain(&self, name: &str, get: ZoneLookup) -> Option<NameRecords<'_>> {
+        self.zones.iter().find_map(|zone| get(zone, name))
+    }
+
+    fn find_qualified(&self, name: &str, get: ZoneLookup) -> Option<NameRecords<'_>> {
+        let (zone, inner) = self.split(name)?;
+        get(zone, inner)
+    }
+
+    /// Splits a name that ends with a network's into that network's zone and the rest.
+    fn split<'a>(&self, name: &'a str) -> Option<(&Zone, &'a str)> {
+        let (inner, last) = name.rsplit_once('.')?;
+        let zone = self.zones.iter().find(|zone| zone.name == last)?;
+        Some((zone, inner))
     }
 
     fn had(&self, name: &str) -> bool {
@@ -135,9 +167,7 @@ impl ContainerZones {
     /// exist: below a nonexistent name nothing exists (RFC 8020).
     fn is_above_services(&self, name: &str) -> bool {
         let of = { name.strip_prefix("_tcp.") }.or_else(|| name.strip_prefix("_udp."));
-        of.is_some_and(|of| {
-            !of.starts_with('_') && matches!(self.meaning(of), LookupResult::Known(_))
-        })
+        of.is_some_and(|of| !self.is_of_a_service(of) && self.find(of).is_some())
     }
 
     fn owner(&self, address: IpAddr) -> LookupResult<'_> {
@@ -165,9 +195,7 @@ impl ContainerZones {
         else {
             return false;
         };
-        port.starts_with('_')
-            && matches!(protocol, "_tcp" | "_udp")
-            && matches!(self.meaning(rest), LookupResult::Known(_))
+        port.starts_with('_') && matches!(protocol, "_tcp" | "_udp") && self.find(rest).is_some()
     }
 }
 
@@ -183,6 +211,23 @@ impl Zone {
         let has_more = Some(name) == TASKS.strip_suffix('.') && self.has_tasks();
         self.get(name)
             .or_else(|| has_more.then(NameRecords::default))
+    }
+
+    fn get_dotted(&self, name: &str) -> Option<NameRecords<'_>> {
+        Some(NameRecords {
+            addresses: self.dotted.get(name)?,
+            ..NameRecords::default()
+        })
+    }
+
+    /// Looks up a name whose last label is a substitute spelling.
+    fn get_converted(&self, name: &str) -> Option<NameRecords<'_>> {
+        let (prefix, label) = name.split_at(name.rfind('.').map_or(0, |dot| dot + 1));
+        let original = self.converted.get(label)?.first()?;
+        if !original.contains('.') {
+            return self.get(&format!("{prefix}{original}"));
+        }
+        self.get_dotted(original).filter(|_| prefix.is_empty())
     }
 
     fn get(&self, name: &str) -> Option<NameRecords<'_>> {

@@ -9,6 +9,7 @@ mod endpoint;
 mod endpoint_index;
 mod id;
 mod mac;
+pub mod name;
 mod network;
 mod network_settings;
 mod node;

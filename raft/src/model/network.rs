@@ -1,3 +1,4 @@
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -59,6 +60,13 @@ pub enum IpFamily {
 }
 
 impl Network {
+    /// Compares two networks by the order in which DNS searches them: by name, without case.
+    pub fn search_order(&self, other: &Self) -> Ordering {
+        let [own, other] =
+            [self, other].map(|row| row.name.bytes().map(|c| c.to_ascii_lowercase()));
+        own.cmp(other)
+    }
+
     /// Whether it has a subnet of the family. If so, each endpoint has an address of that family.
     pub fn has(&self, family: IpFamily) -> bool {
         self.subnets.iter().any(|subnet| subnet.family() == family)

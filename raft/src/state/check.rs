@@ -7,25 +7,18 @@ use std::ops::RangeInclusive;
 use super::limits;
 use super::refuse::{Quoted, conflict, invalid};
 use crate::command::Refusal;
+use crate::model::name::{ALIAS_FORM, NAME_FORM, is_alias, is_name};
 use crate::model::{Attachment, Cluster, EndpointKind, Labels, MacAddr};
 
-/// Checks the name of a network or endpoint, or an alias, which DNS must be able to resolve.
+/// Checks the name of a network, endpoint or service, which DNS must be able to resolve.
 pub(super) fn dns_label(field: &str, name: &str) -> Result<(), Refusal> {
-    let edge = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let fits = (1..=limits::DNS_LABEL_BYTES).contains(&name.len())
-        && name.bytes().all(|c| edge(c) || c == b'-')
-        && name.bytes().next().is_some_and(edge)
-        && name.bytes().next_back().is_some_and(edge);
-    if fits {
-        Ok(())
-    } else {
-        Err(invalid(format_args!(
-            "{field} {} is not a DNS label; use 1 to {} characters of a-z, 0-9 and -, without - at \
-             the start or end",
-            Quoted(name),
-            limits::DNS_LABEL_BYTES
-        )))
+    if is_name(name) {
+        return Ok(());
     }
+    Err(invalid(format_args!(
+        "{field} {} is not a DNS label; use {NAME_FORM}",
+        Quoted(name)
+    )))
 }
 
 /// Checks that all nodes support the protocol version that a feature needs.
@@ -262,9 +255,13 @@ pub(super) fn aliases(aliases: &[String]) -> Result<(), Refusal> {
     if aliases.len() > limits::ALIASES {
         return Err(too_many("aliases", aliases.len(), limits::ALIASES));
     }
-    aliases
-        .iter()
-        .try_for_each(|alias| dns_label("alias", alias))
+    match aliases.iter().find(|alias| !is_alias(alias)) {
+        None => Ok(()),
+        Some(alias) => Err(invalid(format_args!(
+            "alias {} is not a DNS name; use {ALIAS_FORM}",
+            Quoted(alias)
+        ))),
+    }
 }
 
 pub(super) fn attachment(attachment: &Attachment) -> Result<(), Refusal> {

@@ -74,13 +74,21 @@ impl State {
             let members = self.index.members.get(&network.id).ok_or_else(|| {
                 not_found(format_args!("network {} has no address pool", network.name))
             })?;
-            self.check_name(network, members, name)?;
+            if !name.eq_ignore_ascii_case(&row.name) {
+                self.check_name(network, members, name)?;
+            }
             row.name.clone_from(name);
         }
+        let ignores_case = self.is_at(super::WRITTEN_NAMES);
+        let has = |names: &[String], name: &String| {
+            let is_same =
+                |one: &String| one == name || ignores_case && one.eq_ignore_ascii_case(name);
+            names.iter().any(is_same)
+        };
         row.aliases
-            .retain(|alias| !change.aliases_remove.contains(alias));
+            .retain(|alias| !has(&change.aliases_remove, alias));
         for alias in &change.aliases_add {
-            if !row.aliases.contains(alias) {
+            if !has(&row.aliases, alias) {
                 row.aliases.push(alias.clone());
             }
         }

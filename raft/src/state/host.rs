@@ -1,13 +1,15 @@
 //! Endpoints of the hosts themselves, which exist while the network has other endpoints on the host.
 
+use std::mem::replace;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::endpoint::free_mac;
 use super::index::NetworkIndex;
 use super::refuse::in_use;
-use super::{State, address, check, limits};
+use super::{State, WRITTEN_NAMES, address, check, limits};
 use crate::command::{EndpointSpec, Refusal};
+use crate::model::name::{is_alias, is_name, is_plain};
 use crate::model::{
     BackendState, Change, Endpoint, EndpointId, EndpointKind, IpFamily, Labels, MacAddr, Network,
     NetworkId, Node, NodeId, Revision,
@@ -18,17 +20,6 @@ const IFNAME_PREFIX: &str = "wfh";
 const IFNAME_ID: usize = 12;
 /// Name prefix of a host's endpoint, followed by the node's name.
 const NAME_PREFIX: &str = "host-";
-
-/// Returns the endpoint name derived from the node's name, if it is valid and not used by another
-/// endpoint.
-fn free_name(members: &NetworkIndex, id: EndpointId, node: &str) -> Option<String> {
-    let name = format!("{NAME_PREFIX}{}", node.to_lowercase());
-    let holder = members.names.get(&name);
-    let is_other = |other: &EndpointId| *other != id;
-    let is_taken = holder.is_some_and(is_other) || members.aliased(&name).any(is_other);
-    let fits = check::dns_label("endpoint name", &name).is_ok();
-    (fits && !is_taken).then_some(name)
-}
 
 impl State {
     /// Returns the host's endpoint to create together with `endpoint`, or to update because the host's
@@ -46,14 +37,18 @@ impl State {
             return Ok(None);
         };
         check::attachment(attachment)?;
-        let revision = endpoint.revision;
+        let (revision, node) = (endpoint.revision, self.node_name(endpoint.node));
         if let Some(there) = self.host_on(network.id, endpoint.node) {
-            let moved = there.attachment != *attachment;
-            return Ok(moved.then(|| Endpoint {
+            let mut host = Endpoint {
                 attachment: attachment.clone(),
-                revision,
                 ..Endpoint::clone(there)
-            }));
+            };
+            // Earlier protocols could not derive a name from every node's.
+            if self.is_at(WRITTEN_NAMES) {
+                let names = self.host_names(members, host.id, node, Some(endpoint));
+                rename(&mut host, names);
+            }
+            return Ok((host != **there).then_some(Endpoint { revision, ..host }));
         }
         let held: Vec<IpAddr> = held.iter().copied().chain(endpoint.addresses()).collect();
         let assigned = |family| match network.has(family) {
@@ -68,16 +63,17 @@ impl State {
             (None, ipv6) => free_mac(members, ipv6.unwrap_or(std::net::Ipv6Addr::UNSPECIFIED)),
         };
         let network_id: String = network.id.to_string().chars().take(IFNAME_ID).collect();
+        let (name, alias) = self.host_names(members, id, node, Some(endpoint));
         Ok(Some(Endpoint {
             id,
-            name: self.host_name(members, endpoint, id),
+            name: name.unwrap_or_else(|| format!("{NAME_PREFIX}{id}")),
             network: network.id,
             node: endpoint.node,
             ipv4,
             ipv6,
             mac,
             ifname: format!("{IFNAME_PREFIX}{network_id}"),
-            aliases: Vec::new(),
+            aliases: alias.into_iter().collect(),
             labels: Labels::new(),
             attachment: attachment.clone(),
             kind: EndpointKind::Host,
@@ -88,33 +84,52 @@ impl State {
         }))
     }
 
-    /// Returns the name of a host's endpoint: the node's name, or a generated one if an endpoint cannot
-    /// have that name.
-    fn host_name(&self, members: &NetworkIndex, beside: &Endpoint, id: EndpointId) -> String {
-        let name = free_name(members, id, self.node_name(beside.node));
-        let name = name.filter(|name| beside.name != *name);
-        name.unwrap_or_else(|| format!("{NAME_PREFIX}{id}"))
+    /// Derives name and alias of the host's endpoint `id` from its node's name, as far as they are valid and
+    /// free. A name cannot have dots, so a fully qualified one becomes the alias. `beside` is an endpoint that
+    /// the same request creates.
+    fn host_names(
+        &self,
+        members: &NetworkIndex,
+        id: EndpointId,
+        node: &str,
+        beside: Option<&Endpoint>,
+    ) -> (Option<String>, Option<String>) {
+        let is_free = |name: &String| {
+            let mut holders = members
+                .names
+                .get(name)
+                .into_iter()
+                .chain(members.aliased(name));
+            holders.all(|holder| *holder == id)
+                && beside.is_none_or(|beside| !beside.name.eq_ignore_ascii_case(name))
+        };
+        let full = format!("{NAME_PREFIX}{}", node.to_ascii_lowercase());
+        if !self.is_at(WRITTEN_NAMES) {
+            return (
+                Some(full).filter(|name| is_plain(name) && is_free(name)),
+                None,
+            );
+        }
+        let name = Some(full.replace('.', "-")).filter(|name| is_name(name) && is_free(name));
+        let alias = Some(full).filter(|full| !is_name(full) && is_alias(full) && is_free(full));
+        (name, alias)
     }
 
-    /// Renames a host's endpoints after the node was renamed. Former names stay as aliases, up to the
-    /// limit per endpoint.
+    /// Renames a host's endpoints after the node was renamed.
     pub(super) fn rename_host(&self, index: Revision, node: &Node) -> Vec<Change> {
         let rows = self.index.on_node(node.id);
         let rows = rows.filter_map(|id| self.view.endpoints.get(&id));
         let renamed = rows.filter(|row| row.kind == EndpointKind::Host);
         let renamed = renamed.filter_map(|row| {
             let members = self.index.members.get(&row.network)?;
-            let name = free_name(members, row.id, &node.name).filter(|name| *name != row.name)?;
-            let mut aliases = row.aliases.clone();
-            aliases.retain(|alias| *alias != name);
-            aliases.insert(0, row.name.clone());
-            aliases.truncate(limits::ALIASES);
-            Some(Change::Endpoint(Arc::new(Endpoint {
-                name,
-                aliases,
-                revision: index,
-                ..Endpoint::clone(row)
-            })))
+            let mut host = Endpoint::clone(row);
+            rename(
+                &mut host,
+                self.host_names(members, row.id, &node.name, None),
+            );
+            let is_changed = host != **row;
+            host.revision = index;
+            is_changed.then(|| Change::Endpoint(Arc::new(host)))
         });
         renamed.collect()
     }
@@ -158,4 +173,17 @@ impl State {
         let rows = there.filter_map(|id| self.view.endpoints.get(&id));
         rows.filter(move |row| row.network == network)
     }
+}
+
+/// Gives a host's endpoint a name and an alias. Former names stay as aliases, up to the limit per endpoint.
+fn rename(host: &mut Endpoint, (name, alias): (Option<String>, Option<String>)) {
+    if let Some(name) = name.filter(|name| *name != host.name) {
+        host.aliases.retain(|alias| *alias != name);
+        host.aliases.insert(0, replace(&mut host.name, name));
+    }
+    if let Some(alias) = alias {
+        host.aliases.retain(|other| *other != alias);
+        host.aliases.insert(0, alias);
+    }
+    host.aliases.truncate(limits::ALIASES);
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net};
 
 use super::cost;
+use super::name_map::NameMap;
 use super::pool::AddressPool;
 use super::ports::PortTable;
 use super::prefix::PrefixIndex;
@@ -18,8 +19,7 @@ use crate::model::{
 /// from their history) and updated with every change, so the indexes cannot disagree with the rows.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StateIndex {
-    /// Lower-case names, because host names are case-insensitive.
-    pub(super) node_names: BTreeMap<String, NodeId>,
+    pub(super) node_names: NameMap<NodeId>,
     pub(super) raft_ids: BTreeMap<u64, NodeId>,
     pub(super) managers: usize,
     pub(super) routes: PrefixIndex<NodeId>,
@@ -27,13 +27,13 @@ pub(super) struct StateIndex {
     pub(super) neighbours: PrefixIndex<NodeId>,
     /// Nodes' other surroundings.
     pub(super) surroundings: PrefixIndex<NodeId>,
-    pub(super) network_names: BTreeMap<String, NetworkId>,
+    pub(super) network_names: NameMap<NetworkId>,
     pub(super) vnis: BTreeMap<Vni, NetworkId>,
     pub(super) subnets: PrefixIndex<NetworkId>,
     pub(super) members: BTreeMap<NetworkId, NetworkIndex>,
     /// The ingress network, if there is one.
     pub(super) ingress: Option<NetworkId>,
-    pub(super) service_names: BTreeMap<String, ServiceId>,
+    pub(super) service_names: NameMap<ServiceId>,
     pub(super) published: PortTable,
     backends: BTreeSet<(ServiceId, EndpointId)>,
     namespaces: BTreeSet<(NodeId, NamespaceKey, EndpointId)>,
@@ -53,7 +53,8 @@ pub(super) enum AddressOwner {
 /// Names, addresses and services of one network.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NetworkIndex {
-    pub(super) names: BTreeMap<String, EndpointId>,
+    pub(super) names: NameMap<EndpointId>,
+    /// In lower case.
     aliases: BTreeSet<(String, EndpointId)>,
     pub(super) addresses: BTreeMap<IpAddr, AddressOwner>,
     /// Endpoints by MAC address, without addresses that are derived from an IPv4 address.
@@ -65,8 +66,8 @@ pub(super) struct NetworkIndex {
 impl NetworkIndex {
     /// Returns the endpoints with an alias.
     pub(super) fn aliased(&self, alias: &str) -> impl Iterator<Item = &EndpointId> {
-        let first = (alias.to_owned(), EndpointId::MIN);
-        let last = (alias.to_owned(), EndpointId::MAX);
+        let first = (alias.to_ascii_lowercase(), EndpointId::MIN);
+        let last = (alias.to_ascii_lowercase(), EndpointId::MAX);
         self.aliases.range(first..=last).map(|(_, id)| id)
     }
 }
@@ -180,8 +181,7 @@ impl StateIndex {
 
     fn link_node(&mut self, node: &Node) {
         self.bytes += cost::of_node(node);
-        self.node_names
-            .insert(node.name.to_ascii_lowercase(), node.id);
+        self.node_names.insert(&node.name, node.id);
         if node.role == Role::Manager {
             self.managers += 1;
             self.raft_ids.insert(node.raft_id, node.id);
@@ -201,7 +201,7 @@ impl StateIndex {
     fn unlink_node(&mut self, view: &View, node: Option<&Arc<Node>>, next: Option<&Node>) {
         let Some(node) = node else { return };
         self.bytes = self.bytes.saturating_sub(cost::of_node(node));
-        self.node_names.remove(&node.name.to_ascii_lowercase());
+        self.node_names.remove(&node.name);
         if node.role == Role::Manager {
             self.managers = self.managers.saturating_sub(1);
             self.raft_ids.remove(&node.raft_id);
@@ -223,7 +223,7 @@ impl StateIndex {
 
     fn link_network(&mut self, network: &Network) {
         self.bytes += cost::of_network(network);
-        self.network_names.insert(network.name.clone(), network.id);
+        self.network_names.insert(&network.name, network.id);
         if let Some(vni) = network.vni {
             self.vnis.insert(vni, network.id);
         }
@@ -260,9 +260,9 @@ impl StateIndex {
         self.namespaces
             .insert((endpoint.node, namespace, endpoint.id));
         if let Some(members) = self.members.get_mut(&endpoint.network) {
-            members.names.insert(endpoint.name.clone(), endpoint.id);
+            members.names.insert(&endpoint.name, endpoint.id);
             let aliases = endpoint.aliases.iter();
-            let aliases = aliases.map(|alias| (alias.clone(), endpoint.id));
+            let aliases = aliases.map(|alias| (alias.to_ascii_lowercase(), endpoint.id));
             members.aliases.extend(aliases);
             if Some(endpoint.mac) != endpoint.ipv4.map(MacAddr::from_ipv4) {
                 members.macs.insert(endpoint.mac, endpoint.id);
@@ -288,7 +288,9 @@ impl StateIndex {
         if let Some(members) = self.members.get_mut(&endpoint.network) {
             members.names.remove(&endpoint.name);
             for alias in &endpoint.aliases {
-                members.aliases.remove(&(alias.clone(), endpoint.id));
+                members
+                    .aliases
+                    .remove(&(alias.to_ascii_lowercase(), endpoint.id));
             }
             members.macs.remove(&endpoint.mac);
         }
@@ -303,7 +305,7 @@ impl StateIndex {
 
     fn link_service(&mut self, service: &Service) {
         self.bytes += cost::of_service(service);
-        self.service_names.insert(service.name.clone(), service.id);
+        self.service_names.insert(&service.name, service.id);
         for port in &service.ports {
             self.published.insert(port, service.id);
         }

@@ -71,6 +71,8 @@ pub const PROGRAM_BYTES: usize = 64;
 
 /// Longest DNS label (RFC 1035 section 2.3.4).
 pub const DNS_LABEL_BYTES: usize = 63;
+/// Longest DNS name as text, without the final dot (RFC 1035 section 2.3.4).
+pub const DNS_NAME_BYTES: usize = 253;
 /// Longest host name on Linux (`HOST_NAME_MAX`).
 pub const NODE_NAME_BYTES: usize = 64;
 /// Longest interface name: `IFNAMSIZ` without its terminator.

@@ -23,6 +23,7 @@ mod host;
 mod index;
 mod ingress;
 pub mod limits;
+mod name_map;
 mod network;
 mod node;
 mod permissions;
@@ -61,6 +62,8 @@ pub const HOST_PORTS: u16 = 9;
 /// Protocol version from which nodes report their surroundings and interfaces, and `--allow-overlap`
 /// accepts a subnet within a host's route.
 pub const ADDRESS_RANGES: u16 = 9;
+/// Protocol version from which names may have `_` and upper case, and aliases also dots.
+pub const WRITTEN_NAMES: u16 = 12;
 
 /// Replicated state. Serialises into a snapshot; equal states produce equal bytes.
 #[derive(Clone, Debug, Default)]

@@ -80,7 +80,7 @@ impl State {
         }
         check::aux_addresses(&spec.aux_addresses)?;
         self.check_ingress(spec)?;
-        if spec.name == INGRESS && !spec.ingress {
+        if spec.name.eq_ignore_ascii_case(INGRESS) && !spec.ingress {
             return Err(conflict(format_args!(
                 "network name `{INGRESS}` is reserved for the ingress network; choose another, or \
                  add --ingress to create the ingress network"

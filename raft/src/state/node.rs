@@ -119,7 +119,7 @@ impl State {
     /// Returns an unused node name: the requested one, or that with a number appended.
     fn free_node_name(&self, id: NodeId, wanted: &str) -> String {
         let taken = |name: &str| {
-            let holder = self.index.node_names.get(&name.to_ascii_lowercase());
+            let holder = self.index.node_names.get(name);
             holder.is_some_and(|holder| *holder != id)
         };
         if !taken(wanted) {

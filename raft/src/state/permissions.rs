@@ -191,8 +191,7 @@ impl RequestingWorker<'_> {
         let Some(network) = self.state.view.networks.get(&id) else {
             return Ok(());
         };
-        let asked_later =
-            |other: &&Network| other.id == id || (&network.name, id) < (&other.name, other.id);
+        let asked_later = |other: &&Network| network.search_order(other).is_le();
         let networks = self.state.view.networks.values().map(AsRef::as_ref);
         let taken = networks.filter(asked_later).find_map(|other| {
             let holder = self.holder(other.id, name, joins)?;

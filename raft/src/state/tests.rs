@@ -12,6 +12,7 @@ mod endpoint_change;
 mod host;
 mod ingress;
 mod mode;
+mod names;
 mod network;
 mod node;
 mod oracle;

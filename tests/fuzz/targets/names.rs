@@ -27,6 +27,8 @@ fn zone(name: &str) -> Zone {
             ("b".to_owned(), (3..255).map(address).collect()),
             ("tasks.b".to_owned(), Vec::new()),
         ]),
+        dotted: Records::from_iter([("a.b".to_owned(), vec![address(2)])]),
+        converted: Records::from_iter([("c".to_owned(), vec!["a".to_owned()])]),
         reverse: Records::from_iter([(address(2), "a".to_owned())]),
         services: Records::from_iter([("_1._tcp.a".to_owned(), (0..99).map(target).collect())]),
     }

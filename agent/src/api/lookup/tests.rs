@@ -41,6 +41,16 @@ fn object_is_found_by_name() {
 }
 
 #[test]
+fn names_are_found_without_case() {
+    let view = view();
+    assert_eq!(network(&view, "DB").unwrap().name, "db");
+    assert_eq!(service(&view, "Back").unwrap().name, "back");
+    for wanted in ["Cache", "CACHE.Db"] {
+        assert_eq!(endpoint(&view, wanted).unwrap().name, "cache");
+    }
+}
+
+#[test]
 fn service_members_are_its_endpoints() {
     let mut view = view();
     let front = service(&view, "front").unwrap().id;

@@ -36,7 +36,7 @@ pub struct AttachArgs {
     #[arg(long, value_name = "NAME", value_parser = value::ifname)]
     pub ifname: Option<String>,
     /// Additional DNS name; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = value::endpoint_name)]
+    #[arg(long, value_name = "NAME", value_parser = value::alias)]
     pub alias: Vec<String>,
     /// Service to join
     #[arg(long, value_name = "SERVICE", value_parser = value::wanted)]
@@ -125,10 +125,10 @@ pub struct EndpointUpdateArgs {
     #[arg(long, value_name = "NAME", value_parser = value::endpoint_name)]
     pub name: Option<String>,
     /// Additional DNS name to add; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = value::endpoint_name)]
+    #[arg(long, value_name = "NAME", value_parser = value::alias)]
     pub alias_add: Vec<String>,
     /// Additional DNS name to remove; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = value::endpoint_name)]
+    #[arg(long, value_name = "NAME", value_parser = value::alias)]
     pub alias_rm: Vec<String>,
     /// Label to set; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = value::label)]
@@ -178,7 +178,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "MAC", value_parser = value::mac)]
     pub mac: Option<MacAddr>,
     /// Additional DNS name; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = value::endpoint_name)]
+    #[arg(long, value_name = "NAME", value_parser = value::alias)]
     pub alias: Vec<String>,
     /// Service to join, on all networks that both have
     #[arg(long, value_name = "SERVICE", value_parser = value::wanted)]

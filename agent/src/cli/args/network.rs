@@ -61,7 +61,7 @@ Examples:
   weft network create six --subnet fd00:0:0:6::/64
   weft network rm ingress && weft network create ingress --ingress --subnet 10.99.0.0/24")]
 pub struct NetworkCreateArgs {
-    /// 1 to 63 of a-z, 0-9 and -
+    /// 1 to 63 letters, digits, _ and -
     #[arg(value_parser = value::network_name)]
     pub name: String,
     /// overlay, bridge, host-gw, macvlan, ipvlan, vlan

@@ -60,7 +60,7 @@ Without a published port, the cluster assigns one from 30000-32767. Without --he
 ready at once. By default, probes run every 1s, time out after 1s, and exclude an endpoint after 3
 consecutive failures.")]
 pub struct ServiceCreateArgs {
-    /// 1 to 63 of a-z, 0-9 and -
+    /// 1 to 63 letters, digits, _ and -
     #[arg(value_parser = value::service_name)]
     pub name: String,
     /// Network of its endpoints and clients; may be repeated

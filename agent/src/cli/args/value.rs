@@ -39,6 +39,10 @@ pub(super) fn endpoint_name(text: &str) -> Result<String, String> {
     name::check_endpoint(text).map(|()| text.to_owned())
 }
 
+pub(super) fn alias(text: &str) -> Result<String, String> {
+    name::check_alias(text).map(|()| text.to_owned())
+}
+
 pub(super) fn service_name(text: &str) -> Result<String, String> {
     name::check_service(text).map(|()| text.to_owned())
 }

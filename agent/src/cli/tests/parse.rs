@@ -211,7 +211,10 @@ fn invalid_command_line_points_to_help() {
         ("status --frob", "unexpected argument '--frob'"),
         ("status --format xml", "possible values: table, json"),
         ("network create", "<NAME>"),
-        ("network create Web", "use 1 to 63 of a-z, 0-9 and -"),
+        (
+            "network create a.b",
+            "use 1 to 63 of a-z, A-Z, 0-9, _ and -",
+        ),
         ("network create web db", "unexpected argument 'db'"),
         (
             "network create web --subnet 10.0.0.1/24",

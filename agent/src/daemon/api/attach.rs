@@ -70,7 +70,7 @@ pub(super) async fn remove_predecessor(
     let this = daemon.this()?;
     let holder = daemon.control.with_index(|_, index| {
         let mut rows = index.endpoints_on(this);
-        rows.find(|row| row.network == network && row.name == name)
+        rows.find(|row| row.network == network && row.name.eq_ignore_ascii_case(name))
             .cloned()
     });
     let Some(holder) = holder.filter(|row| !row.attachment.is_reserved()) else {

@@ -52,7 +52,11 @@ pub(crate) async fn complete(
         .ok_or_else(|| ApiError::not_found(format!("reserved endpoint {id} no longer exists")))?;
     let attachment = identify(daemon, None, Some(netns))?.into();
     let change = control.with_view(|view| endpoint_update::change(view, change))?;
-    if let Some(name) = change.name.as_ref().filter(|name| **name != row.name) {
+    if let Some(name) = change
+        .name
+        .as_ref()
+        .filter(|name| !name.eq_ignore_ascii_case(&row.name))
+    {
         attach::remove_predecessor(daemon, (row.network, name), &attachment).await?;
     }
     let change = EndpointChange {

@@ -113,7 +113,11 @@ pub(super) fn with_endpoint(
 ) -> Result<ServiceSpec, ApiError> {
     check_ports(daemon, &request.ports)?;
     let name = request.name.unwrap_or_else(|| endpoint.to_owned());
-    let is_taken = |view: &View| view.services.values().any(|row| row.name == name);
+    let is_taken = |view: &View| {
+        view.services
+            .values()
+            .any(|row| row.name.eq_ignore_ascii_case(&name))
+    };
     if daemon.control.with_view(is_taken) {
         return Err(ApiError::new(
             ErrorCode::Conflict,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_lb::dns::Zone;
+use weft_lb::dns::{Records, Zone};
 
 use super::spec::changes;
 
@@ -47,13 +47,13 @@ impl RecentNames {
             let Some(new) = after.get(id).filter(|new| !Arc::ptr_eq(old, new)) else {
                 continue;
             };
-            let changes = changes(&old.names, &new.names).into_iter();
-            let mut gone = changes
-                .filter(|(_, addresses)| addresses.is_none())
+            let mut gone = removed(&old.names, &new.names)
+                .chain(removed(&old.dotted, &new.dotted))
+                .chain(removed(&old.converted, &new.converted))
                 .peekable();
             if gone.peek().is_some() {
                 let recent = self.networks.entry(id.clone()).or_default();
-                recent.removed.extend(gone.map(|(name, _)| (name, now)));
+                recent.removed.extend(gone.map(|name| (name, now)));
             }
         }
         let mut changed = false;
@@ -69,7 +69,7 @@ impl RecentNames {
 impl RecentZone {
     fn settle(&mut self, zone: Option<&Zone>, now: Instant) -> bool {
         self.removed.retain(|name, at| {
-            now.duration_since(*at) < KEPT && zone.is_none_or(|zone| !zone.names.contains_key(name))
+            now.duration_since(*at) < KEPT && zone.is_none_or(|zone| !has(zone, name))
         });
         if let Some(extra) = self.removed.len().checked_sub(NAMES_MAX + 1) {
             let mut ages: Vec<_> = self.removed.iter().map(|(name, at)| (*at, name)).collect();
@@ -87,6 +87,20 @@ impl RecentZone {
         }
         !is_same
     }
+}
+
+fn removed<V: PartialEq + Clone>(
+    old: &Records<String, V>,
+    new: &Records<String, V>,
+) -> impl Iterator<Item = String> {
+    let changes = changes(old, new).into_iter();
+    changes.filter_map(|(name, value)| value.is_none().then_some(name))
+}
+
+fn has(zone: &Zone, name: &str) -> bool {
+    zone.names.contains_key(name)
+        || zone.dotted.contains_key(name)
+        || zone.converted.contains_key(name)
 }
 
 #[cfg(test)]
@@ -123,6 +137,21 @@ mod tests {
         assert!(recent.update(&current, &current, start + KEPT));
         assert_eq!(names(&recent), [""; 0]);
         assert!(!recent.update(&current, &current, start + KEPT));
+    }
+
+    #[test]
+    fn removed_aliases_are_kept() {
+        let zone = Zone {
+            dotted: Records::from_iter([("a.b".to_owned(), Vec::new())]),
+            converted: Records::from_iter([("a-b".to_owned(), vec!["a.b".to_owned()])]),
+            ..Zone::default()
+        };
+        let with = BTreeMap::from([("1".to_owned(), Arc::new(zone))]);
+        let (mut recent, now) = (RecentNames::default(), Instant::now());
+        recent.update(&with, &zones(&[]), now);
+        assert_eq!(names(&recent), ["a-b", "a.b"]);
+        recent.update(&zones(&[]), &with, now);
+        assert_eq!(names(&recent), [""; 0]);
     }
 
     #[test]

@@ -54,6 +54,10 @@ pub(crate) struct DnsUpdate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct RecordChanges {
     names: MapChanges<String, Vec<IpAddr>>,
+    #[serde(default, skip_serializing_if = "MapChanges::is_empty")]
+    dotted: MapChanges<String, Vec<IpAddr>>,
+    #[serde(default, skip_serializing_if = "MapChanges::is_empty")]
+    converted: MapChanges<String, Vec<String>>,
     reverse: MapChanges<IpAddr, String>,
     services: MapChanges<String, Vec<SrvTarget>>,
 }
@@ -65,11 +69,15 @@ impl RecordChanges {
             name,
             subnets,
             names,
+            dotted,
+            converted,
             reverse,
             services,
         } = new;
         (old.name == *name && old.subnets == *subnets).then(|| Self {
             names: changes(&old.names, names),
+            dotted: changes(&old.dotted, dotted),
+            converted: changes(&old.converted, converted),
             reverse: changes(&old.reverse, reverse),
             services: changes(&old.services, services),
         })
@@ -77,6 +85,8 @@ impl RecordChanges {
 
     fn apply(self, zone: &mut Zone) {
         apply(&mut zone.names, self.names);
+        apply(&mut zone.dotted, self.dotted);
+        apply(&mut zone.converted, self.converted);
         apply(&mut zone.reverse, self.reverse);
         apply(&mut zone.services, self.services);
     }
@@ -229,6 +239,28 @@ mod tests {
         assert!(text.len() < 300, "{text}");
         have.apply(serde_json::from_str(&text).unwrap());
         assert_eq!(have, wanted);
+    }
+
+    #[test]
+    fn update_includes_aliases() {
+        let mut have = spec(&[("1", "web")], &["a"]);
+        let mut wanted = have.clone();
+        let zone = Arc::make_mut(wanted.zones.get_mut("1").unwrap());
+        zone.dotted.insert("a.b".to_owned(), Vec::new());
+        zone.converted
+            .insert("a-b".to_owned(), vec!["a.b".to_owned()]);
+        let text = serde_json::to_string(&wanted.since(Some((1, &have)), 2)).unwrap();
+        have.apply(serde_json::from_str(&text).unwrap());
+        assert_eq!(have, wanted);
+    }
+
+    #[test]
+    fn spec_of_earlier_release_is_read() {
+        let text = r#"{"resolv_conf": "/etc/resolv.conf",
+            "zones": {"1": {"name": "web", "subnets": [], "names": {}, "reverse": {}, "services": {}}},
+            "places": {"a": {"netns": [], "zones": ["1"], "forwards": true}}}"#;
+        let read: DnsSpec = serde_json::from_str(text).unwrap();
+        assert_eq!(read, spec(&[("1", "web")], &["a"]));
     }
 
     #[test]

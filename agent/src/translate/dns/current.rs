@@ -206,10 +206,18 @@ mod tests {
             }
             9 => row.aliases.extend([row.name.clone(), client(2, 1, 1).name]),
             10 => row = client(number, 2 - number % 2, 1 + number / 5),
+            11 => {
+                row.aliases = ["tasks.s1", "S_1", "s.1", "s-1", "Shared"][usize::from(number % 3)..]
+                    [..3]
+                    .iter()
+                    .map(|alias| (*alias).to_owned())
+                    .collect()
+            }
             12 => return Change::ServiceGone(group.id),
             13 => group.mode = EndpointMode::DnsRr,
             14 => group.networks = service(1 + number % 2, &[2]).networks,
             15 => group.ports.push(PORT),
+            16 => group.name = format!("S_{}", 1 + number % 2),
             _ => {}
         }
         match kind {
@@ -263,7 +271,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn updates_match_a_fresh_start(steps in prop::collection::vec((1..8_u8, 0..17_u8, any::<bool>()), 40)) {
+        fn updates_match_a_fresh_start(steps in prop::collection::vec((1..8_u8, 0..18_u8, any::<bool>()), 40)) {
             let mut known = IndexedView::of(&[service(1, &[1])], &[]);
             let mut kept = ContainerDns::default();
             for (number, kind, updates) in steps {

@@ -89,7 +89,7 @@ impl IndexedZone {
         let former: Vec<&Endpoint> = former.filter(|row| source.lists(row)).collect();
         let current = source.rows(changed.endpoints.keys().copied());
         let rows = || former.iter().chain(&current);
-        let mut names: BTreeSet<String> = rows().flat_map(|row| names_of(row)).cloned().collect();
+        let mut names: BTreeSet<String> = rows().flat_map(|row| names_of(row)).collect();
         // Removals come first, because another row may have the address or name by now.
         for row in changed.services.values().flatten() {
             names.extend(self.remove_service(&source.keys_of(row)));
@@ -108,17 +108,20 @@ impl IndexedZone {
             let members = source.rows(index.members(row.id));
             service(source.view, source.network, row, &members, zone);
         }
-        for name in names.difference(&self.of_services) {
+        // An alias `tasks.NAME` has a record beside that of the service.
+        let is_of_endpoints =
+            |name: &&String| name.contains('.') || !self.of_services.contains(*name);
+        for name in names.iter().filter(is_of_endpoints) {
             let hash = fnv1a(name.as_bytes());
             let candidates = self.holders.range((hash, EndpointId::MIN)..);
             let candidates = candidates.map_while(|(other, id)| (*other == hash).then_some(*id));
             let mut rows = source.rows(candidates);
-            rows.retain(|row| names_of(row).any(|other| other == name));
+            rows.retain(|row| names_of(row).any(|other| other == *name));
             set_name(source.view, name, &rows, zone);
         }
     }
 
-    /// Removes the records with these keys, except for names, which it returns: an endpoint may have them too.
+    /// Removes the records with these keys. Returns their names, which an endpoint may have too.
     fn remove_service(&mut self, keys: &Zone) -> Vec<String> {
         let zone = Arc::make_mut(&mut self.zone);
         for (address, _) in keys.reverse.iter() {
@@ -126,6 +129,9 @@ impl IndexedZone {
         }
         for (name, _) in keys.services.iter() {
             zone.services.remove(name);
+        }
+        for (name, _) in keys.names.iter() {
+            zone.names.remove(name);
         }
         let names = keys.names.iter();
         names

@@ -40,6 +40,45 @@ fn endpoint_has_name_alias_and_reverse_records() {
 }
 
 #[test]
+fn records_are_in_lower_case() {
+    let mut row = member(1, 1, 1, 1);
+    row.name = "Shop_DB".to_owned();
+    row.aliases = vec!["DB.example".to_owned(), "tasks.my_site".to_owned()];
+    let mut site = service(1, &[1]);
+    (site.name, site.ports) = ("My_Site".to_owned(), vec![PORT]);
+    let mut known = IndexedView::of(&[site], &[row, member(2, 1, 2, 1)]);
+    let mut renamed = network(1);
+    renamed.name = "My_Net".to_owned();
+    known.apply(&[Change::Network(Arc::new(renamed))]);
+    let zone = names(&known, 1);
+    assert_eq!(zone.name, "my_net");
+    assert_eq!(hosts(&zone.names["shop_db"]), [1]);
+    assert_eq!(hosts(&zone.names["my_site"]), [201]);
+    assert_eq!(hosts(&zone.names["tasks.my_site"]), [1, 2]);
+    assert_eq!(hosts(&zone.dotted["db.example"]), [1]);
+    assert_eq!(zone.services["_80._tcp.tasks.my_site"][0].name, "shop_db");
+    for (converted, original) in [
+        ("shop-db", "shop_db"),
+        ("db-example", "db.example"),
+        ("my-site", "my_site"),
+    ] {
+        assert_eq!(zone.converted[converted], [original]);
+        assert!(!zone.names.contains_key(converted));
+    }
+}
+
+#[test]
+fn substitute_name_yields_to_its_owner() {
+    let (mut dotted, mut owner) = (client(1, 1, 1), client(2, 1, 2));
+    (dotted.name, dotted.aliases) = ("my-app".to_owned(), vec!["my.app".to_owned()]);
+    owner.aliases = vec!["my-app".to_owned()];
+    let alone = IndexedView::of(&[], &[dotted.clone()]);
+    assert_eq!(hosts(&names(&alone, 1).names["my-app"]), [1]);
+    let both = IndexedView::of(&[], &[dotted, owner]);
+    assert_eq!(hosts(&names(&both, 1).names["my-app"]), [2]);
+}
+
+#[test]
 fn service_resolves_to_vip_and_ready_tasks() {
     let mut starting = member(2, 1, 2, 1);
     starting.backend = BackendState::Starting;

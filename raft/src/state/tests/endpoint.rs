@@ -255,9 +255,9 @@ fn stored_fields_are_limited() {
             "too many aliases: 33; at most 32 are accepted",
         ),
         (
-            |spec| spec.aliases = vec!["A".to_owned()],
-            "alias `A` is not a DNS label; use 1 to 63 characters of a-z, 0-9 and -, without - at \
-             the start or end",
+            |spec| spec.aliases = vec!["a..b".to_owned()],
+            "alias `a..b` is not a DNS name; use parts of 1 to 63 of a-z, A-Z, 0-9, _ and -, joined \
+             by dots, at most 253 characters and not beginning with -",
         ),
         (
             |spec| {

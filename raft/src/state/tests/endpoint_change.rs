@@ -107,8 +107,8 @@ fn invalid_change_is_rejected() {
     pair.endpoint(endpoint_spec(1, 1, "api"));
     type Edit = fn(&mut EndpointChange);
     let cases: [(Edit, &str); 6] = [
-        (|c| c.name = Some("A".to_owned()), "is not a DNS label"),
-        (|c| c.aliases_add = words(&["a.b"]), "is not a DNS label"),
+        (|c| c.name = Some("a.b".to_owned()), "is not a DNS label"),
+        (|c| c.aliases_add = words(&["a b"]), "is not a DNS name"),
         (
             |c| c.aliases_add = (0..33).map(|n| format!("a{n}")).collect(),
             "too many aliases: 33",

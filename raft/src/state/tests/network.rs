@@ -31,13 +31,13 @@ fn with_gateway(cidr: &str, gateway: [u8; 4]) -> NetworkSpec {
 #[test]
 fn invalid_dns_name_is_rejected() {
     let long = "x".repeat(64);
-    for name in ["", "My_Net", "-a", "a-", "a.b", "ä", long.as_str(), "a\nb"] {
+    for name in ["", "my net", "-a", "a-", "a.b", "ä", long.as_str(), "a\nb"] {
         let (kind, message) = ReplicatedState::cluster().refused(create(network_spec(1, name)));
         assert_eq!(kind, RefusalKind::Invalid);
         assert!(
             message.ends_with(
-                "is not a DNS label; use 1 to 63 characters of a-z, 0-9 and -, without - at the \
-                 start or end"
+                "is not a DNS label; use 1 to 63 of a-z, A-Z, 0-9, _ and -, not beginning or \
+                 ending with -"
             ),
             "{message}"
         );

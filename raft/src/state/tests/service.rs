@@ -229,10 +229,10 @@ fn invalid_service_is_rejected() {
             "service name `shop` is already taken; choose another",
         ),
         (
-            named("Shop"),
+            named("a.b"),
             RefusalKind::Invalid,
-            "service name `Shop` is not a DNS label; use 1 to 63 characters of a-z, 0-9 and -, \
-             without - at the start or end",
+            "service name `a.b` is not a DNS label; use 1 to 63 of a-z, A-Z, 0-9, _ and -, not \
+             beginning or ending with -",
         ),
         (
             service_spec(1, &[1], "other"),

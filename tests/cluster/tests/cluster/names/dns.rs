@@ -58,7 +58,7 @@ impl Reply {
 const DIG: &str = "dig +noall +comments +answer +tries=1 +time=20";
 
 /// Sends a query from a container.
-fn ask(cluster: &Cluster, host: usize, container: &str, query: &str) -> Result<Reply> {
+pub(super) fn ask(cluster: &Cluster, host: usize, container: &str, query: &str) -> Result<Reply> {
     let text = cluster.weft(host, &format!("exec {container} -- {DIG} {query}"))?;
     Reply::read(&text).with_context(|| query.to_owned())
 }

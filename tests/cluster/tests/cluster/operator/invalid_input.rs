@@ -32,7 +32,7 @@ fn clear(cluster: &Cluster) -> Result<()> {
 }
 
 /// Valid characters of a name, as errors describe them.
-const FORM: &str = "a-z, 0-9 and -";
+const FORM: &str = "a-z, A-Z, 0-9, _ and -";
 
 fn names(cluster: &Cluster) -> Result<()> {
     cluster.weft(1, "network create web")?;
@@ -44,10 +44,10 @@ fn names(cluster: &Cluster) -> Result<()> {
     let named = |option: &'static str, name: &'static str| [&attach[..], &[option, name]].concat();
     let (taken, upper, dotted) = (
         named("--name", "a"),
-        named("--name", "B"),
+        named("--name", "A"),
         named("--name", "a.b"),
     );
-    let (alias, edge) = (named("--alias", "a_b"), named("--name", "-a"));
+    let (alias, edge) = (named("--alias", "a..b"), named("--name", "-a"));
     let table: &[Refused<'_>] = &[
         (&["network", "create", "web"], 1, &["web", "taken"]),
         (
@@ -75,7 +75,7 @@ fn names(cluster: &Cluster) -> Result<()> {
             2,
             &["--ingress", "--allow-overlap"],
         ),
-        (&["network", "create", "Web"], 2, &["Web", FORM]),
+        (&["network", "create", "Web"], 1, &["Web", "taken"]),
         (&["network", "create", "a b"], 2, &["a b", FORM]),
         (&["network", "create", "a.b"], 2, &["a.b", FORM]),
         (&["network", "create", "a\nb"], 2, &[FORM]),
@@ -123,9 +123,9 @@ fn names(cluster: &Cluster) -> Result<()> {
             &["ingress", "another"],
         ),
         (&taken, 1, &["a", "taken", "web", "another"]),
-        (&upper, 2, &["B", FORM]),
+        (&upper, 1, &["A", "taken"]),
         (&dotted, 2, &["a.b", FORM]),
-        (&alias, 2, &["a_b", FORM]),
+        (&alias, 2, &["a..b", FORM]),
         (&edge, 2, &["-a"]),
         (
             &["run", "--network", "nope", "--", "true"],
@@ -138,9 +138,9 @@ fn names(cluster: &Cluster) -> Result<()> {
             &["a", "taken", "another"],
         ),
         (
-            &["run", "--network", "web", "--name", "A", "--", "true"],
+            &["run", "--network", "web", "--name", "a+", "--", "true"],
             2,
-            &["A", FORM],
+            &["a+", FORM],
         ),
         (
             &["exec", "nope", "--", "true"],

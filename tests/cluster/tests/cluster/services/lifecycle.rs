@@ -331,10 +331,10 @@ fn failed_publish_leaves_nothing() -> Result<()> {
         ("--service front --publish 81", "true", 1, &exists),
         ("--name front --publish 81", "true", 1, &exists),
         (
-            "--service Front --publish 81",
+            "--service a.b --publish 81",
             "true",
             1,
-            &["Front", "a-z, 0-9 and -"],
+            &["a.b", "a-z, A-Z, 0-9, _ and -"],
         ),
         ("--publish 81-82:80", "true", 2, &["81-82:80"]),
         ("--publish 4789:80/udp", "true", 1, &["4789/udp", "tunnels"]),

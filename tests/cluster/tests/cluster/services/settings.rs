@@ -55,7 +55,7 @@ fn invalid_settings_are_rejected() -> Result<()> {
 }
 
 fn invalid_names(cluster: &Cluster) -> Result<()> {
-    const FORM: &str = "a-z, 0-9 and -";
+    const FORM: &str = "a-z, A-Z, 0-9, _ and -";
     for host in 1..=2 {
         cluster.sh(host, &["ip", "netns", "add", "blue"])?;
     }
@@ -73,9 +73,9 @@ fn invalid_names(cluster: &Cluster) -> Result<()> {
         cluster,
         &[
             (named("front"), 1, &["front", "taken", "another"]),
-            (named("Web"), 2, &["Web", "service name", FORM]),
+            (named("Front"), 1, &["Front", "taken", "another"]),
             (named("a.b"), 2, &["a.b", FORM]),
-            (named("a_b"), 2, &["a_b", FORM]),
+            (named("a+b"), 2, &["a+b", "service name", FORM]),
             (named("trailing-"), 2, &["trailing-", FORM]),
             (named(&long), 2, &["1 to 63", FORM]),
             (named(""), 2, &[FORM]),
