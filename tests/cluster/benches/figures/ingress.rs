@@ -4,204 +4,196 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, Running};
 use weft_cluster_tests::eventually;
-use weft_cluster_tests::talk::Talk;
 
+use crate::baseline::{self, cpu_seconds};
 use crate::state::State;
 use crate::table::Table;
-use crate::throughput::cpu_seconds;
+use crate::throughput::{End, PORT as BULK, SECONDS, Way, Work, compare, in_turn, transfer};
 
-/// Runs per path, alternating.
-const RUNS: usize = 5;
-const SECONDS: &str = "2";
 /// Concurrent connections of a client.
 const AT_A_TIME: &str = "16";
-/// Ports for bulk transfers and for short connections.
-const BULK: u16 = 7001;
-const SHORT: u16 = 7002;
-const ENTRY: &str = "198.18.0.1";
-const SERVER: &str = "198.18.0.2";
+/// Port of the server for short connections.
+const SHORT: u16 = BULK + 1;
+const CLIENT: End = End(OUTSIDE, &[]);
+/// Containers of weft, on the entry host and on another one.
+const WEFT_NEAR: End = End(1, &["weft", "exec", "near1.web", "--"]);
+const WEFT_FAR: End = End(2, &["weft", "exec", "far1.web", "--"]);
+/// Containers of the hosts without weft, and their addresses.
+const PLAIN_NEAR: End = End(3, &["nsenter", "--net=/run/netns/box"]);
+const PLAIN_FAR: End = End(4, PLAIN_NEAR.1);
+const NEAR: &str = "10.244.3.2";
+const FAR: &str = "10.244.4.2";
 
-/// A path from the external client to the server on h2.
-struct Way {
-    name: &'static str,
-    /// Destination address of the client.
-    entry: &'static str,
-    bulk: u16,
-    short: u16,
-    /// Whether the server runs in a container rather than on the host.
-    contained: bool,
-}
+/// A balancer: its name, its server, and its port for bulk transfers. The next port takes short connections.
+type Balancer = (&'static str, End, u16);
 
-const WAYS: &[Way] = &[
-    Way {
-        name: "no balancer",
-        entry: SERVER,
-        bulk: BULK,
-        short: SHORT,
-        contained: false,
-    },
-    Way {
-        name: "weft, to another host",
-        entry: ENTRY,
-        bulk: 8001,
-        short: 8002,
-        contained: true,
-    },
-    Way {
-        name: "weft, to another host, source=snat",
-        entry: ENTRY,
-        bulk: 8003,
-        short: 8004,
-        contained: true,
-    },
-    Way {
-        name: "weft, on the host itself",
-        entry: SERVER,
-        bulk: 8001,
-        short: 8002,
-        contained: true,
-    },
-    Way {
-        name: "plain DNAT and masquerade",
-        entry: ENTRY,
-        bulk: 9001,
-        short: 9002,
-        contained: false,
-    },
-    Way {
-        name: "HAProxy",
-        entry: ENTRY,
-        bulk: 9011,
-        short: 9012,
-        contained: false,
-    },
-    Way {
-        name: "nginx stream",
-        entry: ENTRY,
-        bulk: 9021,
-        short: 9022,
-        contained: false,
-    },
+/// Entry hosts are h1 for weft and h3 for the others. The first balancer of each group is its baseline.
+const GROUPS: [(&str, &[Balancer]); 2] = [
+    (
+        "backend on the entry host",
+        &[
+            ("plain DNAT", PLAIN_NEAR, 9001),
+            ("weft", WEFT_NEAR, 8001),
+            ("HAProxy", PLAIN_NEAR, 9011),
+        ],
+    ),
+    (
+        "backend on another host",
+        &[
+            ("plain DNAT", PLAIN_FAR, 9003),
+            ("weft", WEFT_FAR, 8003),
+            ("weft, source=snat", WEFT_FAR, 8005),
+            ("HAProxy", PLAIN_FAR, 9013),
+            ("nginx stream", PLAIN_FAR, 9023),
+        ],
+    ),
 ];
 
-/// Compares a published port with other ways to forward connections through a host: the client is external,
-/// h1 forwards its connections, the server is on h2. Only weft uses a tunnel into a container.
+/// Compares a published port with other ways to forward an external client's connections to a container. Those run on
+/// hosts without weft, which routed VXLAN connects.
 pub(crate) fn ingress(table: &mut Table) -> Result<()> {
     let state = State::new()?;
-    let cluster = state.cluster(2)?;
-    for host in [OUTSIDE, 1, 2] {
-        // A kernel with pacing by default would distort the result by its timers; Reno is permitted in any
-        // namespace.
-        let set = "echo reno > /proc/sys/net/ipv4/tcp_congestion_control";
-        cluster.sh(host, &["sh", "-c", set])?;
+    let cluster = baseline::lab(&state)?;
+    publish(&cluster)?;
+    plain_hosts(&cluster)?;
+    // A kernel with pacing by default would distort the result by its timers; Reno is permitted in any namespace.
+    let reno = ["sysctl", "net.ipv4.tcp_congestion_control=reno"];
+    let servers = [WEFT_NEAR, WEFT_FAR, PLAIN_NEAR, PLAIN_FAR];
+    for End(host, inside) in [CLIENT, End(3, &[])].into_iter().chain(servers) {
+        cluster.sh(host, &[inside, &reno].concat())?;
     }
-    cluster.weft(1, "network create web")?;
-    cluster.weft(
-        1,
-        "service create s --network web --publish 8001:7001 --publish 8002:7002 \
-         --publish published=8003,target=7001,source=snat \
-         --publish published=8004,target=7002,source=snat",
-    )?;
-    let run = "run --network web --name b --service s --detach -- sleep infinity";
-    cluster.weft(2, run)?;
-    cluster.weft(1, "wait --service s --timeout 60s")?;
-    dnat(&cluster)?;
     let _peers = [
         haproxy(&cluster, state.path())?,
         nginx(&cluster, state.path())?,
     ];
-    let inside = ["weft", "exec", "b.web", "--"];
-    let _servers = [
-        Talk::start(&cluster, 2, &[], &["answer", &format!("0.0.0.0:{SHORT}")])?,
-        Talk::start(
-            &cluster,
-            2,
-            &inside,
-            &["answer", &format!("0.0.0.0:{SHORT}")],
-        )?,
-    ];
-    for way in WAYS {
-        eventually(way.name, || rate(&cluster, way, "1").map(drop))?;
-    }
-    let mut rates = vec![Vec::new(); WAYS.len()];
-    let mut moved = vec![Vec::new(); WAYS.len()];
-    for _ in 0..RUNS {
-        for (index, way) in WAYS.iter().enumerate() {
-            rates[index].push(rate(&cluster, way, SECONDS)?);
-            moved[index].push(transfer(&cluster, way)?);
+    let answer = ["answer", &format!("0.0.0.0:{SHORT}")];
+    let servers = servers.iter().map(|end| end.start(&cluster, &answer));
+    let _servers = servers.collect::<Result<Vec<_>>>()?;
+    for (place, balancers) in GROUPS {
+        for balancer in balancers {
+            eventually(balancer.0, || rate(&cluster, balancer))?;
         }
+        let rates = in_turn(balancers, |balancer| rate(&cluster, balancer))?;
+        report(
+            table,
+            &format!("connections, {place}"),
+            "1/s",
+            balancers,
+            &rates,
+        );
+        let moved = in_turn(balancers, |&(_, into, port)| {
+            transfer(&cluster, &way(into), port, 1)
+        })?;
+        report(
+            table,
+            &format!("TCP, 1 stream, {place}"),
+            "Gbit/s",
+            balancers,
+            &moved,
+        );
     }
-    report(table, "connections", "1/s", 0, &rates);
-    report(table, "TCP, 1 stream", "Gbit/s", 2, &moved);
     Ok(())
 }
 
-/// Reports each path's result, its ratio to the first path in the same run, and the ratio per processor time.
-fn report(table: &mut Table, what: &str, unit: &str, digits: usize, runs: &[Vec<(f64, f64)>]) {
-    let first = runs.first().cloned().unwrap_or_default();
-    for (way, runs) in WAYS.iter().zip(runs) {
-        let figures: Vec<f64> = runs.iter().map(|(figure, _)| *figure).collect();
-        table.median(&format!("{what}: {}", way.name), unit, digits, &figures);
-        let of = |pick: fn(&(f64, f64)) -> f64| -> Vec<f64> {
-            let pairs = runs.iter().zip(&first);
-            pairs.map(|(run, first)| pick(run) / pick(first)).collect()
-        };
-        let name = format!("{what}: {} / no balancer", way.name);
-        table.median(&name, "ratio", 3, &of(|(figure, _)| *figure));
-        table.median(
-            &format!("{name}, per CPU-second"),
-            "ratio",
-            3,
-            &of(|(_, per)| *per),
-        );
+fn way(into: End) -> Way<'static> {
+    let to = if into.0 <= 2 {
+        "198.18.0.1"
+    } else {
+        "198.18.0.3"
+    };
+    Way {
+        from: CLIENT,
+        into,
+        to,
     }
 }
 
-/// Measures short connections per second, and per second of processor time.
-fn rate(cluster: &Cluster, way: &Way, seconds: &str) -> Result<(f64, f64)> {
-    let address = format!("{}:{}", way.entry, way.short);
-    let before = cpu_seconds()?;
-    let args = ["ask-briefly", &address, seconds, AT_A_TIME];
-    let line = Talk::begin(cluster, OUTSIDE, &[], &args)?.line()?;
-    let spent = cpu_seconds()? - before;
+/// Reports each balancer's result, and its ratios to the first one.
+fn report(table: &mut Table, what: &str, unit: &str, balancers: &[Balancer], runs: &[Vec<Work>]) {
+    for (index, (name, ..)) in balancers.iter().enumerate() {
+        let name = format!("{what}: {name}");
+        let figures: Vec<f64> = runs[index].iter().map(|work| work.per_second).collect();
+        table.median(&name, unit, 1, &figures);
+        if index > 0 {
+            compare(
+                table,
+                &format!("{name} / {}", balancers[0].0),
+                &runs[index],
+                &runs[0],
+            );
+        }
+    }
+}
+
+/// Measures short connections.
+fn rate(cluster: &Cluster, &(name, into, port): &Balancer) -> Result<Work> {
+    let address = format!("{}:{}", way(into).to, port + 1);
+    let before = cpu_seconds(cluster)?;
+    let line = CLIENT.ask(cluster, &["ask-briefly", &address, SECONDS, AT_A_TIME])?;
+    let spent = cpu_seconds(cluster)? - before;
     let figures: Vec<f64> = line.split(' ').map(str::parse).collect::<Result<_, _>>()?;
     let [answered, took, failed] = figures[..] else {
         anyhow::bail!("{line:?} instead of three figures")
     };
-    ensure!(failed == 0.0, "{}: {failed} connections failed", way.name);
-    Ok((answered / took, answered / spent))
+    ensure!(failed == 0.0, "{name}: {failed} connections failed");
+    Ok(Work {
+        per_second: answered / took,
+        per_cpu_second: answered / spent,
+    })
 }
 
-fn transfer(cluster: &Cluster, way: &Way) -> Result<(f64, f64)> {
-    let inside: &[&str] = if way.contained {
-        &["weft", "exec", "b.web", "--"]
-    } else {
-        &[]
-    };
-    let at = format!("0.0.0.0:{BULK}");
-    let mut serve = Talk::start(cluster, 2, inside, &["tcp-serve", &at, "1"])?;
-    let before = cpu_seconds()?;
-    let address = format!("{}:{}", way.entry, way.bulk);
-    let line = Talk::begin(cluster, OUTSIDE, &[], &["tcp-send", &address, SECONDS, "1"])?.line()?;
-    let spent = cpu_seconds()? - before;
-    let (bytes, seconds) = line.split_once(' ').context("no figures")?;
-    ensure!(serve.line()? == bytes, "not all that was sent arrived");
-    let gbit = bytes.parse::<f64>()? * 8.0 / 1e9;
-    Ok((gbit / seconds.parse::<f64>()?, gbit / spent))
+fn publish(cluster: &Cluster) -> Result<()> {
+    cluster.weft(1, "network create web")?;
+    let ports = format!("{BULK}-{SHORT}");
+    let snat = format!("--publish published=8005-8006,target={ports},source=snat");
+    for (host, name, ports) in [
+        (1, "near", format!("8001-8002:{ports}")),
+        (2, "far", format!("8003-8004:{ports} {snat}")),
+    ] {
+        cluster.weft(
+            1,
+            &format!("service create {name} --network web --publish {ports}"),
+        )?;
+        cluster.settle(1)?;
+        let run =
+            format!("run --network web --name {name}1 --service {name} --detach -- sleep infinity");
+        cluster.weft(host, &run)?;
+        cluster.weft(1, &format!("wait --service {name} --timeout 60s"))?;
+    }
+    Ok(())
 }
 
-/// Configures plain DNAT rules, as an administrator would without further tools.
-fn dnat(cluster: &Cluster) -> Result<()> {
+/// Gives h3 and h4 a container behind a bridge and a routed tunnel, and h3 an administrator's DNAT rules.
+fn plain_hosts(cluster: &Cluster) -> Result<()> {
+    for (own, other) in [(3, 4), (4, 3)] {
+        let script = format!(
+            "sysctl net.ipv4.ip_forward=1
+             ip link add boxes up mtu 1450 type bridge
+             ip address add 10.244.{own}.1/24 dev boxes
+             ip netns add box
+             ip link add box up mtu 1450 master boxes type veth peer name eth0 mtu 1450 netns box
+             ip -n box address add 10.244.{own}.2/24 dev eth0
+             ip -n box link set eth0 up
+             ip -n box route add default via 10.244.{own}.1
+             ip link add tunnel up type vxlan id 1 dev eth0 remote 198.18.0.{other} dstport 4789
+             ip address add 10.245.0.{own}/24 dev tunnel
+             ip route add 10.244.{other}.0/24 via 10.245.0.{other}"
+        );
+        cluster.sh(own, &["sh", "-ec", &script])?;
+    }
     let rules = format!(
         "add table ip peer
          add chain ip peer in {{ type nat hook prerouting priority dstnat; }}
-         add rule ip peer in tcp dport 9001 dnat to {SERVER}:{BULK}
-         add rule ip peer in tcp dport 9002 dnat to {SERVER}:{SHORT}
+         add rule ip peer in tcp dport 9001 dnat to {NEAR}:{BULK}
+         add rule ip peer in tcp dport 9002 dnat to {NEAR}:{SHORT}
+         add rule ip peer in tcp dport 9003 dnat to {FAR}:{BULK}
+         add rule ip peer in tcp dport 9004 dnat to {FAR}:{SHORT}
          add chain ip peer out {{ type nat hook postrouting priority srcnat; }}
-         add rule ip peer out ct status dnat ip daddr {SERVER} masquerade"
+         add rule ip peer out ct status dnat ip daddr {FAR} masquerade"
     );
-    cluster.sh(1, &["nft", &rules])?;
-    cluster.sh(1, &["sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"])?;
+    cluster.sh(3, &["nft", &rules])?;
+    // The proxies close their connections first, and would run out of source ports in TIME_WAIT.
+    cluster.sh(3, &["sysctl", "net.ipv4.tcp_max_tw_buckets=0"])?;
     Ok(())
 }
 
@@ -210,8 +202,10 @@ fn haproxy(cluster: &Cluster, dir: &Path) -> Result<Running> {
         "global\n  nbthread 2\n  maxconn 4000\n\
          defaults\n  mode tcp\n  timeout connect 5s\n  timeout client 60s\n  timeout server 60s\n  \
          option splice-auto\n\
-         listen bulk\n  bind :9011\n  server one {SERVER}:{BULK}\n\
-         listen short\n  bind :9012\n  server one {SERVER}:{SHORT}\n"
+         listen near-bulk\n  bind :9011\n  server one {NEAR}:{BULK}\n\
+         listen near-short\n  bind :9012\n  server one {NEAR}:{SHORT}\n\
+         listen far-bulk\n  bind :9013\n  server one {FAR}:{BULK}\n\
+         listen far-short\n  bind :9014\n  server one {FAR}:{SHORT}\n"
     );
     peer(cluster, dir, "haproxy", &config, &["haproxy", "-db", "-f"])
 }
@@ -222,15 +216,15 @@ fn nginx(cluster: &Cluster, dir: &Path) -> Result<Running> {
         "load_module /usr/lib/nginx/modules/ngx_stream_module.so;\n\
          daemon off;\nuser root;\nworker_processes 2;\npid {dir_name}/nginx.pid;\n\
          error_log {dir_name}/nginx.log;\nevents {{ worker_connections 4000; }}\n\
-         stream {{\n  server {{ listen 9021 reuseport; proxy_pass {SERVER}:{BULK}; }}\n\
-         server {{ listen 9022 reuseport; proxy_pass {SERVER}:{SHORT}; }}\n}}\n"
+         stream {{\n  server {{ listen 9023 reuseport; proxy_pass {FAR}:{BULK}; }}\n\
+         server {{ listen 9024 reuseport; proxy_pass {FAR}:{SHORT}; }}\n}}\n"
     );
     peer(cluster, dir, "nginx", &config, &["nginx", "-c"])
 }
 
 /// Starts a program with a configuration file.
 fn peer(cluster: &Cluster, dir: &Path, name: &str, config: &str, argv: &[&str]) -> Result<Running> {
-    let found = cluster.run(1, &["sh", "-c", &format!("command -v {name}")])?;
+    let found = cluster.run(3, &["sh", "-c", &format!("command -v {name}")])?;
     ensure!(
         found.status == 0,
         "{name} is not installed; the packages are haproxy, nginx and libnginx-mod-stream"
@@ -238,5 +232,5 @@ fn peer(cluster: &Cluster, dir: &Path, name: &str, config: &str, argv: &[&str]) 
     let file = dir.join(format!("{name}.conf"));
     fs::write(&file, config)?;
     let file = file.to_str().context("a path that is not UTF-8")?;
-    cluster.spawn(1, &[argv, &[file]].concat())
+    cluster.spawn(3, &[argv, &[file]].concat())
 }

@@ -9,6 +9,7 @@ use weft_cluster_tests::weft::act_by_name;
 
 mod alarms;
 mod attach;
+mod baseline;
 mod commits;
 mod convergence;
 mod docker;
