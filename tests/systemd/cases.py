@@ -3,8 +3,10 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import base
 import bootstrap
 import package
+import readme
 from cluster import Cluster
 from hosts import Failure, Host, eventually
 
@@ -153,8 +155,17 @@ def restrictions(cluster):
 
 IN_CLUSTER = {case.__name__: case for case in (reboot, address, roles, clone, restart, remove, restrictions)}
 # Cases that install their hosts themselves.
-OWN_HOSTS = {**package.ALL, **bootstrap.ALL}
+OWN_HOSTS = {**readme.ALL, **package.ALL, **bootstrap.ALL}
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
+
+
+def prepare(names):
+    """Installs the file systems that these cases need."""
+    if set(names) - set(readme.ALL):
+        base.prepare()
+    if set(names) & set(readme.ALL):
+        readme.select()
+        base.prepare()
 
 
 def run(name, weft):

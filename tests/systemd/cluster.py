@@ -17,6 +17,12 @@ STATED = {
 }
 
 
+def readme_blocks():
+    """Returns the README's blocks that start with `# on h1` and the like, each with the name of its machine."""
+    blocks = [(re.match(r"# on (.*)\n", block), block) for block in hosts.blocks(REPOSITORY / "README.md", "sh")]
+    return [(name, block) for where, block in blocks if where for name in where[1].split(" and ")]
+
+
 class Cluster:
     def __init__(self, weft):
         self.began = time.monotonic()
@@ -52,16 +58,11 @@ class Cluster:
         self.write_names()
 
     def type_readme(self):
-        """Runs the commands below `# on h1` and the like."""
-        for block in hosts.blocks(REPOSITORY / "README.md", "sh"):
-            where = re.match(r"# on (.*)\n", block)
-            if not where:
-                continue
-            if where[1] == "your machine":
-                self.desk.sh(block)
-            for host in self.hosts:
-                if host.name in where[1].split(" and "):
-                    host.sh(f"cd /root\n{block}", login=True)
+        """Types the README, except for the commands that need Docker's containers."""
+        machines = {"your machine": self.desk} | {host.name: host for host in self.hosts}
+        for name, block in readme_blocks():
+            if not re.search(r"^(curl|docker) ", block, re.MULTILINE):
+                machines[name].sh(f"cd /root\n{block}", login=True)
 
     def install_units(self, host):
         """Installs the documented units, with container names that are unique in the network."""
@@ -104,10 +105,7 @@ class Cluster:
 
     def require_no_problems(self):
         for host in self.hosts:
-            status = host.json("status")
-            found = status["problems"] + status["warnings"] + host.json("doctor")
-            if found:
-                raise Failure(f"{host.name}: {found}")
+            host.require_no_problems()
 
     def require_nothing_lost(self, step):
         """Containers keep their addresses, and their processes unless the host was off."""

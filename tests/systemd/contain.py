@@ -6,7 +6,6 @@ killed.
 
 import argparse
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -18,13 +17,7 @@ import hosts
 
 HOLD = "WEFT_TEST_HOLD" in os.environ
 CGROUPS = Path("/sys/fs/cgroup")
-TOOLS = {
-    "systemd-nspawn": "systemd-container",
-    "mmdebstrap": "mmdebstrap",
-    "ip": "iproute2",
-    "unshare": "util-linux",
-    "strip": "binutils",
-}
+RUN = Path(__file__).resolve().parent.parent / "run"
 
 
 class Suite:
@@ -37,8 +30,8 @@ class Suite:
     def main(self):
         shape = argparse.RawDescriptionHelpFormatter
         parser = argparse.ArgumentParser(description=self.description, formatter_class=shape)
-        release = Path(os.environ.get("CARGO_TARGET_DIR", "target")) / "release/weft"
-        parser.add_argument("--weft", metavar="FILE", type=Path, default=release)
+        quick = Path(os.environ.get("CARGO_TARGET_DIR", "target")) / "quick/weft"
+        parser.add_argument("--weft", metavar="FILE", type=Path, default=quick)
         parser.add_argument("--stage", choices=["start", "contain", "case"], default="start", help=argparse.SUPPRESS)
         parser.add_argument("cases", metavar="CASE", nargs="*", help=", ".join(self.names))
         options = parser.parse_args()
@@ -54,11 +47,10 @@ class Suite:
         """Prepares the hosts' file system, then continues in a mount namespace."""
         if os.geteuid() != 0:
             sys.exit(f"{self.script}: booting hosts needs root")
-        missing = [package for tool, package in TOOLS.items() if not shutil.which(tool)]
-        if missing:
-            sys.exit(f"{self.script}: install {' '.join(missing)}")
+        if subprocess.run([RUN, "--install", "systemd"], check=False).returncode:
+            sys.exit(1)
         if not weft.is_file():
-            sys.exit(f"{self.script}: {weft} does not exist: run cargo build --release")
+            sys.exit(f"{self.script}: {weft} does not exist: run cargo build --profile quick")
         self.prepare(names)
         again = self.again("contain", weft, names)
         os.execvp("unshare", ["unshare", "--mount", "--propagation", "private", *again])

@@ -16,6 +16,8 @@ NSPAWN = {"SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1", "SYSTEMD_NSPAWN_API_VFS_WRITA
 CAPABILITIES = "CAP_NET_ADMIN,CAP_SYS_PTRACE,CAP_DAC_READ_SEARCH"
 # Further options of systemd-nspawn.
 OPTIONS = []
+# Options for hosts with a container runtime: containers need keys, and filters for devices.
+FOR_CONTAINERS = ["--system-call-filter=add_key keyctl bpf"]
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}
 
 
@@ -176,6 +178,12 @@ class Host:
 
     def json(self, command):
         return json.loads(self.sh(f"weft {command} --format json"))
+
+    def require_no_problems(self):
+        status = self.json("status")
+        found = status["problems"] + status["warnings"] + self.json("doctor")
+        if found:
+            raise Failure(f"{self.name}: {found}")
 
     def warnings(self):
         """Warnings and errors in the journal of weft.service, since the first boot."""
