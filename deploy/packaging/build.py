@@ -67,8 +67,6 @@ def program(target, cross):
         "HOME": "/root",
         "CARGO_HOME": "/cargo",
         "CARGO_TARGET_DIR": "/target",
-        # The profile favours a short build; docs/figures.md has the difference.
-        "CARGO_PROFILE_RELEASE_OPT_LEVEL": "3",
         "WEFT_COMMIT": output("git", "rev-parse", "--short=12", "HEAD"),
     }
     if cross:

@@ -25,19 +25,15 @@ mod upkeep;
 #[path = "ingress/way.rs"]
 mod way;
 
-use libtest_mimic::{Failed, Trial};
 use weft_test_netns as ns;
 
 fn main() {
     let arguments = weft_test_netns::arguments(4);
     ns::isolate();
     let cases = [way::CASES, needs::CASES, door::CASES, upkeep::CASES].concat();
-    let trials = cases.into_iter().map(|(name, case)| {
-        Trial::test(name, move || {
-            case();
-            Ok::<(), Failed>(())
-        })
-    });
+    let trials = cases
+        .into_iter()
+        .map(|(name, case)| ns::tools::trial(name, case));
     libtest_mimic::run(&arguments, trials.collect()).exit();
 }
 

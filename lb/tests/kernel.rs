@@ -32,7 +32,6 @@ mod turns;
 #[path = "kernel/upkeep.rs"]
 mod upkeep;
 
-use libtest_mimic::{Failed, Trial};
 use weft_test_netns as ns;
 
 fn main() {
@@ -51,12 +50,9 @@ fn main() {
         precedence::CASES,
     ]
     .concat();
-    let trials = cases.into_iter().map(|(name, case)| {
-        Trial::test(name, move || {
-            case();
-            Ok::<(), Failed>(())
-        })
-    });
+    let trials = cases
+        .into_iter()
+        .map(|(name, case)| ns::tools::trial(name, case));
     libtest_mimic::run(&arguments, trials.collect()).exit();
 }
 

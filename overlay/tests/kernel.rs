@@ -34,8 +34,6 @@ mod tunnels;
 #[path = "kernel/wire.rs"]
 mod wire;
 
-use libtest_mimic::Trial;
-
 /// Name prefix of cases that need a kernel with ipvlan and 802.1Q.
 const VLANS: &str = "vlans_";
 
@@ -66,12 +64,7 @@ fn main() {
     }
     let trials = cases
         .into_iter()
-        .map(|(name, case)| {
-            Trial::test(name, move || {
-                case();
-                Ok(())
-            })
-        })
+        .map(|(name, case)| weft_test_netns::tools::trial(name, case))
         .collect();
     libtest_mimic::run(&arguments, trials).exit();
 }

@@ -75,11 +75,8 @@ fn foreign_accept_rule_has_no_effect() {
 
 fn damage_routes(ns: &Ns) {
     for family in ["-4", "-6"] {
-        let _ = ns.run(|| {
-            std::process::Command::new("/usr/sbin/ip")
-                .args([family, "rule", "del", "pref", "110"])
-                .output()
-        });
+        let mut ip = weft_test_netns::tools::command("ip");
+        let _ = ns.run(|| ip.args([family, "rule", "del", "pref", "110"]).output());
     }
 }
 

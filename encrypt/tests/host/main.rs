@@ -16,7 +16,6 @@ mod kept;
 mod node;
 mod tap;
 
-use libtest_mimic::{Failed, Trial};
 use weft_test_netns as ns;
 
 fn main() {
@@ -27,12 +26,9 @@ fn main() {
     if tap::may_open() {
         cases.extend(device::CASES);
     }
-    let trials = cases.into_iter().map(|(name, case)| {
-        Trial::test(name, move || {
-            case();
-            Ok::<(), Failed>(())
-        })
-    });
+    let trials = cases
+        .into_iter()
+        .map(|(name, case)| ns::tools::trial(name, case));
     libtest_mimic::run(&arguments, trials.collect()).exit();
 }
 

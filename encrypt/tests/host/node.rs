@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
-use std::process::Command;
 
 use serde_json::Value;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -139,20 +138,8 @@ pub(super) fn ip_json(ns: &Ns, arguments: &[&str]) -> Value {
 
 /// Runs a system program in a namespace, and returns its output.
 pub(super) fn run(ns: &Ns, program: &str, arguments: &[&str]) -> String {
-    // Such tools may be outside an ordinary user's PATH.
-    let path = std::env::var("PATH").unwrap_or_default();
-    let path = format!("{path}:/usr/sbin:/sbin");
-    let output = ns.run(|| {
-        Command::new(program)
-            .args(arguments)
-            .env("PATH", path)
-            .output()
-    });
-    let output = output.unwrap_or_else(|error| {
-        panic!(
-            "this case reads the kernel through `{program}` (Debian: iproute2, nftables): {error}"
-        )
-    });
+    let mut command = weft_test_netns::tools::command(program);
+    let output = ns.run(|| command.args(arguments).output()).expect(program);
     assert!(
         output.status.success(),
         "{program} {arguments:?}: {output:?}"

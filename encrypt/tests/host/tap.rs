@@ -53,6 +53,7 @@ pub(super) struct Tap {
 
 impl Tap {
     pub(super) fn open(ns: &Ns) -> Self {
+        weft_test_netns::tools::require("/usr/bin/python3");
         let child = ns.run(|| {
             Command::new("/usr/bin/python3")
                 .args(["-u", "-c", PROGRAM])

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::process::{Command, Output};
+use std::process::Output;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -273,16 +273,9 @@ pub(super) fn rekey([a, b]: &[Host; 2], number: u32) {
 /// Runs a program in a namespace.
 pub(super) fn run(ns: &Ns, command: &str) -> Output {
     let words: Vec<&str> = command.split_whitespace().collect();
-    // Such tools may be outside an ordinary user's PATH.
-    let path = std::env::var("PATH").unwrap_or_default();
-    let path = format!("{path}:/usr/sbin:/sbin");
-    let output = ns.run(|| {
-        Command::new(words[0])
-            .args(&words[1..])
-            .env("PATH", path)
-            .output()
-    });
-    output.unwrap_or_else(|error| panic!("{command}: {error} (Debian: iproute2)"))
+    let mut program = weft_test_netns::tools::command(words[0]);
+    ns.run(|| program.args(&words[1..]).output())
+        .expect(command)
 }
 
 pub(super) fn succeed(ns: &Ns, command: &str) -> String {

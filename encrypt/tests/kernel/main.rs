@@ -19,7 +19,6 @@ mod translated;
 mod translator;
 
 use hosts::succeed;
-use libtest_mimic::{Failed, Trial};
 use weft_test_netns as ns;
 
 /// Prefix of cases that need a kernel with ESP.
@@ -36,12 +35,9 @@ fn main() {
         Err(error) if arguments.filter.as_deref() == Some(ESP) => panic!("{error}"),
         Err(error) => eprintln!("without the cases of ESP: {error}"),
     }
-    let trials = cases.into_iter().map(|(name, case)| {
-        Trial::test(name, move || {
-            case();
-            Ok::<(), Failed>(())
-        })
-    });
+    let trials = cases
+        .into_iter()
+        .map(|(name, case)| ns::tools::trial(name, case));
     libtest_mimic::run(&arguments, trials.collect()).exit();
 }
 

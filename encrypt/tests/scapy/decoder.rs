@@ -125,11 +125,8 @@ fn python() -> String {
         tried.is_ok_and(|output| output.status.success())
     };
     candidates.find(has_scapy).unwrap_or_else(|| {
-        panic!(
-            "no Python with scapy, the independent implementation of ESP: \
-             apt-get install python3-scapy python3-cryptography, \
-             or name another Python that has both in {PYTHON}"
-        )
+        weft_test_netns::tools::require("scapy cryptography");
+        panic!("no Python has scapy and cryptography; name one in {PYTHON}")
     })
 }
 

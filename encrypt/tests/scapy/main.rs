@@ -11,6 +11,7 @@ use weft_encrypt::esp::{HEADROOM, Spi, TAILROOM};
 use weft_encrypt::inner::{InnerHeaders, Vni};
 use weft_encrypt::keys::SaKey;
 use weft_encrypt::sa::{InboundSa, KeyLimits, OutboundSa};
+use weft_test_netns::tools::trial;
 
 const INNER_PORT: u16 = 4790;
 const KEY: TestKey = TestKey {
@@ -36,6 +37,18 @@ const FRAMES: [usize; 12] = [
     9001,
     65_507 - 16 - 16 - 18 - 3,
 ];
+
+fn main() {
+    let trials = vec![
+        trial("scapy_opens_our_packets", scapy_opens_our_packets),
+        trial("scapy_packets_are_opened", scapy_packets_are_opened),
+        trial(
+            "scapy_rejects_changed_packets",
+            scapy_rejects_changed_packets,
+        ),
+    ];
+    libtest_mimic::run(&weft_test_netns::arguments(1), trials).exit();
+}
 
 fn spi(key: TestKey) -> Spi {
     Spi::new(key.spi).unwrap()
@@ -93,7 +106,6 @@ fn on_the_wire(packet: &[u8], version: u8) -> Vec<u8> {
     bytes
 }
 
-#[test]
 fn scapy_opens_our_packets() {
     let decoder = Decoder::new(&[KEY, OTHER]);
     // The first packet of an SA, the increment of the sequence number's high half, and a much higher number.
@@ -138,7 +150,6 @@ fn scapy_opens_our_packets() {
     }
 }
 
-#[test]
 fn scapy_packets_are_opened() {
     let decoder = Decoder::new(&[KEY]);
     // No step exceeds the range in which a receiver can infer the high half.
@@ -167,7 +178,6 @@ fn scapy_packets_are_opened() {
 }
 
 /// Agreement means something only if scapy also rejects modified packets.
-#[test]
 fn scapy_rejects_changed_packets() {
     let decoder = Decoder::new(&[KEY]);
     let mut sa = outbound(KEY, (1 << 32) + 77);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};
-use std::process::{Command, Output};
+use std::process::Output;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -126,8 +126,8 @@ impl Host {
 
 pub(crate) fn run(ns: &Ns, command: &str) -> Output {
     let mut words = command.split_whitespace();
-    let program = words.next().unwrap();
-    ns.run(|| Command::new(program).args(words).output().unwrap())
+    let mut program = weft_test_netns::tools::command(words.next().unwrap());
+    ns.run(|| program.args(words).output().unwrap())
 }
 
 pub(crate) fn succeed(ns: &Ns, command: &str) -> Output {

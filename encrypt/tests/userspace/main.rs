@@ -20,7 +20,6 @@ mod translator;
 use std::fs::OpenOptions;
 
 use lab::succeed;
-use libtest_mimic::Trial;
 use weft_encrypt::datapath::DeviceForm;
 use weft_encrypt::userspace::probe_form;
 
@@ -56,11 +55,8 @@ fn main() {
             life::missing_device_is_reported as fn(),
         )]
     };
-    let trials = cases.into_iter().map(|(name, case)| {
-        Trial::test(name, move || {
-            case();
-            Ok(())
-        })
-    });
+    let trials = cases
+        .into_iter()
+        .map(|(name, case)| weft_test_netns::tools::trial(name, case));
     libtest_mimic::run(&arguments, trials.collect()).exit();
 }

@@ -1,7 +1,6 @@
 //! A host of the mesh, with the configuration that the tables under test require.
 
 use std::net::IpAddr;
-use std::process::Command;
 
 use weft_lb::Balancer;
 use weft_lb::ingress::{Ingress, IngressReport, IngressSpec, mark};
@@ -226,13 +225,9 @@ pub(super) fn nft(ns: &Ns, arguments: &str) -> String {
 }
 
 fn run(ns: &Ns, program: &str, arguments: &str) -> String {
-    // Network tools may be outside an ordinary user's PATH.
-    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    let mut command = Command::new(program);
-    command.args(arguments.split_whitespace()).env("PATH", path);
-    let output = ns.run(|| command.output());
-    let output =
-        output.expect("these cases use `ip` and `nft` (Debian packages iproute2 and nftables)");
+    let mut command = weft_test_netns::tools::command(program);
+    command.args(arguments.split_whitespace());
+    let output = ns.run(|| command.output()).expect(program);
     assert!(output.status.success(), "{program} {arguments}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -72,10 +71,7 @@ impl Container {
     }
 
     fn nft(&self, arguments: &[&str]) -> String {
-        let run = || Command::new("nft").args(arguments).output().unwrap();
-        let ran = self.ns.run(run);
-        assert!(ran.status.success(), "{arguments:?}: {ran:?}");
-        String::from_utf8(ran.stdout).unwrap()
+        crate::upkeep::nft(&self.ns, arguments)
     }
 
     /// Sends a datagram and opens a connection to port 53. Returns the ports of the servers that got them.

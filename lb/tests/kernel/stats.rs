@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
-use std::process::Command;
 
 use weft_lb::spec::{Protocol, Scheduler};
 use weft_lb::stats::{NamespaceTotals, Stats, StatsError, StatsSpec, TrafficCounts};
@@ -183,7 +182,8 @@ fn gateway_reaches_container_address() {
     let mut lab = Lab::serving(Protocol::Tcp, PORT);
     let ns = &lab.backends[0];
     let add = ["address", "add", "10.1.0.77/24", "dev", "eth1"];
-    let added = ns.run(|| Command::new("ip").args(add).status());
+    let mut command = weft_test_netns::tools::command("ip");
+    let added = ns.run(|| command.args(add).status());
     assert!(added.expect("ip").success());
     let to = SocketAddr::new(LEG4.parse().unwrap(), PORT);
     let answering = |lab: &Lab| (lab.client).run(|| Some(Connection::open(to).ok()?.backend));
@@ -221,8 +221,10 @@ fn counters_survive_their_agent() {
     assert_eq!(stats.reconcile(&spec(&[address])).unwrap(), 3);
     assert_eq!(of(&mut stats, address).connections, 3);
     // Other processes.
-    let nft =
-        |arguments: &[&str]| ns.run(|| Command::new("nft").args(arguments).output().expect("nft"));
+    let nft = |arguments: &[&str]| {
+        let mut command = weft_test_netns::tools::command("nft");
+        ns.run(|| command.args(arguments).output().expect("nft"))
+    };
     assert!(nft(&["flush", "ruleset"]).status.success());
     let listed = nft(&["list", "table", "inet", TABLE]);
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();

@@ -1,6 +1,5 @@
 //! Tests of the table's maintenance.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use weft_lb::spec::{Changes, Protocol, Scheduler, ServiceKey, Spec, SpecError, VirtualService};
@@ -179,13 +178,8 @@ fn table_survives_its_agent() {
 }
 
 pub(super) fn nft(ns: &Ns, arguments: &[&str]) -> String {
-    // Packet filter tools are in directories outside an ordinary user's PATH.
-    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    let mut command = Command::new("nft");
-    command.args(arguments).env("PATH", path);
-    let output = ns.run(|| command.output());
-    let output =
-        output.expect("this case reads the kernel through `nft` (Debian package nftables)");
+    let mut command = weft_test_netns::tools::command("nft");
+    let output = ns.run(|| command.args(arguments).output()).expect("nft");
     assert!(output.status.success(), "nft {arguments:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

@@ -411,7 +411,7 @@ fn only_tunnels_are_untracked() {
     // Any conntrack rule enables connection tracking.
     let rules = "table inet other { chain c { type filter hook output priority 0; ct state new accept; }; \
                  chain d { type filter hook input priority 0; ct state new accept; }; }";
-    run(&pair.node, "nft", "nftables", &[rules]);
+    run(&pair.node, "nft", &[rules]);
     let tracked = || {
         let count = std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count");
         count.unwrap().trim().parse::<u32>().unwrap()

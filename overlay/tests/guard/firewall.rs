@@ -31,6 +31,7 @@ const PASSING: RequiredTraffic<'_> = RequiredTraffic {
 };
 
 fn sh(ns: &Ns, script: &str, input: &str) {
+    weft_test_netns::tools::require(script);
     ns.run(|| {
         let mut child = Command::new("sh")
             .args(["-ec", script])

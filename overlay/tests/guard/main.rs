@@ -15,7 +15,6 @@ mod filter;
 mod firewall;
 mod readers;
 
-use libtest_mimic::{Failed, Trial};
 use weft_test_netns as ns;
 
 fn main() {
@@ -26,12 +25,9 @@ fn main() {
     }
     ns::isolate();
     let cases = [filter::CASES, facts::CASES, firewall::CASES, readers::CASES].concat();
-    let trials = cases.into_iter().map(|(name, case)| {
-        Trial::test(name, move || {
-            case();
-            Ok::<(), Failed>(())
-        })
-    });
+    let trials = cases
+        .into_iter()
+        .map(|(name, case)| ns::tools::trial(name, case));
     libtest_mimic::run(&arguments, trials.collect()).exit();
 }
 

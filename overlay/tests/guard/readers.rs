@@ -1,7 +1,5 @@
 //! Verifies the kernel's state with third-party programs: `ip` and `nft`.
 
-use std::process::Command;
-
 use serde_json::Value;
 use weft_netns::nft::NftSocket;
 use weft_overlay::guard::{Guard, GuardSpec};
@@ -14,29 +12,17 @@ crate::cases!(nft_lists_the_filter, ruleset_flush_skips_the_filter);
 pub(super) fn ip_json(ns: &Ns, arguments: &[&str]) -> Value {
     let mut all = vec!["-j"];
     all.extend(arguments);
-    read(ns, "ip", "iproute2", &all)
+    read(ns, "ip", &all)
 }
 
-fn read(ns: &Ns, program: &str, package: &str, arguments: &[&str]) -> Value {
-    let output = run(ns, program, package, arguments);
+fn read(ns: &Ns, program: &str, arguments: &[&str]) -> Value {
+    let output = run(ns, program, arguments);
     serde_json::from_slice(&output).unwrap_or_else(|error| panic!("{program}: {error}"))
 }
 
-pub(super) fn run(ns: &Ns, program: &str, package: &str, arguments: &[&str]) -> Vec<u8> {
-    // Packet filter tools are in directories outside an ordinary user's PATH.
-    let path = format!(
-        "{}:/usr/sbin:/sbin",
-        std::env::var("PATH").unwrap_or_default()
-    );
-    let output = ns.run(|| {
-        Command::new(program)
-            .args(arguments)
-            .env("PATH", path)
-            .output()
-    });
-    let output = output.unwrap_or_else(|error| {
-        panic!("this case reads the kernel through `{program}` (Debian package {package}): {error}")
-    });
+pub(super) fn run(ns: &Ns, program: &str, arguments: &[&str]) -> Vec<u8> {
+    let mut command = weft_test_netns::tools::command(program);
+    let output = ns.run(|| command.args(arguments).output()).expect(program);
     assert!(
         output.status.success(),
         "{program} {arguments:?}: {output:?}"
@@ -61,7 +47,7 @@ fn guarded() -> (Ns, Guard) {
 
 fn nft_lists_the_filter() {
     let (ns, _guard) = guarded();
-    let list = run(&ns, "nft", "nftables", &["list", "table", "inet", "weft"]);
+    let list = run(&ns, "nft", &["list", "table", "inet", "weft"]);
     let list = String::from_utf8(list).unwrap();
     // Some versions print the address family, other versions omit it if the address implies it.
     let list = list
@@ -85,8 +71,8 @@ fn nft_lists_the_filter() {
 
 fn ruleset_flush_skips_the_filter() {
     let (ns, mut guard) = guarded();
-    run(&ns, "nft", "nftables", &["add", "table", "inet", "other"]);
-    run(&ns, "nft", "nftables", &["flush", "ruleset"]);
+    run(&ns, "nft", &["add", "table", "inet", "other"]);
+    run(&ns, "nft", &["flush", "ruleset"]);
     let mut reader = ns.run(NftSocket::open).unwrap();
     assert_eq!(reader.table("other").unwrap(), None);
     assert_eq!(guard.report().unwrap().unwrap().members, 3);

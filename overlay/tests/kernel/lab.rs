@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Read as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -143,7 +142,8 @@ pub(crate) fn sh(netns: &Path, line: &str) -> String {
 }
 
 pub(crate) fn try_sh(netns: &Path, line: &str) -> (String, bool) {
-    let output = Command::new("nsenter")
+    weft_test_netns::tools::require(line);
+    let output = weft_test_netns::tools::command("nsenter")
         .arg(format!("--net={}", netns.display()))
         .args(["sh", "-c", line])
         .output()

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use weft_agent::api::types::Status;
 use weft_agent::lab::{AgentStatus, Cable, Host, HostStatus, Lab, LabOptions};
+use weft_test_netns::tools;
 
 use crate::api::Api;
 use crate::eventually;
@@ -134,9 +135,11 @@ impl Cluster {
 
     /// Starts a command on a host and returns while it runs; dropping the result kills it.
     pub fn spawn(&self, host: usize, argv: &[&str]) -> Result<Running> {
+        tools::check(&argv.join(" "))?;
         let mut command = on_host(self.lab.name(), self.host(host)?.name())?;
         command
             .args(argv)
+            .env("PATH", tools::path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
@@ -250,7 +253,7 @@ impl Drop for Cluster {
             return;
         }
         let name = self.lab.name();
-        eprintln!("lab {name} is held: target/release/weft lab exec --name {name} h1 -- bash");
+        eprintln!("lab {name} is held: target/quick/weft lab exec --name {name} h1 -- bash");
         eprintln!(
             "its logs are in {}; press Enter to end it",
             self.lab.dir().display()

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use weft_test_netns::tools;
 
 use crate::backend::name_of;
 use crate::cluster::Cluster;
@@ -38,6 +39,7 @@ impl Talk {
             .chain([probe])
             .chain(args.iter().copied())
             .collect();
+        tools::check(&argv.join(" "))?;
         let (program, args) = argv.split_first().context("no program")?;
         let mut command = cluster.host(host)?.command(program);
         command
@@ -55,6 +57,13 @@ impl Talk {
         let read = self.lines.read_line(&mut line)?;
         ensure!(read > 0, "a probe ended early: {:?}", self.child.wait()?);
         Ok(line.trim_end().to_owned())
+    }
+
+    /// Returns its last line and waits until it exits.
+    pub fn last_line(mut self) -> Result<String> {
+        let line = self.line()?;
+        self.child.wait()?;
+        Ok(line)
     }
 
     /// Has the probe send a request and returns the name of the server that answers.

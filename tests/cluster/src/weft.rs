@@ -11,6 +11,12 @@ use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
 
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+/// Profile of the program under test. Only benchmarks are built without debug assertions.
+const PROFILE: &str = if cfg!(debug_assertions) {
+    "quick"
+} else {
+    "release"
+};
 
 /// Roles with a link made by this process. The lock is held while a link is made.
 static LINKED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
@@ -50,16 +56,16 @@ pub(crate) fn on_host(lab: &str, host: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Returns the program under test: the file in `WEFT_PROGRAM`, else the release build, which is brought up to date
-/// first. Unoptimised agents would need several times the processor time. A test binary that cargo has not started
-/// acts as `weft` itself.
+/// Returns the program under test: the file in `WEFT_PROGRAM`, else a build that is brought up to date first.
+/// Unoptimised agents would need several times the processor time. A test binary that cargo has not started acts as
+/// `weft` itself.
 pub fn weft_exe() -> Result<PathBuf> {
     static PROGRAM: LazyLock<Result<PathBuf>> =
         LazyLock::new(
             || match (env::var_os("WEFT_PROGRAM"), env::var_os("CARGO")) {
                 (Some(file), _) => fs::canonicalize(Path::new(WORKSPACE).join(&file))
                     .with_context(|| format!("WEFT_PROGRAM={}", file.display())),
-                (None, Some(cargo)) => build_release(&cargo),
+                (None, Some(cargo)) => build(&cargo),
                 (None, None) => known_as("weft"),
             },
         );
@@ -69,11 +75,12 @@ pub fn weft_exe() -> Result<PathBuf> {
         .map_err(|error| anyhow!("{error:#}"))
 }
 
-fn build_release(cargo: &OsStr) -> Result<PathBuf> {
+fn build(cargo: &OsStr) -> Result<PathBuf> {
     let mut build = Command::new(cargo);
     build.args([
         "build",
-        "--release",
+        "--profile",
+        PROFILE,
         "--message-format=json-render-diagnostics",
     ]);
     // Cargo has set these for the test. Build scripts that watch them would run again.
@@ -90,7 +97,10 @@ fn build_release(cargo: &OsStr) -> Result<PathBuf> {
         .current_dir(WORKSPACE)
         .stderr(Stdio::inherit())
         .output()?;
-    ensure!(output.status.success(), "the release build failed");
+    ensure!(
+        output.status.success(),
+        "the build of profile {PROFILE} failed"
+    );
     let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
     let mut messages = messages.map_while(Result::ok);
     let program = messages.find_map(|message| message["executable"].as_str().map(PathBuf::from));

@@ -1,4 +1,6 @@
-//! Network namespaces that exist for one test case, and links between them.
+//! Network namespaces that exist for one test case, links between them, and the tests' tools.
+
+pub mod tools;
 
 use std::future::Future;
 use std::io::{self, ErrorKind};

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Trial;
 use weft_cluster_tests::weft::{act_by_name, weft_exe};
+use weft_test_netns::tools::fallible_trial;
 
 /// Defines the `CASES` of a file; the name of each function is the name of its case.
 macro_rules! cases {
@@ -59,13 +59,13 @@ fn main() -> ExitCode {
     let cases = folders.into_iter().flatten().copied().flatten();
     let trials = cases.map(|&(path, case)| {
         let name = path.split_once("::").map_or(path, |(_, name)| name);
-        Trial::test(name, move || {
+        fallible_trial(name, move || {
             let started = Instant::now();
             let outcome = case();
             if let Ok(mut times) = TIMES.lock() {
                 times.push((started.elapsed(), name));
             }
-            outcome.map_err(|error| format!("{error:#}").into())
+            outcome.map_err(|error| format!("{error:#}"))
         })
     });
     let conclusion = libtest_mimic::run(&arguments, trials.collect());

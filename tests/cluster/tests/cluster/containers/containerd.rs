@@ -21,6 +21,7 @@ const INSTALL: &str = "ln -s \"$(command -v weft)\" /usr/lib/cni/loopback /usr/l
 
 /// Sends a request over the CRI and returns its output.
 fn cri(cluster: &Cluster, words: &[&str]) -> Result<String> {
+    weft_test_netns::tools::check("protoc grpc google.protobuf")?;
     let client = [
         "/usr/bin/python3",
         CRI,

@@ -52,6 +52,8 @@ fn readme_works_as_written() -> Result<()> {
         let text = fs::read_to_string(repository().join(page)).context(page)?;
         typed.extend(blocks(&text).context(page)?);
     }
+    // `tests/systemd` types these, on hosts with Docker.
+    typed.retain(|block| !block.text.contains("\ndocker "));
     ensure!(typed.len() >= 10, "only {} blocks to type", typed.len());
     let cluster = Cluster::with(&options(HOSTS)?.without_agents())?;
     let desk = Desk::new(&cluster)?;
@@ -122,8 +124,9 @@ fn health_checks_change_the_user(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Verifies the shipped unit and those in the documentation with `systemd-analyze`, if it is installed.
+/// Verifies the shipped unit and those in the documentation with `systemd-analyze`.
 fn systemd_units_are_valid() -> Result<()> {
+    weft_test_netns::tools::check("systemd-analyze")?;
     let page = fs::read_to_string(repository().join("docs/operations.md"))?;
     let shown = page.split("```ini\n").skip(1);
     let shown = shown.filter_map(|rest| rest.split("```").next());
@@ -152,9 +155,7 @@ fn systemd_units_are_valid() -> Result<()> {
     }
     let output = verify.output();
     fs::remove_dir_all(&dir)?;
-    let Ok(output) = output else {
-        return Ok(());
-    };
+    let output = output?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success() && said.is_empty(), "{said}");
     Ok(())

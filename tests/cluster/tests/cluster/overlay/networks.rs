@@ -407,6 +407,7 @@ fn is_told_of(cluster: &Cluster) -> Result<()> {
     let host = cluster.host(1)?;
     let harm = "while sleep 0.2; do weft exec a.web -- ip link set eth0 mtu 1300; done & harm=$!";
     let script = format!("{harm}; {follow}; kill $harm");
+    weft_test_netns::tools::check(&script)?;
     let output = host.command("sh").args(["-c", &script]).output()?;
     let told = String::from_utf8_lossy(&output.stdout);
     let event: Value = serde_json::from_str(told.trim()).with_context(|| told.to_string())?;

@@ -1,0 +1,138 @@
+//! Tools of the tests, as `tests/tools` lists them. A case that calls a missing one is reported as ignored.
+//!
+//! Cases declare nothing: the functions that start programs check each command first.
+
+use std::env;
+use std::ffi::OsString;
+use std::io;
+use std::panic::{self, AssertUnwindSafe};
+use std::path::Path;
+use std::process::Command;
+use std::sync::{LazyLock, OnceLock};
+
+use libtest_mimic::{Completion, Trial};
+
+/// With this variable, commands run unchecked, so a missing tool fails its cases.
+const REQUIRE: &str = "WEFT_TEST_REQUIRE_TOOLS";
+/// Starts the message about a missing tool. Errors and panics pass it on as text, also between threads.
+const MISSING: &str = "needs the package ";
+
+static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
+    let lines = include_str!("../../tools").lines();
+    let lines = lines.filter_map(|line| line.strip_prefix("cargo "));
+    lines.flat_map(Tool::parse).collect()
+});
+
+struct Tool {
+    /// The word by which commands use it: a program, a path or a Python module.
+    word: &'static str,
+    is_module: bool,
+    package: &'static str,
+    installed: OnceLock<bool>,
+}
+
+impl Tool {
+    fn parse(line: &'static str) -> impl Iterator<Item = Self> {
+        let mut words = line.split_whitespace();
+        let packages = words.next().unwrap_or_default();
+        let package = packages.rsplit('|').next().unwrap_or_default();
+        words.map(move |word| Self {
+            word: word.trim_start_matches("python:"),
+            is_module: word.starts_with("python:"),
+            package,
+            installed: OnceLock::new(),
+        })
+    }
+
+    fn is_installed(&self) -> bool {
+        *self.installed.get_or_init(|| {
+            if self.is_module {
+                let import = format!("import {}", self.word);
+                let tried = Command::new("/usr/bin/python3")
+                    .args(["-c", &import])
+                    .output();
+                tried.is_ok_and(|output| output.status.success())
+            } else if self.word.starts_with('/') {
+                Path::new(self.word).exists()
+            } else {
+                env::split_paths(&path()).any(|dir| dir.join(self.word).exists())
+            }
+        })
+    }
+}
+
+/// Returns `PATH` with the directories of network tools, which an ordinary user's lacks.
+pub fn path() -> OsString {
+    let mut path = env::var_os("PATH").unwrap_or_default();
+    path.push(":/usr/sbin:/sbin");
+    path
+}
+
+/// Checks the tools that a command line or a script names.
+///
+/// # Errors
+/// Names the package of the first missing tool. [`trial`] ignores a case that ends with this error.
+pub fn check(command: &str) -> io::Result<()> {
+    if env::var_os(REQUIRE).is_some() {
+        return Ok(());
+    }
+    let words = command.split(|c: char| c.is_whitespace() || ";|&()'\"`,".contains(c));
+    let mut named = words.filter_map(|word| TOOLS.iter().find(|tool| tool.word == word));
+    match named.find(|tool| !tool.is_installed()) {
+        Some(tool) => Err(io::Error::other(format!("{MISSING}{}", tool.package))),
+        None => Ok(()),
+    }
+}
+
+/// As [`check`], for cases that fail by panicking.
+pub fn require(command: &str) {
+    if let Err(missing) = check(command) {
+        // Unlike `panic!`, this prints nothing.
+        panic::resume_unwind(Box::new(missing.to_string()));
+    }
+}
+
+/// Builds a command for a program, after [`require`].
+pub fn command(program: &str) -> Command {
+    require(program);
+    let mut command = Command::new(program);
+    command.env("PATH", path());
+    command
+}
+
+/// Returns the package that a failure of [`check`] names, wherever it is in this message.
+pub fn missing_package(message: &str) -> Option<&str> {
+    let (_, rest) = message.split_once(MISSING)?;
+    let is_in_name = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+    rest.split(|c| !is_in_name(c)).next()
+}
+
+/// Makes a test of a case that fails by panicking.
+pub fn trial(name: &str, case: impl FnOnce() + Send + 'static) -> Trial {
+    fallible_trial(name, || {
+        case();
+        Ok(())
+    })
+}
+
+/// Makes a test of a case, which is ignored if it ends for lack of a tool.
+pub fn fallible_trial(
+    name: &str,
+    case: impl FnOnce() -> Result<(), String> + Send + 'static,
+) -> Trial {
+    Trial::ignorable_test(name, || {
+        let outcome = panic::catch_unwind(AssertUnwindSafe(case)).unwrap_or_else(|payload| {
+            match payload.downcast::<String>() {
+                Ok(message) => Err(*message),
+                Err(other) => panic::resume_unwind(other),
+            }
+        });
+        let Err(message) = outcome else {
+            return Ok(Completion::Completed);
+        };
+        match missing_package(&message) {
+            Some(package) => Ok(Completion::ignored_with(format!("{MISSING}{package}"))),
+            None => Err(message.into()),
+        }
+    })
+}
