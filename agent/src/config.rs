@@ -66,6 +66,8 @@ pub struct Config {
     pub protocol: Option<u16>,
     /// Subnet of `weft-gw`, the containers' egress gateway; a free subnet by default.
     pub gateway_subnet: Option<Ipv4Net>,
+    /// Whether the agent permits weft's forwarded packets in the host's firewall.
+    pub manage_firewall: bool,
     /// Docker plugin.
     pub docker: Docker,
 }
@@ -269,6 +271,7 @@ impl Config {
             gateway_subnet: overrides
                 .gateway_subnet
                 .or(file.gateway_subnet.map(|range| range.0)),
+            manage_firewall: file.manage_firewall.unwrap_or(true),
             docker: file.docker.unwrap_or_default().into_docker(),
         })
     }

@@ -32,6 +32,7 @@ pub(super) struct File {
     pub(super) protocol: Option<u16>,
     pub(super) metrics: Option<ConfigSocketAddr>,
     pub(super) gateway_subnet: Option<ConfigSubnet>,
+    pub(super) manage_firewall: Option<bool>,
     pub(super) timing: Option<FileTiming>,
     pub(super) encryption: Option<FileEncryption>,
     pub(super) docker: Option<FileDocker>,

@@ -62,6 +62,7 @@ fn example_lists_all_keys_with_defaults() {
         metrics,
         protocol,
         gateway_subnet,
+        manage_firewall,
         timing,
         encryption,
         docker,
@@ -69,7 +70,7 @@ fn example_lists_all_keys_with_defaults() {
     assert!(data_dir.is_some() && run_dir.is_some() && socket.is_some() && node_name.is_some());
     assert!(log_format.is_some() && log_level.is_some() && resync.is_some());
     assert!(metrics.is_some() && protocol.is_some() && socket_group.is_some());
-    assert!(gateway_subnet.is_some());
+    assert!(gateway_subnet.is_some() && manage_firewall.is_some());
     let FileEncryption { path, rekey } = encryption.unwrap();
     assert!(path.is_some() && rekey.is_some());
     let FileDocker {

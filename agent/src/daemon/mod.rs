@@ -222,6 +222,7 @@ async fn with_control(
     let noticing = crate::task::spawn(port_obstacles::keep(
         control.clone(),
         daemon.kernel.clone(),
+        config.manage_firewall,
         stop.clone(),
     ));
     let testing = daemon.tunnels.clone().keep(control.clone(), stop.clone());

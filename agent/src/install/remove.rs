@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_overlay::gateway::restore_forwarding;
+use weft_overlay::host::firewall::HostFirewall;
 
 use super::say;
 use crate::cli::{error_chain, warn};
@@ -41,7 +42,7 @@ pub(crate) fn remove_state() -> Result<ExitCode, CliError> {
 pub(super) fn remove(config: &Config) -> Result<(), CliError> {
     if !config.run_dir.is_dir() {
         // No agent has run since the host was booted.
-        return Ok(());
+        return restore_firewall();
     }
     daemon::remove(config.clone()).map_err(|error| CliError::failed(error_chain(&error)))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -53,6 +54,7 @@ pub(super) fn remove(config: &Config) -> Result<(), CliError> {
         // Docker's own directories are not empty.
         let _ = std::fs::remove_dir(directory);
     }
+    restore_firewall()?;
     let users = restore_forwarding().map_err(|error| CliError::failed(error.to_string()))?;
     if !users.is_empty() {
         warn(&format!(
@@ -61,6 +63,14 @@ pub(super) fn remove(config: &Config) -> Result<(), CliError> {
         ));
     }
     say(&"Removed weft's devices, packet filters, routes and processes")
+}
+
+fn restore_firewall() -> Result<(), CliError> {
+    HostFirewall::uninstall().map_err(|error| {
+        CliError::failed(format!(
+            "cannot remove weft from this host's firewall: {error}"
+        ))
+    })
 }
 
 /// Ends idle data-plane processes, which would otherwise wait for new containers.

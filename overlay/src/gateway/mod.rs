@@ -44,6 +44,7 @@ use std::sync::Arc;
 pub use weft_netns::Family;
 use weft_netns::Netns;
 
+pub(crate) use forwarding::table as forwarding_table;
 pub use forwarding::{Forwarding, ForwardingReport, ForwardingWatch, restore_forwarding};
 pub use layout::{MARK_MESH, MARK_NODES, NODE_MAX, SUBNET6, mark};
 pub use plan::switches::names as switches;

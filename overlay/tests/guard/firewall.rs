@@ -18,6 +18,8 @@ crate::cases!(
 
 const PASSING: RequiredTraffic<'_> = RequiredTraffic {
     outside: "eth0",
+    uplinks: &["eth1"],
+    routed: &["wfh1"],
     mesh: "wf-ingress",
     gateway: "weft-gw",
     tunnels: 4789,
@@ -29,6 +31,8 @@ const PASSING: RequiredTraffic<'_> = RequiredTraffic {
     }),
     links: &[],
 };
+
+const FORWARDED: [Traffic; 3] = [Traffic::Published, Traffic::Egress, Traffic::Routed];
 
 fn sh(ns: &Ns, script: &str, input: &str) {
     weft_test_netns::tools::require(script);
@@ -103,8 +107,8 @@ table ip6 filter {
 
 fn suggested_firewall_commands_work() {
     for (ruleset, told, drops) in [
-        (DOCKER, "ip filter FORWARD", vec![Traffic::Published]),
-        (GUIDE, "inet mine forward", vec![Traffic::Published]),
+        (DOCKER, "ip filter FORWARD", FORWARDED.to_vec()),
+        (GUIDE, "inet mine forward", FORWARDED.to_vec()),
         (
             GUIDE,
             "inet mine input",
@@ -113,12 +117,12 @@ fn suggested_firewall_commands_work() {
         (
             "table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; } }",
             "ip filter FORWARD",
-            vec![Traffic::Published],
+            FORWARDED.to_vec(),
         ),
         (
             "table ip6 f { chain c { type filter hook forward priority 0; iifname eth0 drop; } }",
             "ip6 f c",
-            vec![Traffic::Published],
+            FORWARDED.to_vec(),
         ),
         (
             "table inet f { chain c { type filter hook input priority 0; policy drop; } }",
@@ -162,7 +166,7 @@ fn permissive_filters_are_not_reported() {
         // Other hooks and types, and tables of weft.
         "table ip f { chain c { type filter hook output priority 0; policy drop; } }",
         "table inet weft-x { chain c { type filter hook forward priority 0; policy drop; } }",
-        // firewalld's rules.
+        // firewalld's rules, with weft's zone.
         r#"table inet firewalld {
             chain filter_FORWARD {
                 type filter hook forward priority filter + 10; policy accept;
@@ -170,6 +174,8 @@ fn permissive_filters_are_not_reported() {
                 ct status dnat accept
                 iifname "lo" accept
                 ct state invalid drop
+                iifname { "weft-gw", "wfh1" } accept
+                oifname "wfh1" accept
                 reject with icmpx admin-prohibited
             }
         }"#,

@@ -1,8 +1,9 @@
 //! Detects host conditions that block services: third-party packet filters, programs that listen on published
 //! ports, and ephemeral port ranges. Publishes them in this node's row, so that they are shown wherever a
-//! port is published.
+//! port is published. [`permit`] removes the obstacles that are only a firewall's default.
 
 mod firewall;
+mod permit;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,11 +16,12 @@ use tracing::{debug, info};
 use weft_overlay::host;
 use weft_raft::command::Command;
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{Change, Node, NodeId, Notice, PublishMode, Service, ServiceId, View};
+use weft_raft::model::{
+    Change, Driver, Node, NodeId, Notice, PublishMode, Service, ServiceId, View,
+};
 use weft_raft::state::limits;
 use weft_raft::watch::WatchItem;
 
-use self::firewall::Generation;
 use super::host_ports::{self, HostPorts};
 use super::kernel_state::KernelState;
 use crate::api::lookup;
@@ -35,25 +37,32 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for publishing the notices.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Updates the notices in this node's row until `stop`.
+/// Maintains weft's part of the host's firewall, and the notices in this node's row, until `stop`.
 pub(crate) async fn keep(
     control: ControlPlane,
     kernel: watch::Receiver<Arc<KernelState>>,
+    manage_firewall: bool,
     stop: CancellationToken,
 ) {
+    let (changed, changes) = watch::channel(());
+    // It observes `stop` itself, so that it completes a change of the firewall.
+    let permitting = permit::keep(&control, kernel.clone(), manage_firewall, changed, &stop);
     tokio::select! {
-        () = run_task(control.clone(), kernel) => {}
-        () = host_ports::keep_reporting(control) => {}
-        () = stop.cancelled() => {}
+        () = run_task(control.clone(), kernel, changes) => {}
+        () = host_ports::keep_reporting(control.clone()) => {}
+        () = permitting => {}
     }
 }
 
-async fn run_task(control: ControlPlane, mut kernel: watch::Receiver<Arc<KernelState>>) {
+async fn run_task(
+    control: ControlPlane,
+    mut kernel: watch::Receiver<Arc<KernelState>>,
+    mut firewall: watch::Receiver<()>,
+) {
     let mut subscription = control.subscribe();
     let mut checks = PortObstacleTask {
         control,
         left: BTreeSet::new(),
-        generation: Generation::default(),
         firewall: Vec::new(),
         next_firewall_check: Instant::now(),
     };
@@ -84,7 +93,8 @@ async fn run_task(control: ControlPlane, mut kernel: watch::Receiver<Arc<KernelS
         let now = Instant::now();
         if now >= ask {
             ask = now + FIREWALL_CHECK_INTERVAL;
-            if checks.generation.has_changed().await {
+            if firewall.has_changed().unwrap_or_default() {
+                firewall.mark_unchanged();
                 checks.next_firewall_check = now;
                 look = now;
             }
@@ -101,7 +111,6 @@ struct PortObstacleTask {
     control: ControlPlane,
     /// Ports that yield to programs of this host.
     left: BTreeSet<(Protocol, u16)>,
-    generation: Generation,
     /// Last result, because a check of the firewall takes longer than one of the ports.
     firewall: Vec<String>,
     next_firewall_check: Instant,
@@ -173,7 +182,7 @@ impl PortObstacleTask {
 
 /// Describes weft's packets that the packet filters of this host (node `id`) drop, one line each.
 pub(crate) async fn firewall_now(control: &ControlPlane, id: NodeId) -> Option<Vec<String>> {
-    let (row, tunnels, inner) = control.with_view(|view| {
+    let (row, tunnels, inner, routed) = control.with_view(|view| {
         let row: Arc<Node> = view.nodes.get(&id)?.clone();
         let cluster = view.cluster.as_ref()?;
         let encrypted = view
@@ -181,10 +190,11 @@ pub(crate) async fn firewall_now(control: &ControlPlane, id: NodeId) -> Option<V
             .values()
             .any(|network| network.settings.encrypted);
         let inner = encrypted.then(|| translate::inner_port(cluster));
-        Some((row, cluster.data_path_port, inner))
+        let routed = { view.networks.values() }.any(|network| network.driver == Driver::HostGw);
+        Some((row, cluster.data_path_port, inner, routed))
     })?;
     match host::facts().await {
-        Ok(facts) => Some(firewall::lines(facts, &row, tunnels, inner).await),
+        Ok(facts) => Some(firewall::lines(facts, &row, tunnels, inner, routed).await),
         Err(error) => {
             debug!(%error, "cannot read the host's links");
             None

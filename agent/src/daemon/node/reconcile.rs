@@ -295,7 +295,8 @@ impl Reconciler {
     /// Disables unwanted forwarding between the host's networks. Returns the number of dropped packets.
     fn keep_forwarding(&mut self) -> u64 {
         let taken = self.drift.forwarding().taken();
-        let kept = self.forwarding.reconcile(&taken);
+        let member = self.control.membership().is_some();
+        let kept = self.forwarding.reconcile(&taken, member);
         kept.map_or_else(
             |error| {
                 warn!(%error, "cannot restrict forwarding between this host's networks");

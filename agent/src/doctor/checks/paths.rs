@@ -138,7 +138,7 @@ fn firewall(node: &Node, facts: &Facts) -> Vec<Finding> {
     let findings = lines.iter().map(|line| {
         let (message, remedy) = line.split_once("; ").unwrap_or((line, "see the message"));
         let mut remedy = remedy.to_owned();
-        if remedy.contains("nft insert") {
+        if remedy.contains("do nft ") || remedy.contains("tables-legacy -") {
             remedy += "; also add the rule to the firewall's configuration file";
         }
         Finding::new(Severity::Warning, "firewall", message, remedy).of(&node.name)

@@ -1,11 +1,12 @@
 //! nftables transactions.
 
+use super::foreign_tables::TableFamily;
 use super::map::{Map, MapElement, MapElements};
 use super::object::{Chain, NftObject, Rule, Set, SetElements, Table};
 use super::timeout::{TYPE_TIMEOUT, Timeout};
 use crate::nfnetlink::NftError;
 use crate::nfnetlink::attr::AttrWriter;
-use crate::nfnetlink::message::{ACK, NFGENMSG_LEN, REQUEST, request};
+use crate::nfnetlink::message::{ACK, REQUEST, request};
 
 /// Address family of a weft table (`enum nfproto`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,11 +24,6 @@ impl OwnedFamily {
             Self::Inet => 1,
             Self::Bridge => 7,
         }
-    }
-
-    /// Returns the `nfgenmsg` of requests for this family.
-    const fn header(self) -> [u8; NFGENMSG_LEN] {
-        [self.number(), 0, 0, 0]
     }
 }
 
@@ -74,7 +70,8 @@ const MAP_ELEMENTS_PER_MESSAGE: usize = 500;
 /// Changes that the kernel applies atomically and in order.
 #[derive(Debug)]
 pub struct NftBatch {
-    family: OwnedFamily,
+    /// `enum nfproto`.
+    family: u8,
     bytes: Vec<u8>,
     /// Offset and label of each message.
     messages: Vec<(usize, String)>,
@@ -103,13 +100,23 @@ impl NftBatch {
 
     /// Creates an empty transaction for tables of a family.
     pub fn of(family: OwnedFamily) -> Self {
+        Self::begin(family.number(), None)
+    }
+
+    /// Creates an empty transaction for third-party tables. It fails with `ERESTART` if the ruleset has changed
+    /// since `generation`, because a handle may then belong to another rule.
+    pub fn foreign(family: TableFamily, generation: u32) -> Self {
+        Self::begin(family.number(), Some(generation))
+    }
+
+    fn begin(family: u8, generation: Option<u32>) -> Self {
         let mut batch = Self {
             family,
             bytes: Vec::new(),
             messages: Vec::new(),
             overlong: false,
         };
-        batch.bound(BATCH_BEGIN, REQUEST, "begin a transaction");
+        batch.bound(BATCH_BEGIN, generation, "begin a transaction");
         batch
     }
 
@@ -131,13 +138,28 @@ impl NftBatch {
         self.object(label, kind::NEW_CHAIN, CREATE, chain);
     }
 
-    /// Deletes a chain with its rules. The transaction fails if the chain is still referenced.
-    pub fn delete_chain(&mut self, table: &str, chain: &str) {
+    /// Deletes one rule.
+    pub fn delete_rule(&mut self, table: &str, chain: &str, handle: u64) {
+        let label = format!("delete a rule of chain {chain} of table {table}");
+        self.push(label, kind::DEL_RULE, 0, |attrs| {
+            attrs.string(1, table);
+            attrs.string(2, chain);
+            attrs.bytes(3, &handle.to_be_bytes());
+        });
+    }
+
+    /// Deletes the rules of a chain.
+    pub fn flush_chain(&mut self, table: &str, chain: &str) {
         let label = format!("delete the rules of chain {chain} of table {table}");
         self.push(label, kind::DEL_RULE, 0, |attrs| {
             attrs.string(1, table);
             attrs.string(2, chain);
         });
+    }
+
+    /// Deletes a chain with its rules. The transaction fails if the chain is still referenced.
+    pub fn delete_chain(&mut self, table: &str, chain: &str) {
+        self.flush_chain(table, chain);
         let label = format!("delete chain {chain} of table {table}");
         self.push(label, kind::DEL_CHAIN, 0, |attrs| {
             attrs.string(1, table);
@@ -253,7 +275,7 @@ impl NftBatch {
             self.bytes[field] |= ACK.to_ne_bytes()[0];
             self.bytes[field + 1] |= ACK.to_ne_bytes()[1];
         }
-        self.bound(BATCH_END, REQUEST, "commit the transaction");
+        self.bound(BATCH_END, None, "commit the transaction");
         let mut sequence = first;
         for (start, _) in &self.messages {
             let field = start + SEQUENCE_OFFSET;
@@ -279,7 +301,7 @@ impl NftBatch {
         content: impl FnOnce(&mut AttrWriter),
     ) {
         let kind = SUBSYSTEM << 8 | kind;
-        match request(kind, REQUEST | flags, 0, self.family.header(), content) {
+        match request(kind, REQUEST | flags, 0, [self.family, 0, 0, 0], content) {
             Some(message) => {
                 self.messages.push((self.bytes.len(), label));
                 self.bytes.extend(message);
@@ -289,9 +311,13 @@ impl NftBatch {
     }
 
     /// Adds the begin or end message: no address family, and the subsystem instead of the resource id.
-    fn bound(&mut self, kind: u16, flags: u16, label: &str) {
+    fn bound(&mut self, kind: u16, generation: Option<u32>, label: &str) {
         let [high, low] = SUBSYSTEM.to_be_bytes();
-        let message = request(kind, flags, 0, [0, 0, high, low], |_| {});
+        let message = request(kind, REQUEST, 0, [0, 0, high, low], |attrs| {
+            if let Some(generation) = generation {
+                attrs.u32(1, generation);
+            }
+        });
         self.messages.push((self.bytes.len(), label.to_owned()));
         self.bytes.extend(message.unwrap_or_default());
     }

@@ -45,7 +45,7 @@ impl TableFamily {
         }
     }
 
-    const fn number(self) -> u8 {
+    pub(super) const fn number(self) -> u8 {
         match self {
             Self::Inet => 1,
             Self::Ip => 2,
@@ -80,20 +80,26 @@ pub struct ForeignSet {
 }
 
 /// Expressions of a rule, and its location.
-struct ForeignRule {
+#[derive(Debug)]
+pub struct ForeignRule {
     table: String,
     chain: String,
-    steps: Vec<RuleStep>,
+    /// Number that identifies the rule in its table.
+    pub handle: u64,
+    /// Its expressions.
+    pub steps: Vec<RuleStep>,
 }
 
 impl ForeignRule {
     fn read(attrs: Attrs<'_>) -> Result<Self, Malformed> {
         let (mut table, mut chain, mut steps) = (String::new(), String::new(), Vec::new());
+        let mut handle = 0;
         for attr in attrs {
             let attr = attr?;
             match attr.kind {
                 1 => table = attr.string(),
                 2 => chain = attr.string(),
+                3 => handle = u64::from_be_bytes(attr.value.try_into().map_err(|_| Malformed)?),
                 4 => {
                     for elem in attr.nested() {
                         let elem = elem?;
@@ -108,6 +114,7 @@ impl ForeignRule {
         Ok(Self {
             table,
             chain,
+            handle,
             steps,
         })
     }
@@ -166,6 +173,21 @@ impl NftSocket {
         chain: &str,
         limit: usize,
     ) -> Result<Vec<Vec<RuleStep>>, NftError> {
+        let rules = self.rules_of(family, table, chain, limit)?;
+        Ok(rules.into_iter().map(|rule| rule.steps).collect())
+    }
+
+    /// As [`steps_of`](Self::steps_of), with the rules' handles.
+    ///
+    /// # Errors
+    /// [`NftError`].
+    pub fn rules_of(
+        &mut self,
+        family: TableFamily,
+        table: &str,
+        chain: &str,
+        limit: usize,
+    ) -> Result<Vec<ForeignRule>, NftError> {
         let mut found = Vec::new();
         let asked = self.ask(
             "read the host's rules",
@@ -181,7 +203,7 @@ impl NftSocket {
                 let rule = ForeignRule::read(attrs)?;
                 // Old kernels ignore the filter.
                 if rule.table == table && rule.chain == chain {
-                    found.push(rule.steps);
+                    found.push(rule);
                 }
                 Ok(())
             },

@@ -11,8 +11,7 @@
 //! - [`foreign_tables`]: reads third-party chains of all IP families.
 //! - [`notifications`]: change notifications.
 //!
-//! linux/netfilter/nf_tables.h describes the protocol. This module writes tables of the families `inet` and
-//! `bridge`.
+//! linux/netfilter/nf_tables.h describes the protocol. weft's tables have the families `inet` and `bridge`.
 
 pub mod batch;
 pub mod build;

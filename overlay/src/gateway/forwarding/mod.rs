@@ -32,6 +32,7 @@ use weft_netns::{Netns, Sysctls};
 
 use super::Family;
 use crate::ApplyError;
+use crate::host::firewall::exposed_bridges;
 pub use restore::restore_forwarding;
 use rules::Interfaces;
 
@@ -45,7 +46,8 @@ const fn names(family: Family) -> &'static [&'static str] {
     }
 }
 
-const fn table(family: Family) -> &'static str {
+/// Returns the name of the table that exists while forwarding is on because of weft.
+pub(crate) const fn table(family: Family) -> &'static str {
     match family {
         Family::V4 => "weft-forward4",
         Family::V6 => "weft-forward6",
@@ -60,7 +62,7 @@ pub(super) fn enable(host: &Netns, family: Family) -> Result<(), String> {
         // The agent owns it.
         Ok(Some(_)) | Err(TableError::Owned { .. }) => {}
         Ok(None) => {
-            let wanted = rules::content(family, &before.interfaces());
+            let wanted = rules::content(family, &before.interfaces(), None);
             table.reconcile(&wanted).map_err(text)?;
         }
         Err(error) => return Err(text(error)),
@@ -100,17 +102,21 @@ pub struct ForwardingReport {
 
 impl Forwarding {
     /// Reconciles the tables of the calling thread's network namespace. `taken` lists the IP versions whose
-    /// forwarding another program has enabled since ([`ForwardingWatch`]). Blocks for some milliseconds at
-    /// most.
+    /// forwarding another program has enabled since ([`ForwardingWatch`]). `member`: the node is in a cluster, so
+    /// weft's chain in the host's firewall stays. Blocks for some milliseconds at most.
     ///
     /// # Errors
     /// If the kernel's state cannot be read or changed.
-    pub fn reconcile(&mut self, taken: &BTreeSet<Family>) -> Result<ForwardingReport, ApplyError> {
+    pub fn reconcile(
+        &mut self,
+        taken: &BTreeSet<Family>,
+        member: bool,
+    ) -> Result<ForwardingReport, ApplyError> {
         let mut report = ForwardingReport::default();
         let mut sysctls = Sysctls::default();
         for (family, held) in Family::ALL.into_iter().zip(&mut self.held) {
             let wanted = is_on(&mut sysctls, family) && !taken.contains(&family);
-            let done = keep(family, held, wanted, &mut report);
+            let done = keep(family, held, wanted, member, &mut report);
             done.map_err(|error| {
                 ApplyError::new("prevent the host from routing between its networks", error)
             })?;
@@ -123,6 +129,7 @@ fn keep(
     family: Family,
     held: &mut Option<ForwardingRules>,
     wanted: bool,
+    member: bool,
     report: &mut ForwardingReport,
 ) -> Result<(), TableError> {
     let (mut table, remembered) = match held.take() {
@@ -138,7 +145,12 @@ fn keep(
     let Some(interfaces) = present.or(remembered) else {
         return Ok(());
     };
-    report.ops += table.reconcile(&rules::content(family, &interfaces))?.ops;
+    let exposed = exposed_bridges(family, member).unwrap_or_else(|error| {
+        tracing::debug!(%error, "cannot read Docker's rules");
+        None
+    });
+    let content = rules::content(family, &interfaces, exposed.as_ref());
+    report.ops += table.reconcile(&content)?.ops;
     report.dropped += found.as_ref().map_or(0, rules::dropped);
     *held = Some(ForwardingRules { table, interfaces });
     Ok(())

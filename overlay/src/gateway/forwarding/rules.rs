@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use weft_netns::nft::condition::{ROUTE_LOCAL, has_any, is_not_family, state, status};
+use weft_netns::nft::condition::{ROUTE_LOCAL, has_any, has_none, is_not_family, state, status};
 use weft_netns::nft::{
     Chain, CtKey, Elements, Expr, Hook, KeyType, Map, MapTarget, MetaKey, Register, Rule,
     TableContent, device_key, device_name, priority, set_elements,
 };
 
 use super::{Family, table};
+use crate::host::firewall::{DOCKER_PREFIXES, device_bytes};
 
 /// After source NAT: a translated packet shows that another program forwards it.
 const PRIORITY: i32 = priority::SOURCE_NAT + 50;
@@ -52,7 +53,7 @@ pub(super) fn dropped(content: &TableContent) -> u64 {
     content.dropped(DROP).packets
 }
 
-/// Returns the desired content of the table:
+/// Returns the desired content of the table. `exposed`: Docker's bridges, if nothing else protects them.
 ///
 /// ```text
 /// table inet weft-forward4 {
@@ -64,6 +65,7 @@ pub(super) fn dropped(content: &TableContent) -> u64 {
 ///         meta nfproto != ipv4 accept
 ///         iif 0 accept                                 # sent by this host
 ///         ct state untracked accept                    # tunnels between members
+///         oifname "docker0" ct state new ct status ! dnat goto drop-forwarded  # if exposed
 ///         iifname "weft*" accept                       # weft's own, and the same for "wf*"
 ///         oifname "weft*" accept
 ///         ct status snat,dnat accept                   # another program translates, and so forwards
@@ -76,18 +78,23 @@ pub(super) fn dropped(content: &TableContent) -> u64 {
 ///     chain drop-forwarded { counter drop }
 /// }
 /// ```
-pub(super) fn content(family: Family, interfaces: &Interfaces) -> TableContent {
+pub(super) fn content(
+    family: Family,
+    interfaces: &Interfaces,
+    exposed: Option<&BTreeSet<String>>,
+) -> TableContent {
     let table = table(family);
     let rule = |chain: &str, exprs| Rule::new(table, chain, exprs);
     let accept = |mut exprs: Vec<Expr>| {
         exprs.push(Expr::ACCEPT);
         rule(FORWARDED, exprs)
     };
-    let mut passing = vec![
+    let unrelated = [
         is_not_family(family).to_vec(),
         vec![R.meta(MetaKey::INPUT_INDEX), R.is(&[0; 4])],
         has_any(CtKey::STATE, state::UNTRACKED).to_vec(),
     ];
+    let mut passing = Vec::new();
     for name in [MetaKey::INPUT_NAME, MetaKey::OUTPUT_NAME] {
         passing.extend(OWN.map(|own| vec![R.meta(name), R.is(own.as_bytes())]));
     }
@@ -109,6 +116,9 @@ pub(super) fn content(family: Family, interfaces: &Interfaces) -> TableContent {
         passing.push([is_new, is_virtual].concat());
     }
     let mut rules = vec![rule(DROP, Expr::counted_drop())];
+    rules.extend(unrelated.map(accept));
+    let unpublished = exposed.into_iter().flat_map(unpublished);
+    rules.extend(unpublished.map(|exprs| rule(FORWARDED, exprs)));
     rules.extend(passing.into_iter().map(accept));
     rules.push(rule(FORWARDED, vec![Expr::goto(DROP)]));
     let sets = [
@@ -128,6 +138,19 @@ pub(super) fn content(family: Family, interfaces: &Interfaces) -> TableContent {
             .map(|(name, elements)| (name.to_owned(), elements))
             .collect(),
     }
+}
+
+/// Returns the rules that drop connections to unpublished ports behind Docker's bridges, including future ones.
+fn unpublished(bridges: &BTreeSet<String>) -> impl Iterator<Item = Vec<Expr>> {
+    let to = |device: &str| vec![R.meta(MetaKey::OUTPUT_NAME), R.is(&device_bytes(device))];
+    let future = DOCKER_PREFIXES.map(|prefix| [to(prefix), vec![R.is_not_in(PRESENT)]].concat());
+    let known = bridges.iter().map(move |bridge| to(bridge));
+    known.chain(future).map(|mut exprs| {
+        exprs.extend(has_none(CtKey::STATE, state::ESTABLISHED | state::RELATED));
+        exprs.extend(has_none(CtKey::STATUS, status::DESTINATION_NAT));
+        exprs.push(Expr::goto(DROP));
+        exprs
+    })
 }
 
 fn names(names: &BTreeSet<String>) -> Elements {

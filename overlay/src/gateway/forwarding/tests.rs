@@ -96,5 +96,5 @@ fn table_lists_its_interfaces() {
         routers: names(&["lan"]),
     };
     assert_eq!(known, wanted);
-    assert_eq!(Interfaces::of(&content(Family::V4, &known)), known);
+    assert_eq!(Interfaces::of(&content(Family::V4, &known, None)), known);
 }

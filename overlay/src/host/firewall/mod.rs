@@ -1,31 +1,66 @@
-//! Detects third-party packet filters on this host that drop weft's traffic.
+//! Coexistence with the host's firewall.
 //!
-//! Reads the `forward` and `input` chains of other programs and evaluates them for the few kinds of packets
-//! that matter, based on device, protocol and connection tracking state. Never changes these chains. A packet
-//! has to pass every base chain of its hook: an accept in weft's tables cannot override another table's drop.
+//! A packet has to pass every base chain of its hook: an accept in weft's tables cannot override another table's
+//! drop. [`HostFirewall`] therefore permits weft's forwarded packets in iptables and firewalld.
+//!
+//! [`obstacles`] finds what remains. It reads the `forward` and `input` chains of other programs and evaluates
+//! them for the few kinds of packets that matter, based on device, protocol and connection tracking state.
 
+mod chain;
+mod dbus;
+mod filter;
+mod firewalld;
 mod judge;
+mod legacy;
 mod packet;
+mod permit;
+mod remedy;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
+use weft_netns::Family;
 use weft_netns::nft::condition::{TCP, UDP};
-use weft_netns::nft::{Chain, Hook, NftError, NftSocket, TableFamily};
+use weft_netns::nft::{BaseChain, Chain, Hook, NftError, NftSocket, TableFamily};
 
-use self::judge::{ChainEffect, judge};
+pub(crate) use self::chain::{DOCKER_PREFIXES, device_bytes};
+use self::judge::{ChainEffect, Rules, judge};
 use self::packet::{PacketDevice, PacketProperties, TrackedState};
+pub(crate) use self::permit::exposed_bridges;
+pub use self::permit::{Access, HostFirewall};
 use self::rules::TableRules;
 use super::{HostLink, is_own_link};
 
 /// Limit for inspected base chains.
 const CHAINS_MAX: usize = 64;
 
+/// Failure to read or change the host's firewall.
+#[derive(Debug, thiserror::Error)]
+pub enum FirewallError {
+    /// nftables, which includes iptables-nft.
+    #[error(transparent)]
+    Nft(#[from] NftError),
+    /// iptables-legacy.
+    #[error("iptables-legacy: {0}")]
+    Legacy(io::Error),
+    /// firewalld.
+    #[error("firewalld: {0}")]
+    Firewalld(io::Error),
+    /// The host's links.
+    #[error("cannot list this host's interfaces: {0}")]
+    Links(nix::Error),
+}
+
 /// Traffic that must pass, with its devices and ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequiredTraffic<'a> {
-    /// Device that receives clients' packets.
+    /// Device that receives the packets of clients and other nodes.
     pub outside: &'a str,
+    /// Further devices that lead to other hosts.
+    pub uplinks: &'a [&'a str],
+    /// The host's devices in `host-gw` networks.
+    pub routed: &'a [&'a str],
     /// Device of the ingress network, which carries published-port traffic between nodes.
     pub mesh: &'a str,
     /// The device that leads to containers.
@@ -56,6 +91,10 @@ pub struct Encrypted<'a> {
 pub enum Traffic {
     /// Connections to published ports, which the host forwards.
     Published,
+    /// Connections of containers to other hosts.
+    Egress,
+    /// Packets of `host-gw` networks.
+    Routed,
     /// VXLAN datagrams from other nodes.
     Tunnels,
     /// QUIC datagrams from other agents.
@@ -84,6 +123,8 @@ pub enum ChainManager {
 pub struct Obstacle {
     /// Address family of its table.
     pub family: TableFamily,
+    /// Whether the table belongs to iptables-legacy, not to nftables.
+    pub legacy: bool,
     /// Its table.
     pub table: String,
     /// Its name.
@@ -95,61 +136,8 @@ pub struct Obstacle {
     /// Whether the drop is certain. Otherwise a rule may accept some packets by a condition that cannot be
     /// evaluated, such as the client's address.
     pub sure: bool,
-}
-
-impl Obstacle {
-    /// Returns a shell command that lets the traffic pass.
-    pub fn remedy(&self, passing: &RequiredTraffic<'_>) -> String {
-        let devices = format!("{} {}", passing.mesh, passing.gateway);
-        let (family, table) = (self.family.name(), &self.table);
-        if !self.drops.contains(&Traffic::Published) {
-            let ports = self.ports(passing);
-            return match self.keeper {
-                ChainManager::Firewalld => format!(
-                    "for p in {ports}; do firewall-cmd --permanent --add-port=$p/udp; done; \
-                     firewall-cmd --reload"
-                ),
-                ChainManager::Ufw => format!("for p in {ports}; do ufw allow $p/udp; done"),
-                ChainManager::Docker | ChainManager::Unknown => format!(
-                    "for p in {ports}; do nft insert rule {family} {table} {} udp dport $p accept; \
-                     done",
-                    self.chain
-                ),
-            };
-        }
-        let chain = match self.keeper {
-            ChainManager::Firewalld => {
-                return format!(
-                    "for d in {devices}; do firewall-cmd --permanent --zone=trusted \
-                     --add-interface=$d; done; firewall-cmd --reload"
-                );
-            }
-            ChainManager::Ufw => {
-                return format!(
-                    "for d in {devices}; do ufw route allow in on $d; ufw route allow out on $d; \
-                     done"
-                );
-            }
-            ChainManager::Docker => DOCKER_USER,
-            ChainManager::Unknown => &self.chain,
-        };
-        format!(
-            "for d in {devices}; do nft insert rule {family} {table} {chain} iifname $d accept; \
-             nft insert rule {family} {table} {chain} oifname $d accept; done"
-        )
-    }
-
-    fn ports(&self, passing: &RequiredTraffic<'_>) -> String {
-        let port = |traffic| match traffic {
-            Traffic::Tunnels => Some(passing.tunnels.to_string()),
-            Traffic::Control => Some(passing.control.to_string()),
-            Traffic::Sealed => passing.encrypted.map(|by| by.esp.to_string()),
-            Traffic::Opened => passing.encrypted.map(|by| by.inner.to_string()),
-            Traffic::Published => None,
-        };
-        let ports: Vec<String> = self.drops.iter().filter_map(|t| port(*t)).collect();
-        ports.join(" ")
-    }
+    /// Whether only the chain's policy drops the traffic, so that a rule at its end can accept it.
+    pub by_policy: bool,
 }
 
 /// Docker's chain for the administrator's own rules.
@@ -159,30 +147,30 @@ const DOCKER_USER: &str = "DOCKER-USER";
 /// while the kernel dumps the rules.
 ///
 /// # Errors
-/// [`NftError`], if the kernel's rules cannot be read.
-pub fn obstacles(passing: &RequiredTraffic<'_>) -> Result<Vec<Obstacle>, NftError> {
+/// If the kernel's rules cannot be read.
+pub fn obstacles(passing: &RequiredTraffic<'_>) -> Result<Vec<Obstacle>, FirewallError> {
     let mut netlink = NftSocket::open()?;
     let mut found = Vec::new();
-    let mut looked_at = 0;
+    let mut budget = CHAINS_MAX;
     for family in TableFamily::ALL {
         let chains = netlink.chains_of(family)?;
-        let mut tables: BTreeMap<&str, Vec<&Chain>> = BTreeMap::new();
-        for chain in chains.iter().filter(|chain| !is_ours(family, chain)) {
-            tables.entry(&chain.table).or_default().push(chain);
+        let mut tables: BTreeMap<String, Vec<Chain>> = BTreeMap::new();
+        for chain in chains.into_iter().filter(|chain| !is_ours(family, chain)) {
+            tables.entry(chain.table.clone()).or_default().push(chain);
         }
         for (table, chains) in tables {
-            let mut rules = TableRules::new(&mut netlink, family, table);
-            for chain in &chains {
-                if looked_at == CHAINS_MAX {
-                    return Ok(found);
-                }
-                let Some(packets) = packets(chain, passing) else {
-                    continue;
-                };
-                looked_at += 1;
-                let verdicts = verdicts(&mut rules, family, chain, &packets)?;
-                found.extend(obstacle(family, chain, &chains, &verdicts));
-            }
+            let mut rules = TableRules::new(&mut netlink, family, &table);
+            found.extend(in_table(&mut rules, family, &chains, passing, &mut budget)?);
+        }
+    }
+    for family in Family::ALL {
+        if let Some(mut table) = legacy::read(family).map_err(FirewallError::Legacy)? {
+            let (family, chains) = (filter::table_family(family), table.chains());
+            let more = in_table(&mut table, family, &chains, passing, &mut budget)?;
+            found.extend(more.into_iter().map(|obstacle| Obstacle {
+                legacy: true,
+                ..obstacle
+            }));
         }
     }
     Ok(found)
@@ -194,36 +182,46 @@ fn is_ours(family: TableFamily, chain: &Chain) -> bool {
 
 type Verdicts = BTreeMap<Traffic, ChainEffect>;
 
-fn obstacle(
+/// Finds the obstacles among the chains of one table, of which it inspects at most `budget`.
+fn in_table(
+    rules: &mut dyn Rules,
     family: TableFamily,
-    chain: &Chain,
-    chains: &[&Chain],
-    verdicts: &Verdicts,
-) -> Option<Obstacle> {
-    let forwards = verdicts.contains_key(&Traffic::Published);
-    let drops = verdicts.iter().filter(|(_, verdict)| match verdict {
-        ChainEffect::Passes => false,
-        ChainEffect::Drops => true,
-        // Such rules often match peers' addresses, which are not evaluated.
-        ChainEffect::MayDrop => forwards,
-    });
-    let drops: BTreeSet<Traffic> = drops.map(|(traffic, _)| *traffic).collect();
-    let sure = drops
-        .iter()
-        .all(|traffic| verdicts.get(traffic) == Some(&ChainEffect::Drops));
-    (!drops.is_empty()).then(|| Obstacle {
-        family,
-        table: chain.table.clone(),
-        chain: chain.name.clone(),
-        keeper: keeper(&chain.table, chains),
-        drops,
-        sure,
-    })
+    chains: &[Chain],
+    passing: &RequiredTraffic<'_>,
+    budget: &mut usize,
+) -> Result<Vec<Obstacle>, NftError> {
+    let mut found = Vec::new();
+    for chain in chains {
+        let (Some(base), Some(packets), 1..) = (&chain.base, packets(chain, passing), *budget)
+        else {
+            continue;
+        };
+        *budget -= 1;
+        let dropped = drops(rules, family, &chain.name, base, &packets)?;
+        if dropped.is_empty() {
+            continue;
+        }
+        let accepting = BaseChain {
+            accept: true,
+            ..base.clone()
+        };
+        found.push(Obstacle {
+            family,
+            legacy: false,
+            table: chain.table.clone(),
+            chain: chain.name.clone(),
+            keeper: keeper(&chain.table, chains),
+            sure: dropped.values().all(|effect| *effect == ChainEffect::Drops),
+            drops: dropped.into_keys().collect(),
+            by_policy: drops(rules, family, &chain.name, &accepting, &packets)?.is_empty(),
+        });
+    }
+    Ok(found)
 }
 
-fn keeper(table: &str, chains: &[&Chain]) -> ChainManager {
+fn keeper(table: &str, chains: &[Chain]) -> ChainManager {
     let has = |name: &str| chains.iter().any(|chain| chain.name == name);
-    if table == "firewalld" {
+    if table == firewalld::TABLE || has(firewalld::IPTABLES_CHAIN) {
         ChainManager::Firewalld
     } else if has("ufw-user-forward") || has("ufw6-user-forward") {
         ChainManager::Ufw
@@ -234,17 +232,15 @@ fn keeper(table: &str, chains: &[&Chain]) -> ChainManager {
     }
 }
 
-/// Returns the worst verdict of a chain for each kind of traffic.
-fn verdicts(
-    rules: &mut TableRules<'_>,
+/// Returns the worst verdict of a chain for each kind of traffic that does not pass.
+fn drops(
+    rules: &mut dyn Rules,
     family: TableFamily,
-    chain: &Chain,
+    chain: &str,
+    base: &BaseChain,
     packets: &[(Traffic, PacketProperties)],
 ) -> Result<Verdicts, NftError> {
     let mut verdicts = Verdicts::new();
-    let Some(base) = &chain.base else {
-        return Ok(verdicts);
-    };
     for (traffic, packet) in packets {
         for v6 in [false, true] {
             let seen = match family {
@@ -259,13 +255,19 @@ fn verdicts(
                 v6,
                 ..packet.clone()
             };
-            let verdict = judge(rules, &chain.name, base, &packet)?;
+            let verdict = judge(rules, chain, base, &packet)?;
             let worst = verdicts.entry(*traffic).or_insert(verdict);
             if verdict != ChainEffect::Passes && *worst != ChainEffect::Drops {
                 *worst = verdict;
             }
         }
     }
+    verdicts.retain(|_, verdict| match verdict {
+        ChainEffect::Passes => false,
+        ChainEffect::Drops => true,
+        // Such rules often match peers' addresses, which are not evaluated.
+        ChainEffect::MayDrop => base.hook == Hook::FORWARD,
+    });
     Ok(verdicts)
 }
 
@@ -285,26 +287,18 @@ fn packets(
     let [outside, mesh, gateway] = [passing.outside, passing.mesh, passing.gateway].map(device);
     match base.hook {
         Hook::FORWARD => {
-            let ways = [(&outside, &mesh), (&mesh, &gateway), (&outside, &gateway)];
-            let packets = ways.into_iter().flat_map(|(input, output)| {
-                let first = PacketProperties {
-                    input: input.clone(),
-                    output: output.clone(),
-                    v6: false,
-                    protocol: TCP,
-                    port: None,
-                    flow: TrackedState::New,
-                    translated: true,
-                };
-                let answer = PacketProperties {
-                    input: output.clone(),
-                    output: input.clone(),
-                    flow: TrackedState::Reply,
-                    ..first.clone()
-                };
-                [first, answer].map(|packet| (Traffic::Published, packet))
-            });
-            Some(packets.collect())
+            let mut ways = vec![
+                (Traffic::Published, &outside, &mesh),
+                (Traffic::Published, &mesh, &gateway),
+                (Traffic::Published, &outside, &gateway),
+                (Traffic::Egress, &gateway, &outside),
+            ];
+            let routed: Vec<PacketDevice> = passing.routed.iter().copied().map(device).collect();
+            for routed in &routed {
+                ways.push((Traffic::Routed, routed, &outside));
+                ways.push((Traffic::Routed, &outside, routed));
+            }
+            Some(ways.into_iter().flat_map(connection).collect())
         }
         Hook::INPUT => {
             let arriving = |input: &PacketDevice, port, flow| PacketProperties {
@@ -336,6 +330,28 @@ fn packets(
         }
         _ => None,
     }
+}
+
+/// Returns the first packet of a forwarded connection, and its reply.
+fn connection(
+    (traffic, input, output): (Traffic, &PacketDevice, &PacketDevice),
+) -> [(Traffic, PacketProperties); 2] {
+    let first = PacketProperties {
+        input: input.clone(),
+        output: output.clone(),
+        v6: false,
+        protocol: TCP,
+        port: None,
+        flow: TrackedState::New,
+        translated: traffic == Traffic::Published,
+    };
+    let answer = PacketProperties {
+        input: output.clone(),
+        output: input.clone(),
+        flow: TrackedState::Reply,
+        ..first.clone()
+    };
+    [first, answer].map(|packet| (traffic, packet))
 }
 
 #[cfg(test)]

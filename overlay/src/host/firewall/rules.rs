@@ -6,7 +6,7 @@ use weft_netns::nft::{ForeignSet, NftError, NftSocket, RuleStep, TableFamily};
 use super::judge::Rules;
 
 /// Limit for rules read from one chain.
-const RULES_MAX: usize = 10_000;
+pub(super) const RULES_MAX: usize = 10_000;
 /// Limit for elements read from one set.
 const ELEMENTS_MAX: usize = 4096;
 

@@ -2,6 +2,7 @@
 
 mod egress;
 mod endpoint_update;
+mod firewalls;
 mod health;
 mod idle;
 mod ingress;
@@ -22,6 +23,7 @@ pub(crate) mod vip;
 pub(crate) const CASES: &[&[crate::Case]] = &[
     egress::CASES,
     endpoint_update::CASES,
+    firewalls::CASES,
     health::CASES,
     idle::CASES,
     ingress::CASES,

@@ -170,18 +170,19 @@ async fn next(
         .with_context(|| format!("no event {action:?}"))?
 }
 
+/// Rules that weft cannot override: a final reject, and a table that does not belong to iptables.
 const FOREIGN: &str = "
 table ip filter {
-    chain FORWARD { type filter hook forward priority 0; policy drop; }
+    chain FORWARD { type filter hook forward priority 0; policy accept; reject; }
 }
-table ip6 filter {
+table ip6 own {
     chain USER { ct state established,related accept; }
     chain FORWARD { type filter hook forward priority 0; policy drop; jump USER; }
 }";
 
 /// Lists the other programs' rules with `nft`, without counters.
 fn foreign(cluster: &Cluster) -> Result<String> {
-    let list = "for f in ip ip6; do nft -s -a list table $f filter; done";
+    let list = "nft -s -a list table ip filter; nft -s -a list table ip6 own";
     cluster.sh(2, &["sh", "-ec", list])
 }
 

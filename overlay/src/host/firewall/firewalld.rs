@@ -1,0 +1,237 @@
+//! weft's zone in firewalld, and two policies that permit forwarding from and to it.
+//!
+//! The zone opens no port of the host. firewalld creates zones and policies only from files, at a reload, so they
+//! also survive later reloads and reboots. Devices of `host-gw` networks come and go, and join the zone at run time.
+
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::dbus::{Bus, Call, Reply};
+use crate::router::DEVICE_PREFIX;
+
+/// firewalld's table in nftables.
+pub(super) const TABLE: &str = "firewalld";
+/// A chain of firewalld's backend for iptables.
+pub(super) const IPTABLES_CHAIN: &str = "FORWARD_direct";
+
+const CONFIGURATION: &str = "/etc/firewalld";
+const ZONE: &str = "weft";
+/// Name, ingress zone and egress zone of each policy. `ANY` excludes the host itself.
+const POLICIES: [(&str, &str, &str); 2] = [("weft-in", "ANY", ZONE), ("weft-out", ZONE, "ANY")];
+/// The administrator's policies come first.
+const PRIORITY: i16 = 32_000;
+/// Identifies the files that weft has created. firewalld keeps it when it rewrites a file.
+const DESCRIPTION: &str = "<description>Created by the weft agent.</description>";
+
+const SERVICE: &str = "org.fedoraproject.FirewallD1";
+const ZONES: &str = "org.fedoraproject.FirewallD1.zone";
+const POLICY: &str = "org.fedoraproject.FirewallD1.policy";
+/// Interface of each kind of object, and its methods to list, read and write run-time settings.
+const SETTINGS: [(&str, [&str; 3]); 2] = [
+    (ZONES, ["getZones", "getZoneSettings2", "setZoneSettings2"]),
+    (
+        POLICY,
+        ["getPolicies", "getPolicySettings", "setPolicySettings"],
+    ),
+];
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Maintains the zone of a running firewalld.
+#[derive(Debug, Default)]
+pub(super) struct Firewalld {
+    /// Whether firewalld has reloaded the files. Another reload would not help if it ignores them.
+    reloaded: bool,
+    /// Whether firewalld may still use files that were removed.
+    stale: bool,
+}
+
+impl Firewalld {
+    /// Puts devices into the zone, unless the administrator has chosen another one. Returns the number of changes.
+    pub(super) fn permit(&mut self, fixed: &[&str], routed: &[&str]) -> io::Result<usize> {
+        let mut bus = Bus::connect(TIMEOUT)?;
+        let mut ops = 0;
+        // Fails before any change if firewalld is too old for policies.
+        let policies = bus.call(call(POLICY, "getPolicies", &[]))?.strings()?;
+        let is_loaded = POLICIES
+            .iter()
+            .all(|(name, ..)| policies.iter().any(|found| found == name));
+        if !files().all(|file| file.exists()) {
+            write_files(&available(&mut bus, fixed)?)?;
+            self.reloaded = false;
+            ops += 1;
+        }
+        if !is_loaded && !self.reloaded {
+            reload(&mut bus, &mut self.reloaded)?;
+            ops += 1;
+        }
+        let bound = bus.call(call(ZONES, "getInterfaces", &[ZONE]))?.strings()?;
+        let mut missing = [fixed, routed].concat();
+        missing.retain(|device| !bound.iter().any(|found| found == device));
+        for device in available(&mut bus, &missing)? {
+            bus.call(call(ZONES, "addInterface", &[ZONE, device]))?;
+            ops += 1;
+        }
+        for device in &bound {
+            if device.starts_with(DEVICE_PREFIX) && !routed.contains(&device.as_str()) {
+                bus.call(call(ZONES, "removeInterface", &[ZONE, device]))?;
+                ops += 1;
+            }
+        }
+        Ok(ops)
+    }
+
+    /// Removes the zone and the policies. Returns the number of changes.
+    pub(super) fn remove(&mut self) -> io::Result<usize> {
+        self.stale |= remove_files()?;
+        if !self.stale {
+            return Ok(0);
+        }
+        let mut done = false;
+        let result = reload(&mut Bus::connect(TIMEOUT)?, &mut done);
+        self.stale = !done;
+        result.map(|()| 1)
+    }
+}
+
+fn call<'a>(interface: &'a str, method: &'a str, strings: &[&'a str]) -> Call<'a> {
+    Call {
+        service: SERVICE,
+        path: "/org/fedoraproject/FirewallD1",
+        interface,
+        method,
+        strings: strings.to_vec(),
+        dictionary: None,
+    }
+}
+
+/// Returns the devices that are in no other zone.
+fn available<'a>(bus: &mut Bus, devices: &[&'a str]) -> io::Result<Vec<&'a str>> {
+    let mut found = Vec::new();
+    for device in devices {
+        let zone = bus
+            .call(call(ZONES, "getZoneOfInterface", &[device]))?
+            .string()?;
+        found.extend((zone.is_empty() || zone == ZONE).then_some(*device));
+    }
+    Ok(found)
+}
+
+/// Reloads firewalld, sets `done`, and restores the run-time settings of other zones and policies, which a reload
+/// discards.
+fn reload(bus: &mut Bus, done: &mut bool) -> io::Result<()> {
+    let mut objects = Vec::new();
+    for (interface, [list, read, write]) in SETTINGS {
+        let names = bus.call(call(interface, list, &[]))?.strings()?.into_iter();
+        let others =
+            names.filter(|name| name != ZONE && POLICIES.iter().all(|(own, ..)| name != own));
+        objects.extend(others.map(|name| (interface, read, write, name)));
+    }
+    let reads = objects
+        .iter()
+        .map(|(interface, read, _, name)| call(interface, read, &[name]));
+    let calls = reads
+        .clone()
+        .chain([call(SERVICE, "reload", &[])])
+        .chain(reads);
+    bus.set_timeout(RELOAD_TIMEOUT)?;
+    let outcomes = bus.call_all(&calls.collect::<Vec<_>>())?;
+    *done = true;
+    let (before, after) = outcomes.split_at(objects.len());
+    if let Some(Err(reason)) = after.first() {
+        return Err(io::Error::other(format!("reload: {reason}")));
+    }
+    let settings = before.iter().zip(after.iter().skip(1));
+    for ((interface, _, write, name), settings) in objects.iter().zip(settings) {
+        if let (Ok(before), Ok(after)) = settings
+            && let Err(error) = restore(bus, call(interface, write, &[name]), before, after)
+        {
+            tracing::warn!(%error, name, "cannot restore run-time settings of firewalld");
+        }
+    }
+    Ok(())
+}
+
+/// Writes the settings of a zone or policy that differ from those before the reload.
+fn restore(bus: &mut Bus, write: Call<'_>, before: &Reply, after: &Reply) -> io::Result<()> {
+    let (mut wanted, after) = (before.dictionary()?, after.dictionary()?);
+    // firewalld omits empty lists.
+    for (key, value) in &after {
+        wanted.entry(key.clone()).or_insert_with(|| value.emptied());
+    }
+    wanted.retain(|key, value| after.get(key) != Some(value));
+    if !wanted.is_empty() {
+        let dictionary = Some(&wanted);
+        bus.call(Call {
+            dictionary,
+            ..write
+        })?;
+    }
+    Ok(())
+}
+
+fn file(directory: &str, name: &str) -> PathBuf {
+    Path::new(CONFIGURATION).join(format!("{directory}/{name}.xml"))
+}
+
+/// Returns the paths of all files, with the zone last, because the policies need it.
+fn files() -> impl Iterator<Item = PathBuf> {
+    let policies = POLICIES.iter().map(|(name, ..)| file("policies", name));
+    policies.chain([file("zones", ZONE)])
+}
+
+/// Creates missing files. Existing ones may contain the administrator's additions.
+fn write_files(devices: &[&str]) -> io::Result<()> {
+    let devices = devices
+        .iter()
+        .map(|name| format!("  <interface name=\"{name}\"/>\n"));
+    let devices: Vec<String> = devices.collect();
+    let zone = format!("<zone>\n  {DESCRIPTION}\n{}</zone>\n", devices.concat());
+    create(&file("zones", ZONE), &zone)?;
+    for (name, from, to) in POLICIES {
+        let policy = format!(
+            "<policy target=\"ACCEPT\" priority=\"{PRIORITY}\">\n  {DESCRIPTION}\n  \
+             <ingress-zone name=\"{from}\"/>\n  <egress-zone name=\"{to}\"/>\n</policy>\n"
+        );
+        create(&file("policies", name), &policy)?;
+    }
+    Ok(())
+}
+
+/// Creates a file atomically: firewalld would not start with a partial one.
+fn create(path: &Path, element: &str) -> io::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    let partial = path.with_extension("new");
+    let write = || {
+        fs::create_dir_all(path.parent().unwrap_or(path))?;
+        fs::write(
+            &partial,
+            format!("<?xml version=\"1.0\" encoding=\"utf-8\"?>\n{element}"),
+        )?;
+        fs::set_permissions(&partial, Permissions::from_mode(0o644))?;
+        fs::File::open(&partial)?.sync_all()?;
+        fs::rename(&partial, path)
+    };
+    write().map_err(|error| io::Error::other(format!("cannot write {}: {error}", path.display())))
+}
+
+/// Removes weft's files and firewalld's backups of them. Returns whether there were any.
+pub(super) fn remove_files() -> io::Result<bool> {
+    let mut removed = false;
+    for path in files().flat_map(|file| [file.with_extension("xml.old"), file]) {
+        match fs::read_to_string(&path) {
+            Ok(text) if text.contains(DESCRIPTION) => {
+                fs::remove_file(&path)?;
+                removed = true;
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(removed)
+}
