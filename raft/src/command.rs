@@ -17,11 +17,11 @@ use crate::identity::CaDigest;
 use crate::model::name::{is_alias, is_name, is_plain};
 use crate::model::{
     Affinity, Attachment, Availability, BackendState, Cluster, Driver, Endpoint, EndpointId,
-    EndpointKind, EndpointMode, HealthCheck, Labels, Listener, MacAddr, Network, NetworkId,
+    EndpointKind, EndpointMode, HealthCheck, Hold, Labels, Listener, MacAddr, Network, NetworkId,
     NetworkSettings, NetworkSettingsChange, Node, NodeCertificate, NodeId, NodeStatus, Notice,
     PublishedPort, Revision, Role, Route, Scheduler, Service, ServiceId, Vni,
 };
-use crate::state::{ADDRESS_RANGES, HOST_PORTS, WRITTEN_NAMES};
+use crate::state::{ADDRESS_RANGES, HOST_PORTS, REPLICAS, WRITTEN_NAMES};
 
 /// Idempotent command. If `request` was applied before, the state machine returns the first outcome and
 /// changes nothing, so a client that lost the response can retry.
@@ -147,6 +147,8 @@ pub enum Command {
     },
     /// Sets the key that unlocks managers after a restart; `None` disables locking.
     SetUnlockKey(#[serde(serialize_with = "since::always::<8, _, _>")] Option<UnlockSecret>),
+    /// Removes a service with `ends_with_endpoints` that has no endpoints. Has no effect otherwise.
+    ExpireService(#[serde(serialize_with = "since::always::<12, _, _>")] ServiceId),
 }
 
 impl Command {
@@ -181,6 +183,7 @@ impl Command {
         let forced = |ports: &[PublishedPort]| ports.iter().any(|port| port.force);
         let needs_host_ports = match self {
             Self::SetUnlockKey(_) => return 8,
+            Self::ExpireService(_) => return REPLICAS,
             Self::CreateNetwork(spec) => return codec::required_version(&spec.settings),
             Self::UpdateNetwork { change, .. } => return codec::required_version(change),
             Self::UpdateNode { change, .. }
@@ -585,6 +588,12 @@ pub struct EndpointChange {
         deserialize_with = "since::read::<11, _, _>"
     )]
     pub check_only: bool,
+    /// New [`Endpoint::hold`].
+    #[serde(
+        serialize_with = "since::write::<12, _, _>",
+        deserialize_with = "since::read::<12, _, _>"
+    )]
+    pub hold: Option<Option<Hold>>,
 }
 
 /// Service to create.

@@ -18,7 +18,10 @@ impl Reasons {
     /// Returns why an endpoint is unhealthy, or `None` if it is not.
     pub(super) fn of(&self, row: &Endpoint) -> Option<String> {
         let found = self.0.borrow();
-        let reason = found.get(&row.id)?.reason.clone();
+        let reason = match row.hold {
+            Some(hold) => Some(format!("its container is {hold}")),
+            None => found.get(&row.id)?.reason.clone(),
+        };
         reason.filter(|_| row.backend == BackendState::Unhealthy)
     }
 }

@@ -11,7 +11,7 @@ use super::netns;
 use crate::health::{self, Check, ProbeTarget};
 
 /// Returns the health checks of these endpoints: for members of services with a health check, unless they are
-/// draining or were attached before this boot.
+/// draining, are held or were attached before this boot.
 pub(crate) fn health_targets<'a>(
     view: &View,
     rows: impl Iterator<Item = &'a Endpoint>,
@@ -20,6 +20,7 @@ pub(crate) fn health_targets<'a>(
     let rows = rows.filter(|row| {
         row.service.is_some()
             && row.backend != BackendState::Draining
+            && row.hold.is_none()
             && row.attachment.boot_id == boot_id
     });
     rows.filter_map(|row| {
@@ -47,7 +48,7 @@ pub(crate) fn health_changes(
             false => BackendState::Unhealthy,
         };
         let same = row.backend == state || row.backend == BackendState::Draining;
-        (row.service.is_some() && !same).then_some((id, state))
+        (row.service.is_some() && row.hold.is_none() && !same).then_some((id, state))
     });
     news.collect()
 }

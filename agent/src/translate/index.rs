@@ -115,6 +115,7 @@ fn has_same_interface(old: &Endpoint, new: &Endpoint) -> bool {
         weight: _,
         backend: _,
         revision: _,
+        hold: _,
     } = new;
     (old.network, old.node, old.ipv4, old.ipv6, old.mac) == (*network, *node, *ipv4, *ipv6, *mac)
         && (&old.ifname, &old.attachment, &old.kind) == (ifname, attachment, kind)

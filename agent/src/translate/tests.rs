@@ -80,6 +80,7 @@ pub(super) fn endpoint(number: u8, network: u8, node: u8) -> Endpoint {
         service: None,
         weight: 1,
         backend: BackendState::Starting,
+        hold: None,
         revision: 1,
     }
 }

@@ -298,6 +298,7 @@ fn name(command: &Command) -> &'static str {
         Command::RotateCa(_) => "RotateCa",
         Command::SetUnlockKey(_) => "SetUnlockKey",
         Command::RejoinManager { .. } => "RejoinManager",
+        Command::ExpireService(_) => "ExpireService",
     }
 }
 
@@ -432,7 +433,7 @@ fn unsupported_version_is_rejected() {
     let error = decode::<u32>(&bytes).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "message of protocol 1 refused: this agent supports protocols 7 to 11; install the version \
+        "message of protocol 1 refused: this agent supports protocols 7 to 12; install the version \
          of weft that the other hosts use"
     );
 }

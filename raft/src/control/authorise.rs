@@ -149,6 +149,7 @@ pub(super) fn command(
         },
         Command::CreateNetwork(_)
         | Command::RemoveNetwork { .. }
+        | Command::ExpireService(_)
         | Command::RemoveService { .. } => Ok(()),
     }
 }

@@ -1,3 +1,4 @@
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,50 @@ pub struct Endpoint {
     pub backend: BackendState,
     /// Last change.
     pub revision: Revision,
+    /// Why its container gets no new flows of its service, whatever a health check finds.
+    #[serde(
+        serialize_with = "since::write::<12, _, _>",
+        deserialize_with = "since::read::<12, _, _>"
+    )]
+    pub hold: Option<Hold>,
+}
+
+/// Label of endpoints and services that names a set of replicas, such as a Compose project and service. Workers may
+/// share names and a service within such a set.
+pub const REPLICA_SET: &str = "weft.replica-set";
+
+/// State of a container in which it must get no new flows, as its runtime reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Hold {
+    /// Its program has not started, or has not passed the runtime's health check yet.
+    Starting,
+    /// It fails the runtime's health check.
+    Unhealthy,
+    /// Its processes are frozen.
+    Paused,
+    /// It has received its stop signal.
+    Stopping,
+}
+
+impl Hold {
+    /// Returns the state of a held endpoint in its service. Unhealthy endpoints keep their flows.
+    pub fn backend(self) -> BackendState {
+        match self {
+            Self::Starting => BackendState::Starting,
+            Self::Unhealthy | Self::Paused | Self::Stopping => BackendState::Unhealthy,
+        }
+    }
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Starting => "starting",
+            Self::Unhealthy => "unhealthy",
+            Self::Paused => "paused",
+            Self::Stopping => "stopping",
+        })
+    }
 }
 
 impl Endpoint {

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::since;
 
 pub use driver::{Driver, Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
-pub use endpoint::{Attachment, Endpoint, EndpointKind};
+pub use endpoint::{Attachment, Endpoint, EndpointKind, Hold, REPLICA_SET};
 pub use endpoint_index::EndpointIndex;
 pub use id::{ClusterId, EndpointId, Id, IdError, NetworkId, NodeId, ServiceId};
 pub use mac::MacAddr;
@@ -34,8 +34,8 @@ pub use network_settings::{NetworkSettings, NetworkSettingsChange};
 pub use node::{Availability, Listener, Node, NodeCertificate, NodeStatus, Notice, Role};
 pub use route::Route;
 pub use service::{
-    Affinity, BackendState, EndpointMode, HealthCheck, Probe, Protocol, PublishMode, PublishedPort,
-    Scheduler, Service, ServiceNetwork, SourceMode,
+    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, Probe, Protocol, PublishMode,
+    PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
 };
 pub use view::{Change, View};
 

@@ -37,9 +37,14 @@ pub struct Service {
     pub labels: Labels,
     /// Last change.
     pub revision: Revision,
-    /// Created implicitly with an endpoint, and deleted with its last one.
+    /// Created implicitly with an endpoint, and deleted with its last one. With the label [`LABEL_PORTS`], it remains
+    /// until [`Command::ExpireService`](crate::command::Command::ExpireService), because its containers may return.
     pub ends_with_endpoints: bool,
 }
+
+/// Label that lists ports to publish, separated by spaces. An endpoint has those that its container requests, and a
+/// service those that were published for this reason.
+pub const LABEL_PORTS: &str = "weft.publish";
 
 /// A service on one network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::refuse::{exhausted, invalid};
-use super::{Change, CommandDecision, Object, Revision, State, check, limits};
+use super::{Change, CommandDecision, Object, REPLICAS, Revision, State, check, limits};
 use crate::command::Refusal;
-use crate::model::{BackendState, Endpoint, EndpointId, Network, ServiceId};
+use crate::model::{BackendState, Endpoint, EndpointId, LABEL_PORTS, Network, Service, ServiceId};
 
 impl State {
     /// Checks whether a new endpoint on `network` may join a service.
@@ -53,7 +53,8 @@ impl State {
                 continue;
             };
             let state = states.entry(*id).or_insert(endpoint.backend);
-            if endpoint.service.is_some() && *state != BackendState::Draining {
+            let is_held = endpoint.hold.is_some() && *next != BackendState::Draining;
+            if endpoint.service.is_some() && *state != BackendState::Draining && !is_held {
                 *state = *next;
             }
         }
@@ -75,8 +76,9 @@ impl State {
     pub(super) fn ending_with(&self, gone: &BTreeSet<EndpointId>) -> Vec<Change> {
         let rows = gone.iter().filter_map(|id| self.view.endpoints.get(id));
         let services: BTreeSet<ServiceId> = rows.filter_map(|row| row.service).collect();
+        let remains = |row: &Service| self.is_at(REPLICAS) && row.labels.contains_key(LABEL_PORTS);
         let ends = |id: &ServiceId| {
-            let service = self.view.services.get(id);
+            let service = self.view.services.get(id).filter(|row| !remains(row));
             service.is_some_and(|service| service.ends_with_endpoints)
                 && self
                     .index
@@ -87,6 +89,14 @@ impl State {
             .filter(ends)
             .map(Change::ServiceGone)
             .collect()
+    }
+
+    pub(super) fn expire_service(&self, id: ServiceId) -> CommandDecision {
+        let service = self.view.services.get(&id);
+        let is_idle = service.is_some_and(|service| service.ends_with_endpoints)
+            && self.index.backends(id).next().is_none();
+        let removal = is_idle.then_some(Change::ServiceGone(id));
+        CommandDecision::new(Object::None, removal.into_iter().collect())
     }
 
     /// Returns the endpoints of a service as they are after its removal.

@@ -63,6 +63,7 @@ impl State {
             weight: spec.weight,
             backend: BackendState::Starting,
             revision: index,
+            hold: None,
         });
         let host = self.host_beside(network, members, spec, &endpoint, &held)?;
         let cost =

@@ -57,6 +57,11 @@ impl State {
         if let Some(service) = change.service {
             self.change_service(network, row, service)?;
         }
+        row.hold = change.hold.unwrap_or(row.hold);
+        let is_member = row.service.is_some() && row.backend != BackendState::Draining;
+        if let Some(hold) = row.hold.filter(|_| is_member) {
+            row.backend = hold.backend();
+        }
         if let Some(attachment) = &change.attachment {
             self.complete(network, row, attachment)?;
         }

@@ -80,6 +80,7 @@ impl State {
             service: None,
             weight: 0,
             backend: BackendState::Starting,
+            hold: None,
             revision,
         }))
     }

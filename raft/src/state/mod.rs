@@ -65,6 +65,10 @@ pub const ADDRESS_RANGES: u16 = 9;
 /// Protocol version from which names may have `_` and upper case, and aliases also dots.
 pub const WRITTEN_NAMES: u16 = 12;
 
+/// Protocol version from which replicas on workers share names and services, containers can be held back from their
+/// service, and services outlast the restart of their containers.
+pub const REPLICAS: u16 = 12;
+
 /// Replicated state. Serialises into a snapshot; equal states produce equal bytes.
 #[derive(Clone, Debug, Default)]
 pub struct State {
@@ -177,6 +181,7 @@ impl State {
             Command::CreateService(spec) => self.create_service(index, spec),
             Command::UpdateService { id, change } => self.update_service(index, *id, change),
             Command::RemoveService { id } => self.remove_service(index, *id),
+            Command::ExpireService(id) => Ok(self.expire_service(*id)),
             Command::UpdateEndpoint { id, change } => self.update_endpoint(index, *id, change),
             Command::SetBackends(heard) => self.set_backends(index, heard),
             Command::UpdateNetwork { id, change } => self.update_network(index, *id, change),
@@ -216,8 +221,7 @@ impl State {
 
     /// Returns whether the cluster has reached a protocol version.
     fn is_at(&self, protocol: u16) -> bool {
-        let cluster = self.view.cluster.as_ref();
-        cluster.is_some_and(|cluster| cluster.protocol >= protocol)
+        self.view.is_at(protocol)
     }
 
     /// Refuses a row of `bytes` if the state would exceed its memory limit.

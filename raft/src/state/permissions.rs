@@ -1,15 +1,19 @@
 //! Permissions of workers. A worker may change networks and services that no other node uses. Routes, the
 //! ingress network, networks that are not attachable, and ports used by other hosts' programs need a manager.
+//! Replicas on workers share their names, and the ports of the service that their labels made.
 //!
 //! The leader records the requesting worker in the [`Proposal`](crate::command::Proposal). The check runs
 //! when the command is applied, so that every manager decides alike and no other command can intervene.
 
 use super::refuse::conflict;
-use super::{NetworkId, State};
+use super::{NetworkId, REPLICAS, State};
 use crate::command::{
     Command, EndpointChange, EndpointSpec, NetworkChange, Refusal, ServiceChange, ServiceSpec,
 };
-use crate::model::{Endpoint, EndpointId, Network, NodeId, PublishedPort, Role, ServiceId};
+use crate::model::{
+    Endpoint, EndpointId, LABEL_PORTS, Labels, Network, NodeId, PublishedPort, REPLICA_SET, Role,
+    Service, ServiceId,
+};
 
 impl State {
     /// Rejects a worker's command if only managers may issue it. `by` is the requesting worker, if any.
@@ -18,14 +22,16 @@ impl State {
         by: Option<NodeId>,
         command: &Command,
     ) -> Result<(), Refusal> {
-        let is_worker = |id: &NodeId| {
-            let node = self.view.nodes.get(id);
-            node.is_none_or(|node| node.role == Role::Worker)
-        };
-        let Some(node) = by.filter(is_worker) else {
+        let Some(node) = by.filter(|id| self.is_worker(*id)) else {
             return Ok(());
         };
-        let worker = RequestingWorker { state: self, node };
+        let worker = RequestingWorker {
+            state: self,
+            node,
+            replica_set: self
+                .replica_set(node, command)
+                .filter(|_| self.is_at(REPLICAS)),
+        };
         match command {
             Command::CreateNetwork(spec) if spec.ingress => {
                 Err(worker.refused("a worker may not create the ingress network"))
@@ -45,12 +51,55 @@ impl State {
             _ => Ok(()),
         }
     }
+
+    fn is_worker(&self, id: NodeId) -> bool {
+        let node = self.view.nodes.get(&id);
+        node.is_none_or(|node| node.role == Role::Worker)
+    }
+
+    /// Returns the set of replicas on whose behalf a node issues a command.
+    fn replica_set<'a>(&'a self, node: NodeId, command: &'a Command) -> Option<&'a String> {
+        match command {
+            Command::CreateEndpoint(spec) => spec.labels.get(REPLICA_SET),
+            Command::CreateService(spec) => spec.labels.get(REPLICA_SET),
+            Command::UpdateEndpoint { id, change } => {
+                let current = self.view.endpoints.get(id)?.labels.get(REPLICA_SET);
+                change.labels_add.get(REPLICA_SET).or(current)
+            }
+            Command::UpdateService { id, change } => {
+                let service = self.view.services.get(id)?;
+                let set = service.labels.get(REPLICA_SET)?;
+                let members = self.index.backends(*id);
+                let mut members = members.filter_map(|id| self.view.endpoints.get(&id));
+                let is_member =
+                    members.any(|row| row.node == node && row.labels.get(REPLICA_SET) == Some(set));
+                (is_member && follows_labels(service, change)).then_some(set)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Whether a change concerns only the part of a service that the labels of its containers determine.
+fn follows_labels(service: &Service, change: &ServiceChange) -> bool {
+    let mut labels: Labels = change.labels_add.clone();
+    labels.retain(|key, _| key == LABEL_PORTS);
+    let permitted = ServiceChange {
+        base: change.base,
+        ports: change.ports.clone(),
+        networks_add: change.networks_add.clone(),
+        labels_add: labels,
+        ..ServiceChange::default()
+    };
+    service.ends_with_endpoints && *change == permitted
 }
 
 /// A worker that requests a change.
 struct RequestingWorker<'a> {
     state: &'a State,
     node: NodeId,
+    /// Other workers' endpoints of this set do not restrict the change.
+    replica_set: Option<&'a String>,
 }
 
 impl RequestingWorker<'_> {
@@ -202,7 +251,7 @@ impl RequestingWorker<'_> {
             None => Ok(()),
             Some((other, holder)) => Err(self.refused(format_args!(
                 "name `{name}` is in use by {} on network {}, and a worker may share a name only \
-                 within a service (--service)",
+                 within a service (--service), or with replicas on other workers",
                 self.state.describe(holder),
                 other.name
             ))),
@@ -225,7 +274,7 @@ impl RequestingWorker<'_> {
             .into_iter()
             .chain(members.aliased(name));
         { endpoints }
-            .find_map(|id| self.of_another(self.state.view.endpoints.get(id)?))
+            .find_map(|id| self.of_stranger(self.state.view.endpoints.get(id)?))
             .or_else(|| self.user(*service?))
     }
 
@@ -256,10 +305,18 @@ impl RequestingWorker<'_> {
         })
     }
 
-    /// Returns an endpoint of another node in a service.
+    /// Returns a stranger's endpoint in a service.
     fn user(&self, service: ServiceId) -> Option<&Endpoint> {
         let mut members = self.state.index.backends(service);
-        members.find_map(|id| self.of_another(self.state.view.endpoints.get(&id)?))
+        members.find_map(|id| self.of_stranger(self.state.view.endpoints.get(&id)?))
+    }
+
+    /// Accepts an endpoint of another node, unless it is a replica on a worker.
+    fn of_stranger<'a>(&self, endpoint: &'a Endpoint) -> Option<&'a Endpoint> {
+        let is_replica = self.replica_set.is_some()
+            && endpoint.labels.get(REPLICA_SET) == self.replica_set
+            && self.state.is_worker(endpoint.node);
+        self.of_another(endpoint).filter(|_| !is_replica)
     }
 
     fn of_another<'a>(&self, endpoint: &'a Endpoint) -> Option<&'a Endpoint> {

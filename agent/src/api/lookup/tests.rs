@@ -229,6 +229,7 @@ fn an_endpoint(byte: u8, name: &str, network: u8) -> Endpoint {
         service: None,
         weight: 1,
         backend: BackendState::Starting,
+        hold: None,
         revision: 1,
     }
 }

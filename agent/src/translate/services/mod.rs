@@ -178,6 +178,7 @@ pub(crate) fn ready_once_there<'a>(
     rows.map(AsRef::as_ref).filter(move |row| {
         let service = row.service.and_then(|id| view.services.get(&id));
         row.attachment.boot_id == here.boot_id
+            && row.hold.is_none()
             && service.is_some_and(|service| service.health.is_none())
     })
 }

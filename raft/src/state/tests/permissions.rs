@@ -4,8 +4,8 @@ use super::*;
 use crate::codec::NEWEST_VERSION;
 use crate::command::{EndpointChange, NetworkChange, NodeChange, ServiceChange};
 use crate::model::{
-    Driver, EndpointKind, Labels, Listener, NodeId, Protocol, PublishMode, PublishedPort, Role,
-    Route,
+    BackendState, Driver, EndpointKind, Hold, LABEL_PORTS, Labels, Listener, NodeId, Protocol,
+    PublishMode, PublishedPort, REPLICA_SET, Role, Route,
 };
 
 /// Node 1 (manager) and workers 2 and 3, all with the newest protocol. Networks `web` and `own`: node 1 has
@@ -575,4 +575,113 @@ fn demotion_is_recorded() {
     assert_eq!(pair.node(2).demoted, pair.state.view().revision);
     pair.done(role(Role::Manager));
     assert_eq!(pair.node(2).demoted, 0);
+}
+
+fn of_set(set: &str) -> Labels {
+    [(REPLICA_SET.to_owned(), set.to_owned())].into()
+}
+
+#[test]
+fn replicas_on_workers_share_names() {
+    let pair = &mut cluster();
+    let replica = |node, number, set| EndpointSpec {
+        aliases: vec!["api".to_owned()],
+        labels: of_set(set),
+        ..on(node, number, 1, &format!("api-{number}"))
+    };
+    let create = |spec| Command::CreateEndpoint(Box::new(spec));
+    pair.endpoint(replica(3, 3, "shop/api"));
+    allowed(pair, create(replica(2, 4, "shop/api")));
+    only_managers(pair, create(replica(2, 4, "blog/api")), &["`api`"]);
+    let of_other = EndpointSpec {
+        aliases: vec!["store".to_owned()],
+        ..replica(2, 4, "shop/api")
+    };
+    only_managers(pair, create(of_other), &["`store`"]);
+    pair.endpoint(replica(1, 5, "shop/api"));
+    only_managers(pair, create(replica(2, 4, "shop/api")), &["on node h1"]);
+}
+
+#[test]
+fn replicas_on_workers_change_their_ports() {
+    let pair = &mut cluster();
+    pair.service(ServiceSpec {
+        labels: of_set("shop/web"),
+        ends_with_endpoints: true,
+        ..service_spec(2, &[1], "shop")
+    });
+    let replica = |node, number| EndpointSpec {
+        labels: of_set("shop/web"),
+        service: Some(service_id(2)),
+        ..on(node, number, 1, &format!("shop-{number}"))
+    };
+    let publish = ServiceChange {
+        ports: Some(vec![port(8443, 80)]),
+        ..ServiceChange::default()
+    };
+    pair.endpoint(replica(3, 3));
+    only_managers(pair, update_service(2, publish.clone()), &["on node h3"]);
+    pair.endpoint(replica(2, 4));
+    allowed(pair, update_service(2, publish.clone()));
+    let more = ServiceChange {
+        drain_timeout_ms: Some(5),
+        ..publish.clone()
+    };
+    only_managers(pair, update_service(2, more), &["on node h3"]);
+    only_managers(
+        pair,
+        Command::RemoveService { id: service_id(2) },
+        &["on node h3"],
+    );
+    pair.endpoint(replica(1, 5));
+    only_managers(pair, update_service(2, publish), &["on node h1"]);
+}
+
+#[test]
+fn held_endpoint_never_becomes_ready() {
+    let pair = &mut cluster();
+    let hold = |hold| Command::UpdateEndpoint {
+        id: endpoint_id(1),
+        change: Box::new(EndpointChange {
+            hold: Some(hold),
+            ..EndpointChange::default()
+        }),
+    };
+    let ready = || Command::SetBackends(vec![(endpoint_id(1), BackendState::Ready)]);
+    for (command, state) in [
+        (hold(Some(Hold::Starting)), BackendState::Starting),
+        (ready(), BackendState::Starting),
+        (hold(None), BackendState::Starting),
+        (ready(), BackendState::Ready),
+        (hold(Some(Hold::Stopping)), BackendState::Unhealthy),
+        (ready(), BackendState::Unhealthy),
+    ] {
+        pair.done(command);
+        assert_eq!(pair.state.view().endpoints[&endpoint_id(1)].backend, state);
+    }
+}
+
+#[test]
+fn service_of_labels_expires_only_while_idle() {
+    let pair = &mut cluster();
+    pair.service(ServiceSpec {
+        labels: [(LABEL_PORTS.to_owned(), "80".to_owned())].into(),
+        ends_with_endpoints: true,
+        ..service_spec(2, &[1], "shop")
+    });
+    pair.service(service_spec(3, &[1], "by-hand"));
+    pair.endpoint(EndpointSpec {
+        service: Some(service_id(2)),
+        ..endpoint_spec(3, 1, "shop-1")
+    });
+    let expire = |number| Command::ExpireService(service_id(number));
+    for (command, services) in [
+        (expire(3), 3),
+        (expire(2), 3),
+        (Command::RemoveEndpoint { id: endpoint_id(3) }, 3),
+        (expire(2), 2),
+    ] {
+        pair.done(command);
+        assert_eq!(pair.state.view().services.len(), services);
+    }
 }
