@@ -9,6 +9,7 @@ pub mod diff;
 pub mod drift;
 pub mod gateway;
 pub mod guard;
+pub mod handover;
 pub mod host;
 mod job;
 mod kernel;

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 pub use weft_netns::engine::NetnsRef;
 pub use weft_netns::objects::Mac;
 
+use crate::handover::Handover;
+
 /// Desired state of all networks on this node, by network id. Complete: kernel objects with our mark that are
 /// missing here are removed.
 pub type Spec = BTreeMap<String, SandboxSpec>;
@@ -75,6 +77,8 @@ pub struct LocalEndpoint {
     pub forwards: bool,
     /// Whether it may send from any IP address, as routers do.
     pub any_source: bool,
+    /// How the interface gets into the container.
+    pub handover: Handover,
 }
 
 /// An additional route of an endpoint's interface, beside those that follow from its addresses.

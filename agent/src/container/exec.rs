@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use nix::ifaddrs::getifaddrs;
+use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, setns};
 
 use super::directory::{BindSource, directory_of, hosts_in, resolv_conf_in};
@@ -92,11 +93,16 @@ fn enter(endpoint: &Endpoint, name: &str) -> Result<u64, RunError> {
 }
 
 fn has_interface(endpoint: &Endpoint) -> bool {
+    // The name may be an alternative one, which the list lacks.
+    let Ok(index) = if_nametoindex(endpoint.ifname.as_str()) else {
+        return false;
+    };
     getifaddrs().is_ok_and(|mut interfaces| {
         interfaces.any(|interface| {
             let link = interface.address.as_ref().and_then(|a| a.as_link_addr());
             let has = |mac: &String| link.is_some_and(|link| link.to_string() == *mac);
-            interface.interface_name == endpoint.ifname && endpoint.mac.as_ref().is_none_or(has)
+            link.is_some_and(|link| u32::try_from(link.ifindex()) == Ok(index))
+                && endpoint.mac.as_ref().is_none_or(has)
         })
     })
 }

@@ -6,7 +6,7 @@ use weft_overlay::EndpointChanges;
 use weft_raft::model::{NetworkId, View};
 
 use super::services::LocalNode;
-use super::{Dirty, device, hosts, local_endpoint, mac, remote};
+use super::{Dirty, device, has_interface, hosts, local_endpoint, mac, remote};
 
 /// Returns the changes of each [`sandbox`](super::sandbox) in which only endpoints differ. Adds networks that must be
 /// translated as a whole to `dirty`.
@@ -36,7 +36,8 @@ pub(crate) fn endpoint_changes(
         };
         let changes = found.entry(network.id).or_default();
         if is_local {
-            let local = is_attached.then(|| local_endpoint(network, row, &[]));
+            let is_present = exists && has_interface(row, here.boot_id);
+            let local = is_present.then(|| local_endpoint(network, row, &[]));
             changes.locals.insert(row.id.to_string(), local);
         } else {
             let remote = remote(view, network, row).filter(|_| exists);

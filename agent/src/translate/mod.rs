@@ -20,6 +20,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_encrypt::mtu::{Family, TooNarrow};
+use weft_overlay::handover::Handover;
+use weft_overlay::plan::names;
 use weft_overlay::{LocalEndpoint, Mac, NetnsRef, Remote, SandboxSpec, StaticRoute, Tunnel, Vtep};
 use weft_raft::model::{
     Attachment, Cluster, Endpoint, EndpointKind, IpFamily, MacAddr, Network, NetworkId, Node,
@@ -250,24 +252,46 @@ fn local_endpoint(
     endpoints: &[&Endpoint],
 ) -> LocalEndpoint {
     let routed = hosts::is_routed(network);
-    let addresses = endpoint.addresses();
+    let handover = handover(endpoint);
     LocalEndpoint {
         netns: netns(&endpoint.attachment),
-        ifname: endpoint.ifname.clone(),
-        mac: mac(endpoint.mac),
-        addresses: match routed {
-            true => hosts::addresses(endpoint),
-            false => addresses
-                .map(|address| with_prefix(network, address))
-                .collect(),
+        ifname: match handover {
+            Handover::Offered => names::offer(&endpoint.id.to_string()),
+            Handover::None | Handover::Delivered => endpoint.ifname.clone(),
         },
+        mac: mac(endpoint.mac),
+        addresses: interface_addresses(network, endpoint),
         routes: match routed {
             true => hosts::routes(network, endpoint, endpoints),
             false => static_routes(network, endpoint),
         },
         forwards: routed && endpoint.kind == EndpointKind::Host,
         any_source: endpoint.kind == EndpointKind::Host || is_router(network, endpoint),
+        handover,
     }
+}
+
+/// Addresses of an endpoint's interface, with their prefix lengths.
+pub(crate) fn interface_addresses(network: &Network, endpoint: &Endpoint) -> Vec<IpNet> {
+    if hosts::is_routed(network) {
+        return hosts::addresses(endpoint);
+    }
+    let addresses = endpoint.addresses();
+    addresses.map(|ip| with_prefix(network, ip)).collect()
+}
+
+/// How an endpoint's interface gets into its container.
+fn handover(endpoint: &Endpoint) -> Handover {
+    match endpoint.kind {
+        EndpointKind::Docker { .. } if endpoint.attachment.is_reserved() => Handover::Offered,
+        EndpointKind::Docker { .. } => Handover::Delivered,
+        _ => Handover::None,
+    }
+}
+
+/// Whether a local endpoint has an interface: in a namespace of this boot, or one that waits for its container.
+pub(crate) fn has_interface(endpoint: &Endpoint, boot_id: &str) -> bool {
+    endpoint.attachment.boot_id == boot_id || handover(endpoint) == Handover::Offered
 }
 
 /// Whether an endpoint is the gateway of one of the network's routes, and so forwards packets.

@@ -12,6 +12,7 @@ use weft_netns::nft::notifications::changed_tables;
 
 use super::{DriftLocation, HOST_PROTOCOLS};
 use crate::host::{is_own_link, link_name};
+use crate::plan::names;
 
 /// Prefix of the names of weft's nf_tables tables.
 const TABLE_PREFIX: &str = "weft";
@@ -57,7 +58,10 @@ fn any_message(mut rest: &[u8], is_news: impl Fn(&RouteNetlinkMessage) -> bool) 
 fn is_of_host(message: &RouteNetlinkMessage) -> bool {
     use RouteNetlinkMessage as Told;
     match message {
-        Told::NewLink(link) | Told::DelLink(link) => link_name(link).is_some_and(is_own_link),
+        Told::NewLink(link) | Told::DelLink(link) => {
+            // A container runtime takes an offered interface away.
+            link_name(link).is_some_and(|name| is_own_link(name) && !names::is_offer(name))
+        }
         // Addresses of a deleted link are gone with it.
         Told::NewAddress(address) | Told::DelAddress(address) => {
             let name = if_indextoname(address.header.index).ok();

@@ -15,6 +15,7 @@ use super::announce::announce;
 use super::read::{self, Links};
 use super::tunnels::unprivileged_from;
 use crate::change::SandboxChange;
+use crate::handover::Handover;
 use crate::plan::{self, NetworkStep, ObservedNetwork, SourceFilter, names};
 use crate::sources::{self, Sources};
 use crate::spec::{LocalEndpoint, SandboxSpec};
@@ -181,15 +182,21 @@ impl Network<'_> {
             let (name, place) = (names::port(id), Place::Container(id.clone()));
             let mut own = self.observed.state.places.get_mut(&Place::Own);
             let port = own.as_mut().and_then(|own| own.links.get_mut(&name));
+            // An offered interface belongs to the runtime as soon as it exists.
+            let is_offered = local.handover == Handover::Offered;
             if let Some(port) = port.filter(|port| port.kind == Kind::Veth(None))
-                && settled.contains(id)
+                && (settled.contains(id) || is_offered)
                 && !faults.contains_key(id)
             {
                 port.kind = plan::sandbox::veth(id, local);
                 continue;
             }
-            let read = read::open(session, &place, &local.netns, faults.get(id))
-                .and_then(|()| container(session, own, links.get(&name), &place, local));
+            let opened = match faults.get(id) {
+                None if is_offered => session.open_host_as(&place),
+                Some(fault) if is_offered => Err(fault.clone().into()),
+                fault => read::open(session, &place, &local.netns, fault),
+            };
+            let read = opened.and_then(|()| container(session, own, links.get(&name), id, local));
             match read {
                 Ok(objects) if is_settled(&wanted.objects(id, local), &objects) => {}
                 Ok(objects) => *self.observed.state.at(place) = objects,
@@ -217,14 +224,22 @@ fn sandbox(session: &mut Session, links: &Links) -> Result<Objects, String> {
 
 fn container(
     session: &mut Session,
-    own: Option<&mut Objects>,
+    mut own: Option<&mut Objects>,
     port: Option<&LinkView>,
-    place: &Place,
+    id: &str,
     local: &LocalEndpoint,
 ) -> Result<Objects, Unavailable> {
-    let ours = read::far_end(session, own, port, place)?;
+    let place = &Place::Container(id.to_owned());
+    let mut ours = read::far_end(session, own.as_deref_mut(), port, place)?;
     if read::rival(session, place, &local.ifname, ours.as_ref())?.is_some() {
         return Err(read::endpoint_taken(local));
+    }
+    if local.handover == Handover::Delivered
+        && let Some(view) = &mut ours
+        && let Some(port) = own.and_then(|own| own.links.get_mut(&names::port(id)))
+    {
+        session.know_as(place, view, &local.ifname);
+        port.kind = plan::sandbox::veth(id, local);
     }
     let ours = ours.map(|view| (view, Kind::Borrowed));
     Ok(read::container(session, place, local, ours)?)

@@ -92,10 +92,12 @@ pub(crate) fn rival(
     name: &str,
     ours: Option<&LinkView>,
 ) -> Result<Option<LinkView>, String> {
-    match ours.is_some_and(|ours| ours.name == name) {
-        true => Ok(None),
-        false => session.link(place, name),
+    if ours.is_some_and(|ours| ours.name == name) {
+        return Ok(None);
     }
+    // The kernel also finds a link by an alternative name.
+    let found = session.link(place, name)?;
+    Ok(found.filter(|found| ours.is_none_or(|ours| ours.index != found.index)))
 }
 
 /// Describes a [`rival`].

@@ -4,6 +4,7 @@ use weft_netns::engine::{Kind, Link, Objects, Setting};
 use weft_netns::objects::Route;
 
 use super::names;
+use crate::handover::Handover;
 use crate::spec::LocalEndpoint;
 
 /// `rtm_protocol` of an endpoint's routes in its container. Routes of the gateway interface use
@@ -24,6 +25,10 @@ pub(crate) fn objects(id: &str, local: &LocalEndpoint, mut interface: Link) -> O
     // The cluster determines the routes.
     let settings = [alias, Setting::FixedRoutes, Setting::Up];
     interface.settings.extend(settings);
+    if local.handover == Handover::Delivered {
+        let name = Setting::AltName(local.ifname.clone());
+        interface.settings.insert(name);
+    }
     interface.addresses.extend(&local.addresses);
     // Container runtimes disable IPv6 if none of their own networks uses it.
     if local.addresses.iter().any(|net| net.addr().is_ipv6()) {

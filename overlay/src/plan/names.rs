@@ -32,6 +32,21 @@ pub(crate) fn is_port(name: &str) -> bool {
     name.starts_with(PREFIX)
 }
 
+/// Name prefix of interfaces that wait for a container runtime. They are created in the order of their names, so it
+/// follows that of their parent, [`vlan`].
+const OFFER_PREFIX: &str = "wfx";
+
+/// Returns the name of an endpoint's interface while it waits in the host's namespace, see [`crate::handover`].
+pub fn offer(endpoint: &str) -> String {
+    let name = OFFER_PREFIX.chars().chain(endpoint.chars());
+    name.take(IFNAME_MAX).collect()
+}
+
+/// Whether a link in the host's namespace has the form of [`offer`].
+pub(crate) fn is_offer(name: &str) -> bool {
+    name.starts_with(OFFER_PREFIX)
+}
+
 /// Returns the alias that assigns a link to an endpoint or network.
 pub fn alias(id: &str) -> String {
     format!("{ALIAS_PREFIX}{id}")

@@ -8,6 +8,7 @@ use weft_netns::objects::Forward;
 use weft_netns::{EntryState, Family};
 
 use super::{ObservedNetwork, interface, names};
+use crate::handover::{self, Handover};
 use crate::spec::{LocalEndpoint, Mac, Remote, SandboxSpec, Tunnel};
 
 /// Sysctls below `/proc/sys/net` of a namespace that contains a bridge, with their values.
@@ -140,20 +141,23 @@ impl Containers {
 
     /// Returns an endpoint's objects in its container.
     pub(crate) fn objects(&self, id: &str, local: &LocalEndpoint) -> Objects {
+        let basic = [Setting::Mac(local.mac), Setting::Mtu(self.mtu)];
+        if local.handover == Handover::Offered {
+            let link = handover::offered(id, Kind::Borrowed, basic);
+            return Objects {
+                links: [(local.ifname.clone(), link)].into(),
+                ..Objects::default()
+            };
+        }
         // The source filter expects the link-local address that derives from the MAC address. It is unique, and
         // a probe for duplicates would be flooded to every other container.
-        let settings = [
-            Setting::Mac(local.mac),
-            Setting::Mtu(self.mtu),
-            Setting::PlainLinkLocal,
-            Setting::NoDad,
-        ];
+        let settings = { basic.into_iter() }.chain([Setting::PlainLinkLocal, Setting::NoDad]);
         let gso = if local.forwards { FORWARDED_GSO } else { GSO };
         let count = self
             .interfaces
             .get(&(local.netns.device, local.netns.inode));
         let sibling = SIBLING.into_iter().filter(|_| count != Some(&1));
-        let settings = settings.into_iter().chain(gso).chain(sibling);
+        let settings = settings.chain(gso).chain(sibling);
         interface::objects(id, local, Link::new(Kind::Borrowed, settings))
     }
 }

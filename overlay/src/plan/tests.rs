@@ -85,6 +85,7 @@ prop_compose! {
             routes,
             forwards,
             any_source,
+        handover: Default::default(),
         }
     }
 }

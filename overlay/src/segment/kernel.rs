@@ -14,6 +14,7 @@ use weft_netns::{EntryState, Netns};
 
 use super::plan::{self, ObservedSegment, Parent};
 use super::{SegmentDevice, SegmentSpec};
+use crate::handover::{self, Handover};
 use crate::kernel::{self, read};
 use crate::plan::{endpoint_faults, names};
 use crate::spec::LocalEndpoint;
@@ -116,7 +117,8 @@ impl Segment<'_> {
                 });
             }
             let faults = endpoint_faults(&spec.locals);
-            for (id, local) in &spec.locals {
+            let attachable = |(_, local): &(_, &LocalEndpoint)| local.handover != Handover::Offered;
+            for (id, local) in spec.locals.iter().filter(attachable) {
                 let place = Place::Container(id.clone());
                 let wanted = (spec, lower, is_open);
                 let read = read::open(session, &place, &local.netns, faults.get(id))
@@ -127,7 +129,9 @@ impl Segment<'_> {
                 }
             }
         }
+        let offers = self.offers(session)?;
         let host = observed.state.at(Place::Host);
+        host.links.extend(offers);
         host.links.extend(vlan.map(|view| (view.name, view.link)));
         if is_open {
             for number in session.numbered()? {
@@ -150,7 +154,11 @@ impl Segment<'_> {
         let place = &Place::Container(id.to_owned());
         let number = is_open.then(|| session.namespace_id(&Place::Own, place));
         let number = number.transpose()?.flatten();
-        let holder = session.link(place, &local.ifname)?;
+        let mut holder = session.link(place, &local.ifname)?;
+        let is_delivered = local.handover == Handover::Delivered;
+        if is_delivered && holder.is_none() {
+            holder = handover::find(session, place, id)?;
+        }
         let host = session.namespace_id(place, &Place::Host)?;
         let (group, alias) = (names::group(self.id), names::alias(id));
         // Kernels before 6.2 do not report the parent's namespace for ipvlan devices.
@@ -161,7 +169,12 @@ impl Segment<'_> {
                 && view.link.alias().is_none_or(|found| found == alias)
         };
         let ours = match holder {
-            Some(view) if is_ours(&view) => Some((view, plan::interface_kind(self.id, spec))),
+            Some(mut view) if is_ours(&view) => {
+                if is_delivered {
+                    session.know_as(place, &mut view, &local.ifname);
+                }
+                Some((view, plan::interface_kind(self.id, spec)))
+            }
             // It belongs to this network, and is removed as a stray.
             Some(view) if view.group == group && number.is_some() => None,
             Some(_) => return Err(read::endpoint_taken(local)),
@@ -174,6 +187,26 @@ impl Segment<'_> {
         })
     }
 
+    /// Reads the network's interfaces that wait in the host's namespace.
+    fn offers(&self, session: &mut Session) -> Result<Vec<(String, Link)>, String> {
+        let mut links = session.links(&Place::Host)?;
+        links.retain(|view| names::is_offer(&view.name) && view.group == names::group(self.id));
+        let kind = self.spec.map(|spec| plan::interface_kind(self.id, spec));
+        let offers = links.into_iter().map(|mut view| {
+            view.link.kind = kind.clone().unwrap_or(Kind::Other);
+            (view.name, view.link)
+        });
+        Ok(offers.collect())
+    }
+
+    /// Whether a container runtime is configuring this interface.
+    fn is_offered(&self, view: &LinkView) -> bool {
+        let alias = view.link.alias();
+        let id = alias.and_then(|alias| alias.strip_prefix(names::ALIAS_PREFIX));
+        let local = id.and_then(|id| self.spec?.locals.get(id));
+        local.is_some_and(|local| local.handover == Handover::Offered)
+    }
+
     /// Reads the network's interfaces in a namespace that belong to no endpoint.
     fn strays(&self, session: &mut Session, number: i32, attached: &Attached) -> Objects {
         let links = session.links(&Place::Numbered(number));
@@ -183,6 +216,7 @@ impl Segment<'_> {
             matches!(view.driver, Some(InfoKind::MacVlan | InfoKind::IpVlan))
                 && view.group == names::group(self.id)
                 && !attached.contains(&(number, view.index))
+                && !self.is_offered(view)
         });
         Objects {
             links: strays.map(|view| (view.name, view.link)).collect(),

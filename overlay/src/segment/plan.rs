@@ -10,6 +10,7 @@ use weft_netns::EntryState;
 use weft_netns::engine::{Kind, Link, Objects, Place, Setting, State, Unavailable};
 
 use super::spec::SegmentSpec;
+use crate::handover::{self, Handover};
 use crate::plan::{interface, names, sandbox};
 use crate::spec::LocalEndpoint;
 
@@ -69,7 +70,16 @@ pub(super) fn objects(id: &str, spec: Option<&SegmentSpec>, observed: &ObservedS
     state.at(Place::Host).links.extend(vlan);
     for (endpoint, local) in &spec.locals {
         let place = Place::Container(endpoint.clone());
-        if let Some(objects) = state.places.get_mut(&place) {
+        if local.handover == Handover::Offered {
+            // Once the runtime has moved it, a second one waits until the endpoint has its namespace.
+            let present = observed.state.link(&Place::Host, &local.ifname);
+            let offer = link(id, spec, local, (&observed.parent, present)).map(|mut link| {
+                link.settings.remove(&Setting::Announces);
+                handover::offered(endpoint, link.kind, link.settings)
+            });
+            let host = &mut state.at(Place::Host).links;
+            host.extend(offer.map(|link| (local.ifname.clone(), link)));
+        } else if let Some(objects) = state.places.get_mut(&place) {
             let present = observed.state.link(&place, &local.ifname);
             let link = link(id, spec, local, (&observed.parent, present));
             let wanted = link.map(|link| interface::objects(endpoint, local, link));

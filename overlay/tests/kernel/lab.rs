@@ -239,6 +239,7 @@ pub(crate) fn local(container: &Path, n: u8) -> LocalEndpoint {
         routes: [].into(),
         forwards: false,
         any_source: false,
+        handover: Default::default(),
     }
 }
 

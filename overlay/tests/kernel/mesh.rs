@@ -26,6 +26,7 @@ fn host_endpoint(host: &Path, n: u8) -> LocalEndpoint {
         routes: [].into(),
         forwards: true,
         any_source: true,
+        handover: Default::default(),
         ..local(host, n)
     }
 }

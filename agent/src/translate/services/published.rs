@@ -194,6 +194,7 @@ pub(crate) fn mesh_sandbox(
         routes: BTreeSet::new(),
         forwards: true,
         any_source: true,
+        handover: weft_overlay::handover::Handover::None,
     };
     let remotes = others(view, local).filter_map(|node| {
         let address = node.ingress?;

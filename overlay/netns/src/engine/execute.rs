@@ -202,7 +202,9 @@ impl Session {
         let (index, bridge) = (self.index(place, name)?, self.bridge(place, settings)?);
         self.send(place, &requests::configure(index, settings, bridge))?;
         let netns = self.netns(place)?;
-        let sysctls = settings.iter().flat_map(|s| requests::sysctls(name, s));
+        // The paths of sysctls do not accept alternative names.
+        let primary = self.primary_name(place, name);
+        let sysctls = settings.iter().flat_map(|s| requests::sysctls(primary, s));
         let mut sysctls: Vec<_> = sysctls.collect();
         let is_host = netns.identity() == self.netns(&Place::Host)?.identity();
         // The link's own value applies only if this one is off. Other links are unaffected.

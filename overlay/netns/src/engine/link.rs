@@ -90,6 +90,8 @@ pub enum Setting {
     Mac(Mac),
     /// `IFLA_IFALIAS`.
     Alias(String),
+    /// Has this alternative name (Linux 5.5).
+    AltName(String),
     /// Maximum number of segments in a GSO packet.
     GsoMaxSegs(u32),
     /// Size limit of GSO packets in bytes, exclusive.

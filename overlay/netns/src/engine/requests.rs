@@ -10,7 +10,7 @@ use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, BridgeStpState, In6AddrGenMode, InfoBridge, InfoBridgePort,
     InfoData, InfoIpVlan, InfoKind, InfoMacVlan, InfoPortData, InfoPortKind, InfoVeth, InfoVlan,
-    InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop,
 };
 
 use super::{Kind, Link, Place, SegmentDevice, Setting};
@@ -110,6 +110,12 @@ pub(super) fn configure(
         match setting {
             // Index 0 removes the link from its bridge.
             Setting::Bridge(_) => first.push(LinkAttribute::Controller(bridge.unwrap_or(0))),
+            Setting::AltName(name) => {
+                let names = LinkAttribute::PropList(vec![Prop::AltIfName(name.clone())]);
+                let message = RouteNetlinkMessage::NewLinkProp(at(index, vec![names]));
+                // A link that the engine has just created has this name already.
+                requests.push(RtnlRequest::ensure(message));
+            }
             Setting::NoArp => requests.push(flag(index, LinkFlags::Noarp)),
             Setting::PlainBridge => {
                 let set = |options| with(info(InfoKind::Bridge, InfoData::Bridge(options)));

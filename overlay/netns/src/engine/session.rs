@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Place;
+use super::{LinkView, Place, Setting};
 use crate::rtnl::Rtnl;
 use crate::{EntryState, Netns, NetnsError, entry_state};
 
@@ -48,6 +49,8 @@ pub struct Session {
     /// Indices of the links that were read or created. Operations use them, so they never change a link that took
     /// the name meanwhile.
     indices: BTreeMap<Place, BTreeMap<String, u32>>,
+    /// The kernel's names of links that a component knows by another name.
+    primary_names: BTreeMap<(Place, String), String>,
 }
 
 /// A namespace and a socket in it.
@@ -111,6 +114,7 @@ impl Session {
             containers: BTreeMap::new(),
             open: None,
             indices: BTreeMap::new(),
+            primary_names: BTreeMap::new(),
         })
     }
 
@@ -133,6 +137,41 @@ impl Session {
         self.open = Some((place.clone(), netns.open()?));
         self.containers.insert(place.clone(), netns.clone());
         Ok(())
+    }
+
+    /// Opens the host's namespace as `place`.
+    ///
+    /// # Errors
+    /// If the namespace cannot be entered.
+    pub fn open_host_as(&mut self, place: &Place) -> Result<(), Unavailable> {
+        let (host, identity) = (&self.host.netns, self.host.netns.identity());
+        let host = NetnsRef {
+            path: format!("/proc/self/fd/{}", host.as_fd().as_raw_fd()).into(),
+            device: identity.device,
+            inode: identity.inode,
+        };
+        self.open_container(place, &host)
+    }
+
+    /// Refers to a link by `name` from now on, whatever another program has called it.
+    pub fn know_as(&mut self, place: &Place, link: &mut LinkView, name: &str) {
+        if link.name == name {
+            // A link cannot have its name as an alternative one too, and needs none.
+            link.link.settings.insert(Setting::AltName(name.to_owned()));
+            return;
+        }
+        let primary = std::mem::replace(&mut link.name, name.to_owned());
+        let known = self.indices.entry(place.clone()).or_default();
+        known.remove(&primary);
+        known.insert(name.to_owned(), link.index);
+        self.primary_names
+            .insert((place.clone(), name.to_owned()), primary);
+    }
+
+    /// Returns the kernel's name of a link.
+    pub(super) fn primary_name<'a>(&'a self, place: &Place, name: &'a str) -> &'a str {
+        let primary = self.primary_names.get(&(place.clone(), name.to_owned()));
+        primary.map_or(name, String::as_str)
     }
 
     /// Returns a namespace.
@@ -171,6 +210,7 @@ impl Session {
         (self.own, self.open) = (None, None);
         self.containers.clear();
         self.indices.clear();
+        self.primary_names.clear();
     }
 
     pub(super) fn create_own(&mut self) -> Result<(), String> {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use netlink_packet_route::link::{
     AfSpecInet, AfSpecInet6, AfSpecUnspec, BridgeStpState, In6AddrGenMode, InfoBridge,
     InfoBridgePort, InfoData, InfoIpVlan, InfoKind, InfoMacVlan, InfoPortData, InfoVlan, InfoVxlan,
-    LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage,
+    LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, Prop,
 };
 
 use super::link::IPV6_SETTINGS;
@@ -94,6 +94,13 @@ impl LinkView {
             LinkAttribute::LinkNetNsId(id) => self.other_namespace = Some(id),
             LinkAttribute::Mtu(mtu) => self.note(Setting::Mtu(mtu), true),
             LinkAttribute::IfAlias(alias) => self.note(Setting::Alias(alias), true),
+            LinkAttribute::PropList(all) => {
+                for property in all {
+                    if let Prop::AltIfName(name) = property {
+                        self.note(Setting::AltName(name), true);
+                    }
+                }
+            }
             LinkAttribute::GsoMaxSegs(segments) => self.note(Setting::GsoMaxSegs(segments), true),
             LinkAttribute::GsoMaxSize(bytes) => self.note(Setting::GsoMaxSize(bytes), true),
             LinkAttribute::TxQueueLen(packets) => self.note(Setting::Queue(packets), true),

@@ -27,6 +27,7 @@ fn spec(device: SegmentDevice, vlan: Option<u16>) -> SegmentSpec {
         .into(),
         forwards: false,
         any_source: false,
+        handover: Default::default(),
     };
     SegmentSpec {
         parent: "eth1".to_owned(),

@@ -151,7 +151,7 @@ impl Reconciler {
                 .parse()
                 .ok()
                 .and_then(|id: EndpointId| self.view.endpoints.get(&id));
-            let fresh = row.is_none_or(|row| row.attachment.boot_id == self.boot_id);
+            let fresh = row.is_none_or(|row| translate::has_interface(row, &self.boot_id));
             if !fresh {
                 let ended = row.filter(|row| !row.attachment.is_reserved());
                 stale.extend(ended.map(|row| row.id));
