@@ -1,5 +1,6 @@
 //! The weft agent and the `weft` command.
 
+mod ages;
 pub mod api;
 pub mod cli;
 mod cni;

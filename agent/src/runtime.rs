@@ -15,7 +15,7 @@ use crate::name;
 pub(crate) const CONTAINER: &str = "weft.container";
 
 /// Length of the short form of a runtime's random ids.
-const SHORT_ID: usize = 12;
+pub(crate) const SHORT_ID: usize = 12;
 
 /// A container's interface, as its runtime identifies it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -157,7 +157,7 @@ async fn with_control(
     let encryptor = Encryptor::start(config, control, &dataplane);
     let protection = encryptor.reports();
     let names = Names::start(config, &dataplane);
-    let answers = names.reports();
+    let (answers, expected) = (names.reports(), names.expected());
     let features = features(overlay.features());
     let (reconciler, kernel) = Reconciler::new(ReconcilerParts {
         control: control.clone(),
@@ -229,9 +229,16 @@ async fn with_control(
     let testing = crate::task::spawn(testing);
     let remembering = daemon.former.clone().keep(control.clone(), stop.clone());
     let remembering = crate::task::spawn(remembering);
+    let expiring = crate::task::spawn(api::idle_services::keep(daemon.clone(), stop.clone()));
     let trying_out = crate::task::spawn(pmtu::keep(control.clone(), stop.clone()));
     // Before the service manager starts Docker, which starts containers at once.
-    let plugin = docker::start(daemon.clone(), config, docker_report, stop.clone());
+    let plugin = docker::start(
+        daemon.clone(),
+        config,
+        docker_report,
+        expected,
+        stop.clone(),
+    );
     let serving = crate::task::spawn(server::serve(
         socket,
         Arc::new(daemon),
@@ -265,6 +272,7 @@ async fn with_control(
     problem_tasks.iter().for_each(JoinHandle::abort);
     let _ = noticing.await;
     let _ = trying_out.await;
+    let _ = expiring.await;
     let _ = remembering.await;
     let _ = testing.await;
     ended

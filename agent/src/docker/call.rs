@@ -9,7 +9,7 @@ use std::str::FromStr;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use weft_raft::model::MacAddr;
+use weft_raft::model::{MacAddr, Network};
 
 /// Option of a Docker network: the weft network that it stands for.
 pub(super) const NETWORK: &str = "weft.network";
@@ -19,6 +19,7 @@ pub(super) const MANAGED: &str = "weft.managed";
 const CREATE: &str = "docker network create -d weft --ipam-driver null -o weft.network=NAME NAME";
 /// Key of the options that `docker network create -o` sets.
 const GENERIC: &str = "com.docker.network.generic";
+const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const INTERNAL: &str = "com.docker.network.internal";
 
 /// A call of the plugin protocol.
@@ -49,8 +50,12 @@ pub(super) enum Call {
         /// Docker's id of the endpoint.
         endpoint: String,
     },
-    /// Additional information that Docker discards.
-    EndpointOperInfo,
+    /// Additional information that Docker discards. From Docker 28 on, it is the last call before a container's
+    /// program starts.
+    EndpointOperInfo {
+        /// Docker's id of the endpoint.
+        endpoint: String,
+    },
     /// A notification without effect on weft.
     Notification,
 }
@@ -78,6 +83,8 @@ pub(super) struct CreateEndpoint {
     pub(super) ip: Option<Ipv4Addr>,
     pub(super) ip6: Option<Ipv6Addr>,
     pub(super) mac: Option<MacAddr>,
+    /// Name that the user chose for the interface.
+    pub(super) ifname: Option<String>,
 }
 
 /// Request to connect a container.
@@ -112,6 +119,17 @@ pub(super) struct Interface {
     pub(super) mac_address: String,
 }
 
+impl CreateEndpoint {
+    /// Returns the address from which weft would derive the requested MAC address on a network. Tools that recreate a
+    /// container copy its MAC address, and Docker passes it on like a chosen one.
+    pub(super) fn address_of_mac(&self, network: &Network) -> Option<Ipv4Addr> {
+        let mac @ MacAddr([_, _, a, b, c, d]) = self.mac?;
+        let address = Ipv4Addr::new(a, b, c, d);
+        let is_derived = mac == MacAddr::from_ipv4(address);
+        (is_derived && network.subnet_of(address.into()).is_some()).then_some(address)
+    }
+}
+
 impl Call {
     /// Decodes a request. `method` is the path without its leading slash.
     pub(super) fn decode(method: &str, body: &[u8]) -> Result<Self, Refused> {
@@ -144,7 +162,9 @@ impl Call {
             "DeleteEndpoint" => Self::DeleteEndpoint {
                 endpoint: of_endpoint()?,
             },
-            "EndpointOperInfo" => Self::EndpointOperInfo,
+            "EndpointOperInfo" => Self::EndpointOperInfo {
+                endpoint: of_endpoint()?,
+            },
             "DiscoverNew"
             | "DiscoverDelete"
             | "ProgramExternalConnectivity"
@@ -260,6 +280,10 @@ impl EndpointBody {
                 .map(|text| text.parse())
                 .transpose()
                 .map_err(Refused::Invalid)?,
+            ifname: options
+                .get(IFNAME)
+                .and_then(Value::as_str)
+                .map(str::to_owned),
             network: self.network,
             endpoint: self.endpoint,
         })

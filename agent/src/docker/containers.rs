@@ -1,44 +1,25 @@
-//! Follows single containers: names that change after the start, and containers that could not start.
+//! Repairs containers that cannot start because their network or the agent was away.
 
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
+use futures_util::{StreamExt, stream};
+use serde_json::Value;
 use tracing::{debug, info, warn};
 
-use super::driver::{Driver, is_namespace};
-use super::engine::{Container, EngineError, Network, TIMEOUT};
-use super::identity::{identity, label};
-use crate::api::types::EndpointUpdateRequest;
+use super::driver::Driver;
+use super::engine::{EngineError, REQUESTS, TIMEOUT};
+use super::objects::{Container, Listed, Network};
+use super::server::REFUSAL;
 
-/// Maximum number of concurrent requests to Docker. Inspecting a container waits until it has started.
-const REQUESTS: usize = 16;
-
-/// Inspects and starts containers in the background.
+/// Repairs stopped containers.
 #[derive(Clone)]
 pub(super) struct Containers {
     driver: Arc<Driver>,
-    requests: Arc<Semaphore>,
 }
 
 impl Containers {
     pub(super) fn new(driver: Arc<Driver>) -> Self {
-        Self {
-            driver,
-            requests: Arc::new(Semaphore::new(REQUESTS)),
-        }
-    }
-
-    /// Updates the names of a container's endpoints. `former` is its name before `docker rename`.
-    pub(super) fn identify(&self, container: String, former: Option<String>) {
-        let this = self.clone();
-        crate::task::spawn(async move {
-            let _permit = this.requests.acquire().await;
-            match this.driver.engine.container(&container).await {
-                Ok(found) => this.driver.identify(&found, former.as_deref()).await,
-                // Usually removed in the meantime.
-                Err(error) => debug!(container, %error, "cannot inspect a container"),
-            }
-        });
+        Self { driver }
     }
 
     /// Connects stopped containers to a network that was created anew, for example after `docker network prune`.
@@ -71,89 +52,108 @@ impl Containers {
         Ok(())
     }
 
-    /// Starts containers that Docker gave up on because the plugin was away or the cluster unavailable.
+    /// Starts, in the background, containers that Docker gave up on because the plugin was away or the cluster
+    /// unavailable.
     pub(super) async fn restart_failed(&self, networks: &[Network]) -> Result<(), EngineError> {
         let engine = &self.driver.engine;
-        for network in networks {
-            let containers = engine.containers("network", &network.id, TIMEOUT).await?;
-            for container in containers.into_iter().filter(|one| one.state == "exited") {
-                let this = self.clone();
-                crate::task::spawn(async move {
-                    let _permit = this.requests.acquire().await;
-                    this.restart(&container.id).await;
-                });
+        let exited = engine.containers("status", "exited", TIMEOUT).await?;
+        let is_member = |container: &&Listed| {
+            let mut keys = container.network_settings.networks.keys();
+            keys.any(|key| networks.iter().any(|network| network.is_called(key)))
+        };
+        let mut next: Vec<Listed> = exited.iter().filter(is_member).cloned().collect();
+        let this = self.clone();
+        crate::task::spawn(async move {
+            let mut is_cause: fn(&str) -> bool = blames_weft;
+            while !next.is_empty() {
+                let started = stream::iter(next).map(|container| this.restart(container, is_cause));
+                let started: Vec<_> = started.buffer_unordered(REQUESTS).collect().await;
+                // Containers in their namespaces have failed with them.
+                let follows =
+                    |one: &&Listed| started.iter().flatten().any(|main| is_sidecar(one, main));
+                next = exited.iter().filter(follows).cloned().collect();
+                is_cause = |error| error.contains("cannot join network");
             }
-        }
+        });
         Ok(())
     }
 
-    async fn restart(&self, id: &str) {
+    /// Starts a container if Docker failed to restart it for a certain cause. Returns it if it has started.
+    async fn restart(&self, listed: Listed, is_cause: fn(&str) -> bool) -> Option<Listed> {
         let engine = &self.driver.engine;
-        match engine.container(id).await {
-            Ok(container) if gave_up(&container) => {
-                let name = container.name;
-                match engine.start(id).await {
-                    Ok(()) => info!(name, "started a container that Docker could not start"),
-                    Err(error) => warn!(name, %error, "cannot start a container"),
-                }
-            }
-            _ => {}
+        let container = engine.container(&listed.id).await.ok()?;
+        if !gave_up(&container, is_cause) || self.was_stopped(&container.id).await {
+            return None;
         }
+        let name = container.name;
+        if let Err(error) = engine.start(&listed.id).await {
+            warn!(name, %error, "cannot start a container");
+            return None;
+        }
+        info!(name, "started a container that Docker could not start");
+        Some(listed)
+    }
+
+    /// Whether a user has stopped the container since its last start. Only Docker's own record has this fact.
+    async fn was_stopped(&self, id: &str) -> bool {
+        let Some(dir) = self.driver.containers_dir() else {
+            return false;
+        };
+        let record = tokio::fs::read(dir.join(id).join("config.v2.json")).await;
+        let record = record.inspect_err(|error| debug!(id, %error, "cannot read Docker's record"));
+        let record = serde_json::from_slice::<Value>(&record.unwrap_or_default());
+        record.is_ok_and(|record| record["HasBeenManuallyStopped"] == true)
     }
 }
 
-impl Driver {
-    async fn identify(&self, container: &Container, former: Option<&str>) {
-        let name = container.name.trim_start_matches('/');
-        let former = former.map(|name| label(name.trim_start_matches('/')));
-        let sandbox = &container.network_settings.sandbox_key;
-        for connection in container.network_settings.networks.values() {
-            let Some(row) = self.endpoint(&connection.endpoint) else {
-                continue;
-            };
-            let labels = &container.config.labels;
-            let identity = match identity(name, labels, &connection.aliases) {
-                Ok(identity) => identity,
-                Err(error) => {
-                    warn!(name, error, "a container has an invalid label");
-                    continue;
-                }
-            };
-            // Docker was starting when the container joined, or the agent stopped before completing it.
-            let is_new = row.name == format!("e-{}", row.id);
-            let netns = row.attachment.is_reserved() && is_namespace(sandbox);
-            let named = async {
-                if is_new {
-                    self.prepare_service(&row, &identity).await?;
-                }
-                let netns = Some(sandbox.as_path()).filter(|_| netns);
-                self.assume(&row, &identity, netns).await?;
-                let is_stale =
-                    |alias: &&String| **alias != identity.name && !identity.aliases.contains(alias);
-                match former.as_ref().filter(is_stale) {
-                    Some(stale) if row.aliases.contains(stale) => {
-                        let request = EndpointUpdateRequest {
-                            aliases_rm: vec![stale.clone()],
-                            ..EndpointUpdateRequest::default()
-                        };
-                        self.change(&row, None, request).await
-                    }
-                    _ => Ok(()),
-                }
-            };
-            if let Err(error) = named.await {
-                warn!(name, %error, "cannot update the names of a container");
-            }
-        }
-    }
-}
-
-/// Whether Docker should have restarted the container, but weft was away or refused a call.
-fn gave_up(container: &Container) -> bool {
+/// Whether Docker should have restarted the container, and failed for a certain cause.
+fn gave_up(container: &Container, is_cause: fn(&str) -> bool) -> bool {
     let policy = container.host_config.restart_policy.name.as_str();
-    let error = &container.state.error;
     !matches!(policy, "" | "no")
-        && ["plugin", "remote: "]
-            .iter()
-            .any(|cause| error.contains(cause))
+        && container.state.status == "exited"
+        && is_cause(&container.state.error)
+}
+
+/// Whether an error of Docker means that this plugin was away or refused a call.
+fn blames_weft(error: &str) -> bool {
+    let causes = [
+        "plugin \"weft\"",
+        "weft.sock",
+        &format!("remote: {REFUSAL}"),
+    ];
+    causes.iter().any(|cause| error.contains(cause))
+}
+
+/// Whether a container uses the network namespace of `main`.
+fn is_sidecar(container: &Listed, main: &Listed) -> bool {
+    let owner = container
+        .host_config
+        .network_mode
+        .strip_prefix("container:");
+    owner.is_some_and(|owner| {
+        main.id.starts_with(owner) || main.names.contains(&format!("/{owner}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_of_other_plugins_are_ignored() {
+        for ours in [
+            "plugin \"weft\" not found",
+            "failed to create endpoint: dial unix /run/docker/plugins/weft.sock: connection refused",
+            "failed to create endpoint web on network app: remote: weft: no leader",
+        ] {
+            assert!(blames_weft(ours), "{ours}");
+        }
+        for other in [
+            "",
+            "error looking up volume plugin nfs: plugin \"nfs\" not found",
+            "failed to create endpoint web on network weft: remote: no address",
+        ] {
+            assert!(!blames_weft(other), "{other}");
+        }
+    }
 }

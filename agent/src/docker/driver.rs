@@ -1,53 +1,50 @@
 //! Executes Docker's calls.
 //!
-//! `CreateEndpoint` reserves a weft endpoint, which gives Docker its addresses. `Join` completes it as soon as
-//! the container's namespace exists: at once from Docker 28 on, before that some milliseconds after the answer.
-//! The agent creates the interface itself, like `weft attach`. Since `Join` returns no gateway, Docker adds a
-//! second interface with the default route and the ports of `docker run --publish`.
+//! `CreateEndpoint` reserves a weft endpoint, which gives Docker its addresses; [`super::joining`] connects it. Since
+//! `Join` returns no gateway, Docker adds a further interface with the default route and the ports of `docker run
+//! --publish`.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use nix::sys::statfs::{NSFS_MAGIC, statfs};
+use ipnet::IpNet;
 use serde_json::{Value, json};
-use tokio::sync::Notify;
-use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, warn};
-use weft_raft::model::{Endpoint, EndpointKind, View};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+use tracing::warn;
+use weft_raft::model::{Endpoint, EndpointKind, Network, View};
 
-use super::call::{Call, CreateEndpoint, CreateNetwork, Interface, Join, NETWORK};
-use super::engine::{DURING_CALL, Engine, EngineError};
-use super::identity::{Identity, identity};
+use super::call::{Call, CreateEndpoint, CreateNetwork, Interface, NETWORK};
+use super::engine::{DURING_CALL, Engine};
+use super::joining::Joining;
 use super::known::KnownNetworks;
+use super::naming::is_refusal;
 use super::server::Handler;
-use crate::api::ApiBackend;
 use crate::api::types::{ApiError, AttachRequest, ErrorCode, NetworkCreateRequest};
+use crate::api::{ApiBackend, lookup};
 use crate::daemon::api::daemon::Daemon;
 use crate::daemon::api::reserve::reserve;
+use crate::translate::{self, dns::ExpectedEndpoints};
 
-/// Time for the container's namespace to appear after `Join`.
-const SANDBOX_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval of looking for the namespace. The container's program starts shortly after it appears.
-const SANDBOX_POLL: Duration = Duration::from_millis(1);
 /// Time until Docker lists a network that a user creates.
 const CREATION_TIME: Duration = Duration::from_secs(10);
-/// Time that `docker stop` waits for the cluster.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause before another attempt to complete an endpoint.
-const RETRY: Duration = Duration::from_secs(1);
+/// Time that each of the two calls of `docker stop` waits for the cluster.
+const REMOVAL_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Implementation of the plugin.
 pub(super) struct Driver {
     pub(super) daemon: Daemon,
     pub(super) engine: Engine,
     pub(super) known: KnownNetworks,
-    /// Tasks that wait for a container's namespace, by Docker's endpoint id.
-    joining: Mutex<BTreeMap<String, AbortHandle>>,
+    /// Endpoints on their way into a container, by Docker's id.
+    pub(super) joining: Mutex<BTreeMap<String, Joining>>,
+    /// Those of them whose namespace exists, for DNS.
+    pub(super) expected: watch::Sender<ExpectedEndpoints>,
+    /// Docker's directory of containers, once it is known.
+    containers_dir: Mutex<Option<PathBuf>>,
     /// Names of networks that Docker's users are creating, with the time of the request.
     creating: Mutex<BTreeMap<String, Instant>>,
     /// Notified when a container could not start because the cluster was unavailable.
@@ -63,15 +60,17 @@ impl Handler for Driver {
                 Call::CreateNetwork(request) => self.create_network(request).await,
                 Call::CreateEndpoint(request) => self.create_endpoint(request).await,
                 Call::Join(join) => self.clone().join(join).await,
-                Call::DeleteEndpoint { endpoint } => {
+                // Removing the interface at once is faster than Docker's moving it back to the host.
+                Call::Leave { endpoint } | Call::DeleteEndpoint { endpoint } => {
                     self.remove(&endpoint).await;
                     Ok(json!({}))
                 }
-                Call::EndpointOperInfo => Ok(json!({"Value": {}})),
-                // The weft network stays: other hosts use it.
-                Call::DeleteNetwork { .. } | Call::Leave { .. } | Call::Notification => {
-                    Ok(json!({}))
+                Call::EndpointOperInfo { endpoint } => {
+                    self.finish_joining(&endpoint).await;
+                    Ok(json!({"Value": {}}))
                 }
+                // The weft network stays: other hosts use it.
+                Call::DeleteNetwork { .. } | Call::Notification => Ok(json!({})),
             };
             result.map_err(|error: ApiError| {
                 if matches!(error.code, ErrorCode::NoLeader | ErrorCode::TimedOut) {
@@ -93,12 +92,19 @@ impl Handler for Driver {
 }
 
 impl Driver {
-    pub(super) fn new(daemon: Daemon, engine: Engine, known: KnownNetworks) -> Self {
+    pub(super) fn new(
+        daemon: Daemon,
+        engine: Engine,
+        known: KnownNetworks,
+        expected: watch::Sender<ExpectedEndpoints>,
+    ) -> Self {
         Self {
             daemon,
             engine,
             known,
+            expected,
             joining: Mutex::default(),
+            containers_dir: Mutex::default(),
             creating: Mutex::default(),
             unavailable: Notify::new(),
         }
@@ -126,7 +132,7 @@ impl Driver {
         } = request;
         let existing = self.daemon.control.with_view(|view| {
             let mut rows = view.networks.values();
-            rows.find(|row| row.name == name)
+            rows.find(|row| row.name.eq_ignore_ascii_case(&name))
                 .map(|row| row.settings.internal)
         });
         match existing {
@@ -152,7 +158,7 @@ impl Driver {
                     ..NetworkCreateRequest::default()
                 };
                 request.settings.internal = internal;
-                self.creating().insert(name.clone(), Instant::now());
+                lock(&self.creating).insert(name.clone(), Instant::now());
                 self.daemon.network_create(request).await?;
             }
         }
@@ -163,13 +169,18 @@ impl Driver {
     /// Whether a user of Docker is creating this network. Docker lists it only after the plugin's answer, and old
     /// versions would create a second one.
     pub(super) fn is_creating(&self, network: &str) -> bool {
-        let mut creating = self.creating();
+        let mut creating = lock(&self.creating);
         creating.retain(|_, since| since.elapsed() < CREATION_TIME);
         creating.contains_key(network)
     }
 
-    fn creating(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.creating.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns the directory that has a directory for each of Docker's containers, if it is known.
+    pub(super) fn containers_dir(&self) -> Option<PathBuf> {
+        lock(&self.containers_dir).clone()
+    }
+
+    pub(super) fn set_containers_dir(&self, dir: Option<PathBuf>) {
+        *lock(&self.containers_dir) = dir;
     }
 
     /// Reserves an endpoint. Its name follows in `Join`.
@@ -179,26 +190,31 @@ impl Driver {
             Some(name) => name,
             None => self.ask_network(&request.network).await?,
         };
-        let mac_was_set = request.mac.is_some();
+        let find = |view: &View| lookup::network(view, &network).cloned();
+        let network = self.daemon.control.with_view(find)?;
+        let former = request.address_of_mac(&network);
         let wanted = AttachRequest {
             ip: request.ip,
             ip6: request.ip6,
-            mac: request.mac,
-            ..AttachRequest::new(network)
+            mac: request.mac.filter(|_| former.is_none()),
+            ..AttachRequest::new(network.id.to_string())
         };
         let kind = EndpointKind::Docker {
-            endpoint: request.endpoint,
+            endpoint: request.endpoint.clone(),
         };
-        let row = reserve(&self.daemon, wanted, kind).await?;
-        let mut interface = self.daemon.control.with_view(|view| Interface {
-            address: with_prefix(view, &row, row.ipv4.map(IpAddr::V4)),
-            address_ipv6: with_prefix(view, &row, row.ipv6.map(IpAddr::V6)),
-            mac_address: String::new(),
-        });
-        if !mac_was_set {
-            interface.mac_address = row.mac.to_string();
-        }
-        Ok(json!({"Interface": interface}))
+        let as_before = AttachRequest {
+            ip: request.ip.or(former),
+            ..wanted.clone()
+        };
+        let row = match reserve(&self.daemon, as_before, kind.clone()).await {
+            // The agent replaces the copied MAC address when it completes the endpoint.
+            Err(error) if is_refusal(&error) && former.is_some() && request.ip.is_none() => {
+                reserve(&self.daemon, wanted, kind).await?
+            }
+            reserved => reserved?,
+        };
+        self.begin_joining(request.endpoint, request.ifname);
+        Ok(json!({"Interface": interface(&network, &row, request.mac.is_some())}))
     }
 
     async fn ask_network(&self, id: &str) -> Result<String, ApiError> {
@@ -214,78 +230,10 @@ impl Driver {
         })
     }
 
-    async fn join(self: Arc<Self>, join: Join) -> Result<Value, ApiError> {
-        let row = self.endpoint(&join.endpoint).ok_or_else(|| {
-            ApiError::not_found("the container's endpoint has been removed; start it again")
-        })?;
-        // Docker does not answer while it starts. The name is then set when it does.
-        let identity = match self.identity_during_call(&join).await {
-            Ok(identity) => identity.map_err(ApiError::invalid)?,
-            Err(error) => {
-                debug!(%error, "the name of a container is not known yet");
-                Identity::default()
-            }
-        };
-        self.prepare_service(&row, &identity).await?;
-        if is_namespace(&join.sandbox) {
-            self.assume(&row, &identity, Some(&join.sandbox)).await?;
-        } else {
-            self.complete_later(join, row, identity);
-        }
-        Ok(json!({}))
-    }
-
-    async fn identity_during_call(
-        &self,
-        join: &Join,
-    ) -> Result<Result<Identity, String>, EngineError> {
-        let mut network = self.engine.network(&join.network, DURING_CALL).await?;
-        let connecting = network.containers.remove(&format!("ep-{}", join.endpoint));
-        let Some(connecting) = connecting else {
-            return Ok(Ok(Identity::default()));
-        };
-        let containers = self
-            .engine
-            .containers("name", &connecting.name, DURING_CALL)
-            .await?;
-        let full = format!("/{}", connecting.name);
-        let mut containers = containers.into_iter();
-        let container = containers.find(|one| one.names.contains(&full));
-        let labels = container.map(|one| one.labels).unwrap_or_default();
-        Ok(identity(&connecting.name, &labels, &[]))
-    }
-
-    /// Completes an endpoint once the container's namespace exists.
-    fn complete_later(self: Arc<Self>, join: Join, row: Arc<Endpoint>, identity: Identity) {
-        let Join {
-            endpoint, sandbox, ..
-        } = join;
-        let this = self.clone();
-        let completing = async move {
-            let deadline = Instant::now() + SANDBOX_TIMEOUT;
-            while !is_namespace(&sandbox) {
-                if Instant::now() > deadline {
-                    return;
-                }
-                sleep(SANDBOX_POLL).await;
-            }
-            while let Err(error) = this.assume(&row, &identity, Some(&sandbox)).await {
-                warn!(endpoint = %row.id, %error, "cannot connect a Docker container yet");
-                sleep(RETRY).await;
-            }
-        };
-        let task = crate::task::spawn(completing);
-        let mut joining = self.joining();
-        joining.retain(|_, task| !task.is_finished());
-        joining.insert(endpoint, task.abort_handle());
-    }
-
     /// Removes an endpoint. Docker needs success even if it does not exist. If the cluster is unavailable, the
     /// agent removes it later.
     async fn remove(&self, endpoint: &str) {
-        if let Some(task) = self.joining().remove(endpoint) {
-            task.abort();
-        }
+        lock(&self.joining).remove(endpoint);
         let Some(row) = self.endpoint(endpoint) else {
             return;
         };
@@ -297,10 +245,6 @@ impl Driver {
             }
             _ => {}
         }
-    }
-
-    fn joining(&self) -> MutexGuard<'_, BTreeMap<String, AbortHandle>> {
-        self.joining.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until this node knows the cluster's current state. After a reboot, Docker's first calls may arrive
@@ -318,16 +262,22 @@ impl Driver {
     }
 }
 
-/// Formats an address with the prefix length of its subnet; empty without an address.
-fn with_prefix(view: &View, row: &Endpoint, address: Option<IpAddr>) -> String {
-    let subnet = |address| view.networks.get(&row.network)?.subnet_of(address);
-    address.map_or_else(String::new, |address| match subnet(address) {
-        Some(subnet) => format!("{address}/{}", subnet.cidr.prefix_len()),
-        None => ipnet::IpNet::from(address).to_string(),
-    })
+/// Describes an endpoint's interface as the agent would configure it, so that completing it changes no address.
+fn interface(network: &Network, row: &Endpoint, mac_was_set: bool) -> Interface {
+    let mut interface = Interface::default();
+    for address in translate::interface_addresses(network, row) {
+        match address {
+            IpNet::V4(_) => interface.address = address.to_string(),
+            IpNet::V6(_) => interface.address_ipv6 = address.to_string(),
+        }
+    }
+    if !mac_was_set && network.driver.has_own_macs() {
+        interface.mac_address = row.mac.to_string();
+    }
+    interface
 }
 
-/// Whether a network namespace is mounted at this path. Docker creates the file before the mount.
-pub(super) fn is_namespace(path: &Path) -> bool {
-    statfs(path).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC)
+/// Locks a mutex whose value stays valid after a panic.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

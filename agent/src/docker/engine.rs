@@ -4,31 +4,35 @@
 //! container concerned until the call is answered. While it starts containers at its own start, it answers
 //! nothing at all. Hence the short [`DURING_CALL`].
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Method, Request, Response};
+use hyper::{Method, Request, Response, StatusCode};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use thiserror::Error;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
+use weft_raft::model::Labels;
 
+use super::activation::Listener;
 use super::call::{MANAGED, NETWORK};
 use super::networks::Offer;
+use super::objects::{Connection, Container, Event, Image, Info, Listed, Network};
 use crate::http::{self, Lines, segment};
 
 /// Timeout for questions during a call to the plugin.
 pub(super) const DURING_CALL: Duration = Duration::from_millis(500);
 /// Timeout for everything else. Creating a network includes a call to the plugin.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of concurrent requests about single containers.
+pub(super) const REQUESTS: usize = 16;
 /// Timeout for starting a container, which includes several calls to the plugin.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum size of a response, for a host with thousands of containers.
@@ -40,6 +44,7 @@ const MAX_EVENT_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct Engine {
     socket: PathBuf,
+    listener: Arc<Listener>,
 }
 
 /// Why a request to Docker failed.
@@ -51,7 +56,10 @@ pub(super) enum EngineError {
     /// Docker did not answer in time.
     #[error("Docker did not answer within {0:?}")]
     TimedOut(Duration),
-    /// Docker refused the request.
+    /// The object does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// Docker refused the request for another reason.
     #[error("{message}")]
     Refused {
         /// Docker's reason.
@@ -59,137 +67,13 @@ pub(super) enum EngineError {
     },
 }
 
-/// A network of Docker.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Network {
-    pub(super) id: String,
-    pub(super) name: String,
-    pub(super) driver: String,
-    #[serde(default)]
-    pub(super) internal: bool,
-    #[serde(default, deserialize_with = "or_default")]
-    pub(super) options: BTreeMap<String, String>,
-    /// Connected containers by id; `ep-` and the endpoint's id while one connects. Only when inspected.
-    #[serde(default, deserialize_with = "or_default")]
-    pub(super) containers: BTreeMap<String, Connected>,
-}
-
-/// A container on a network.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(super) struct Connected {
-    #[serde(rename = "Name")]
-    pub(super) name: String,
-    #[serde(rename = "EndpointID")]
-    pub(super) endpoint: String,
-}
-
-/// A container in a list.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Listed {
-    pub(super) id: String,
-    /// With leading slashes.
-    #[serde(default, deserialize_with = "or_default")]
-    pub(super) names: Vec<String>,
-    /// `running`, `exited`, ..
-    #[serde(default)]
-    pub(super) state: String,
-    #[serde(default, deserialize_with = "or_default")]
-    pub(super) labels: BTreeMap<String, String>,
-}
-
-/// A container when inspected.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Container {
-    pub(super) id: String,
-    /// With a leading slash.
-    pub(super) name: String,
-    pub(super) config: ContainerConfig,
-    pub(super) state: ContainerState,
-    pub(super) host_config: HostConfig,
-    pub(super) network_settings: NetworkSettings,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct ContainerConfig {
-    #[serde(default, deserialize_with = "or_default")]
-    pub(super) labels: BTreeMap<String, String>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct ContainerState {
-    /// Why it could not be started; empty otherwise.
-    #[serde(default)]
-    pub(super) error: String,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct HostConfig {
-    pub(super) restart_policy: RestartPolicy,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct RestartPolicy {
-    #[serde(default)]
-    pub(super) name: String,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct NetworkSettings {
-    /// Path of the network namespace; empty while the container is stopped.
-    #[serde(default)]
-    pub(super) sandbox_key: PathBuf,
-    #[serde(default, deserialize_with = "or_default")]
-    pub(super) networks: BTreeMap<String, Connection>,
-}
-
-/// A container's connection to a network.
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct Connection {
-    #[serde(rename = "EndpointID", default)]
-    pub(super) endpoint: String,
-    #[serde(rename = "Aliases", default, deserialize_with = "or_default")]
-    pub(super) aliases: Vec<String>,
-    #[serde(rename = "DriverOpts", default, deserialize_with = "or_default")]
-    pub(super) options: BTreeMap<String, String>,
-}
-
-/// A change that Docker reports.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Event {
-    #[serde(rename = "Type")]
-    pub(super) of: String,
-    pub(super) action: String,
-    pub(super) actor: Actor,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct Actor {
-    #[serde(rename = "ID")]
-    pub(super) id: String,
-    #[serde(rename = "Attributes", default, deserialize_with = "or_default")]
-    pub(super) attributes: BTreeMap<String, String>,
-}
-
-/// Go encodes empty maps and lists as `null`.
-fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    source: D,
-) -> Result<T, D::Error> {
-    Ok(Option::deserialize(source)?.unwrap_or_default())
-}
-
 impl Engine {
     /// Creates a client without connecting.
     pub(super) fn new(socket: PathBuf) -> Self {
-        Self { socket }
+        Self {
+            listener: Arc::new(Listener::new(socket.clone())),
+            socket,
+        }
     }
 
     /// Lists all networks.
@@ -247,6 +131,25 @@ impl Engine {
         self.get(&path, TIMEOUT).await
     }
 
+    /// Returns the labels of an image; none if it has been removed.
+    pub(super) async fn image_labels(
+        &self,
+        id: &str,
+        limit: Duration,
+    ) -> Result<Labels, EngineError> {
+        let path = format!("/images/{}/json", segment(id));
+        match self.get::<Image>(&path, limit).await {
+            Err(EngineError::NotFound(_)) => Ok(Labels::new()),
+            image => Ok(image?.config.labels),
+        }
+    }
+
+    /// Returns the directory that has a directory for each container.
+    pub(super) async fn containers_dir(&self) -> Result<PathBuf, EngineError> {
+        let info: Info = self.get("/info", TIMEOUT).await?;
+        Ok(info.root.join("containers"))
+    }
+
     /// Connects a container to a network.
     pub(super) async fn connect(
         &self,
@@ -270,11 +173,14 @@ impl Engine {
         started.await.map(drop)
     }
 
-    /// Follows changes of networks and the names of containers.
+    /// Follows changes of networks and containers.
     pub(super) async fn events(&self) -> Result<Events, EngineError> {
         let filters = json!({
             "type": ["network", "container"],
-            "event": ["create", "connect", "destroy", "rename"],
+            "event": [
+                "create", "connect", "disconnect", "destroy", "rename", "start", "kill", "die", "pause",
+                "unpause", "health_status",
+            ],
         });
         let path = format!("/events?filters={}", segment(&filters.to_string()));
         let response = self.send(Method::GET, &path, None);
@@ -316,6 +222,9 @@ impl Engine {
         body: Option<&Value>,
     ) -> Result<Response<Incoming>, EngineError> {
         let unreachable = |error: io::Error| EngineError::Unreachable(error.to_string());
+        if !self.listener.is_served().await {
+            return Err(EngineError::Unreachable("it is stopped".to_owned()));
+        }
         let stream = UnixStream::connect(&self.socket).await;
         let body = body.map(Value::to_string).unwrap_or_default();
         let request = Request::builder()
@@ -331,13 +240,19 @@ impl Engine {
         if response.status().is_success() {
             return Ok(response);
         }
-        let status = response.status().as_u16();
-        let body = read(response).await?;
-        let message = serde_json::from_slice::<Value>(&body).ok();
-        let message = message.and_then(|body| Some(body.get("message")?.as_str()?.to_owned()));
-        Err(EngineError::Refused {
-            message: message.unwrap_or_else(|| format!("Docker answered with status {status}")),
-        })
+        let status = response.status();
+        Err(refusal(status, &read(response).await?))
+    }
+}
+
+fn refusal(status: StatusCode, body: &[u8]) -> EngineError {
+    let message = serde_json::from_slice::<Value>(body).ok();
+    let message = message.and_then(|body| Some(body.get("message")?.as_str()?.to_owned()));
+    let message = message.unwrap_or_else(|| format!("Docker answered with status {status}"));
+    if status == StatusCode::NOT_FOUND {
+        EngineError::NotFound(message)
+    } else {
+        EngineError::Refused { message }
     }
 }
 
@@ -359,6 +274,23 @@ impl Events {
             if let Ok(event) = serde_json::from_slice(&line) {
                 return Some(event);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_404_means_removed() {
+        let of = |status| refusal(status, br#"{"message": "why"}"#);
+        assert!(matches!(of(StatusCode::NOT_FOUND), EngineError::NotFound(why) if why == "why"));
+        for status in [StatusCode::FORBIDDEN, StatusCode::INTERNAL_SERVER_ERROR] {
+            assert!(
+                matches!(of(status), EngineError::Refused { .. }),
+                "{status}"
+            );
         }
     }
 }

@@ -1,135 +1,242 @@
-//! Derives names and services of an endpoint from its container's name and labels.
+//! Derives the names and the service of a container from its settings.
 #![deny(clippy::disallowed_methods, reason = "a pure conversion")]
 
-use std::collections::BTreeMap;
+use weft_raft::model::{LABEL_PORTS, Labels};
 
-use crate::api::types::Port;
+use crate::runtime::SHORT_ID;
 use crate::{name, publish};
 
 /// Label of a container: the service to join.
 const SERVICE: &str = "weft.service";
-/// Label of a container: ports to publish on every host, separated by spaces.
-const PUBLISH: &str = "weft.publish";
-/// Label by which Compose names a container's service.
+/// Labels that Compose gives its containers.
+const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
 
-/// DNS names and service of a container.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// Settings of a container that determine its identity.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settings<'a> {
+    pub(super) id: &'a str,
+    pub(super) name: &'a str,
+    /// Empty if it is not known yet.
+    pub(super) hostname: &'a str,
+    /// Its labels, which include those of the image.
+    pub(super) labels: &'a Labels,
+    pub(super) image_labels: &'a Labels,
+}
+
+/// Names and service of a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Identity {
-    /// Preferred endpoint name; empty if it is not known yet.
+    /// Its own name, as users write it.
     pub(super) name: String,
-    /// Additional names.
+    /// Further names on all of its networks.
     pub(super) aliases: Vec<String>,
-    pub(super) service: Option<ServiceWish>,
+    /// Its Compose project and service.
+    pub(super) replica_set: Option<String>,
+    /// The service that its labels request, or why they are invalid.
+    pub(super) service: Option<Result<ServiceWish, String>>,
+    /// Labels that have no effect, with the reason.
+    pub(super) ignored: Vec<String>,
 }
 
 /// Service that a container's labels request.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ServiceWish {
+    /// Name, as users write it.
     pub(super) name: String,
-    /// Ports to publish; the service is created if necessary.
-    pub(super) ports: Vec<Port>,
+    /// Name to use if another Compose project has `name`.
+    pub(super) in_project: Option<String>,
+    /// Valid values of `--publish`. With any, the service is created if necessary.
+    pub(super) ports: Vec<String>,
+    /// See [`Identity::replica_set`].
+    pub(super) replica_set: Option<String>,
 }
 
-/// Derives the identity of a container. `aliases` are its names on the Docker network.
-pub(super) fn identity(
-    container: &str,
-    labels: &BTreeMap<String, String>,
-    aliases: &[String],
-) -> Result<Identity, String> {
-    let name = label(container);
-    let of_compose = labels.get(COMPOSE_SERVICE);
-    let mut identity = Identity {
-        service: service(&name, labels)?,
-        name,
-        aliases: Vec::new(),
+/// Whether the identity depends on the labels of the container's image.
+pub(super) fn needs_image(labels: &Labels) -> bool {
+    let keys = [SERVICE, LABEL_PORTS, COMPOSE_SERVICE];
+    keys.iter().any(|key| labels.contains_key(*key))
+}
+
+/// Derives the identity of a container.
+pub(super) fn identity(container: Settings<'_>) -> Identity {
+    let Settings {
+        labels,
+        image_labels,
+        ..
+    } = container;
+    let is_inherited =
+        |key: &str| labels.contains_key(key) && labels.get(key) == image_labels.get(key);
+    let own = |key: &str| labels.get(key).filter(|_| !is_inherited(key));
+    let is_one_off = labels
+        .get(COMPOSE_ONE_OFF)
+        .is_some_and(|value| value == "True");
+    // Images that Compose has built have its project and service as labels too.
+    let of_compose = match own(COMPOSE_ONE_OFF) {
+        Some(_) => labels.get(COMPOSE_SERVICE),
+        None => own(COMPOSE_SERVICE),
     };
-    for alias in of_compose.into_iter().chain(aliases) {
-        let alias = label(alias);
-        if !alias.is_empty() && alias != identity.name && !identity.aliases.contains(&alias) {
-            identity.aliases.push(alias);
-        }
-    }
-    Ok(identity)
-}
+    let of_compose = of_compose.filter(|_| !is_one_off);
+    let replicas = labels.get(COMPOSE_PROJECT).zip(of_compose);
+    let replica_set = replicas.map(|(project, service)| format!("{project}/{service}"));
 
-fn service(
-    container: &str,
-    labels: &BTreeMap<String, String>,
-) -> Result<Option<ServiceWish>, String> {
-    let mut ports = Vec::new();
-    for text in labels
-        .get(PUBLISH)
+    let name = container.name.trim_start_matches('/').to_owned();
+    let ports = own(LABEL_PORTS)
         .into_iter()
-        .flat_map(|all| all.split_whitespace())
-    {
-        let parsed = publish::parse(text);
-        ports.extend(parsed.map_err(|why| format!("label {PUBLISH}={text}: {why}"))?);
-    }
-    let wanted = match labels.get(SERVICE) {
-        Some(wanted) => {
-            name::check_service(wanted).map_err(|why| format!("label {SERVICE}: {why}"))?;
-            wanted.clone()
-        }
-        None if ports.is_empty() => return Ok(None),
-        None => label(
-            labels
-                .get(COMPOSE_SERVICE)
-                .map_or(container, String::as_str),
-        ),
+        .flat_map(|all| all.split_whitespace());
+    let wish = ServiceWish {
+        name: own(SERVICE).or(of_compose).unwrap_or(&name).clone(),
+        in_project: { replicas.filter(|_| own(SERVICE).is_none()) }
+            .map(|(project, service)| format!("{project}_{service}")),
+        ports: ports.map(str::to_owned).collect(),
+        replica_set: replica_set.clone(),
     };
-    Ok(Some(ServiceWish {
-        name: wanted,
-        ports,
-    }))
+    let has_wish = !is_one_off && (own(SERVICE).is_some() || !wish.ports.is_empty());
+    let ignored = [SERVICE, LABEL_PORTS]
+        .into_iter()
+        .filter(|key| is_inherited(key));
+    let short_id = container.id.get(..SHORT_ID);
+    let aliases = [
+        of_compose.map(String::as_str),
+        short_id,
+        Some(container.hostname),
+    ];
+    Identity {
+        name,
+        aliases: aliases.into_iter().flatten().map(str::to_owned).collect(),
+        replica_set,
+        service: has_wish.then(|| check(wish, own(SERVICE))),
+        ignored: { ignored }
+            .map(|key| {
+                format!(
+                    "label {key} is ignored, because the image has it with the same value; set it only on the \
+                     container"
+                )
+            })
+            .collect(),
+    }
 }
 
-/// Converts a name of Docker's into a DNS label; empty if no character fits.
-pub(super) fn label(text: &str) -> String {
-    name::to_label(text).unwrap_or_default()
+fn check(wish: ServiceWish, named: Option<&String>) -> Result<ServiceWish, String> {
+    for text in &wish.ports {
+        publish::parse(text).map_err(|why| format!("label {LABEL_PORTS}={text}: {why}"))?;
+    }
+    if let Some(named) = named {
+        name::check_service(named).map_err(|why| format!("label {SERVICE}: {why}"))?;
+    }
+    Ok(wish)
+}
+
+/// How a cluster spells the names of containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Spelling {
+    /// As users write them.
+    Original,
+    /// As DNS labels, until all nodes accept the original.
+    Converted,
+}
+
+impl Spelling {
+    /// Returns the nearest name of an endpoint or service.
+    pub(super) fn name(self, text: &str) -> Option<String> {
+        match self {
+            Self::Original => name::to_name(text),
+            Self::Converted => name::to_label(text),
+        }
+    }
+
+    /// Returns the nearest alias.
+    pub(super) fn alias(self, text: &str) -> Option<String> {
+        match self {
+            Self::Original => name::to_alias(text),
+            Self::Converted => name::to_label(text),
+        }
+    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn labels<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
-        pairs
-            .map(|(key, value)| (key.to_owned(), value.to_owned()))
-            .into()
+    pub(in crate::docker) fn labels(pairs: &[(&str, &str)]) -> Labels {
+        let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
+        pairs.iter().map(owned).collect()
+    }
+
+    fn of(own: &[(&str, &str)], image: &[(&str, &str)]) -> Identity {
+        identity(Settings {
+            id: "0220104b895f77",
+            name: "/web_1",
+            hostname: "rabbit1",
+            labels: &labels(&[image, own].concat()),
+            image_labels: &labels(image),
+        })
+    }
+
+    fn compose(one_off: &str) -> [(&str, &str); 4] {
+        [
+            (COMPOSE_PROJECT, "shop"),
+            (COMPOSE_SERVICE, "web"),
+            (COMPOSE_ONE_OFF, one_off),
+            (LABEL_PORTS, "80"),
+        ]
     }
 
     #[test]
-    fn names_become_dns_labels() {
-        let compose = labels([(COMPOSE_SERVICE, "web")]);
-        let aliases = ["web", "shop-web-1", "0220104b895f", "Cache_1", "__"].map(str::to_owned);
-        let found = identity("shop_web.1", &compose, &aliases).unwrap();
-        assert_eq!(found.name, "shop-web-1");
-        assert_eq!(found.aliases, ["web", "0220104b895f", "cache-1"]);
-        let long = identity(&"x".repeat(80), &labels([]), &[]).unwrap();
-        assert_eq!(long.name.len(), 63);
+    fn container_has_the_names_that_docker_resolves() {
+        let found = of(&compose("False"), &[]);
+        assert_eq!(found.name, "web_1");
+        assert_eq!(found.aliases, ["web", "0220104b895f", "rabbit1"]);
+        assert_eq!(found.replica_set.as_deref(), Some("shop/web"));
     }
 
     #[test]
     fn labels_select_a_service() {
-        let of = |labels| identity("web_1", &labels, &[]).map(|found| found.service);
-        assert_eq!(of(labels([])), Ok(None));
-        let joined = of(labels([(SERVICE, "site")])).unwrap().unwrap();
+        let wish = |own: &[_]| of(own, &[]).service.map(Result::unwrap);
+        assert_eq!(wish(&[]), None);
+        let joined = wish(&[(SERVICE, "site")]).unwrap();
         assert_eq!((joined.name.as_str(), joined.ports.len()), ("site", 0));
-        let published = labels([(PUBLISH, "8080:80 53:53/udp")]);
-        let published = of(published).unwrap().unwrap();
-        let ports: Vec<_> = published.ports.iter().map(|port| port.published).collect();
-        assert_eq!((published.name.as_str(), ports), ("web-1", vec![8080, 53]));
-        let composed = labels([(PUBLISH, "80"), (COMPOSE_SERVICE, "web")]);
-        assert_eq!(of(composed).unwrap().unwrap().name, "web");
+        let published = wish(&[(LABEL_PORTS, "8080:80 53:53/udp")]).unwrap();
+        assert_eq!(published.name, "web_1");
+        assert_eq!(published.ports, ["8080:80", "53:53/udp"]);
+        let composed = wish(&compose("False")).unwrap();
+        assert_eq!(composed.name, "web");
+        assert_eq!(composed.in_project.as_deref(), Some("shop_web"));
+    }
+
+    #[test]
+    fn one_off_container_is_no_replica() {
+        let found = of(&compose("True"), &[]);
+        assert_eq!((found.service, found.replica_set), (None, None));
+        assert_eq!(found.aliases, ["0220104b895f", "rabbit1"]);
+    }
+
+    #[test]
+    fn labels_of_the_image_have_no_effect() {
+        let image = [
+            (SERVICE, "db"),
+            (LABEL_PORTS, "22:22"),
+            (COMPOSE_SERVICE, "db"),
+        ];
+        let found = of(&[], &image);
+        assert_eq!((found.service, found.ignored.len()), (None, 2));
+        assert_eq!(found.aliases, ["0220104b895f", "rabbit1"]);
+        let wish = of(&[(LABEL_PORTS, "8080:80")], &image)
+            .service
+            .unwrap()
+            .unwrap();
+        assert_eq!((wish.name.as_str(), wish.ports.len()), ("web_1", 1));
+        let built = [(COMPOSE_PROJECT, "shop"), (COMPOSE_SERVICE, "web")];
+        assert!(of(&compose("False"), &built).replica_set.is_some());
     }
 
     #[test]
     fn invalid_label_is_named() {
-        let of = |labels| identity("web", &labels, &[]).unwrap_err();
-        let port = of(labels([(PUBLISH, "http")]));
+        let of = |label| of(&[label], &[]).service.unwrap().unwrap_err();
+        let port = of((LABEL_PORTS, "http"));
         assert!(port.starts_with("label weft.publish=http: "), "{port}");
-        let service = of(labels([(SERVICE, "my site")]));
+        let service = of((SERVICE, "my site"));
         assert!(
             service.starts_with("label weft.service: `my site`"),
             "{service}"

@@ -1,21 +1,31 @@
 //! Docker network plugin: `docker run --network app` connects a container to weft's network `app`.
 //!
 //! ```text
-//! dockerd ── calls ──▶ server ─▶ driver ─▶ daemon      addresses and endpoints for containers
-//!         ◀── API ─── engine ◀─ sync                   Docker's networks, container names
+//! dockerd ── calls ──▶ server ─▶ driver ─┬─▶ daemon      addresses and interfaces for containers
+//!         ◀── API ─── engine ◀── sync    │               Docker's networks
+//!                            ◀── follow ─┘               names, services and health of each container
 //! ```
 //!
-//! [`call`], [`identity`] and [`networks`] are pure.
+//! [`call`], [`identity`], [`networks`], [`service_plan`] and [`state`] are pure.
 
+mod activation;
 mod call;
 mod containers;
 mod driver;
 mod engine;
+mod follow;
+mod hosts_file;
 mod identity;
+mod joining;
 mod known;
+mod membership;
 mod naming;
 mod networks;
+mod objects;
+mod report;
 mod server;
+mod service_plan;
+mod state;
 mod sync;
 
 use std::collections::BTreeSet;
@@ -34,11 +44,12 @@ use self::driver::Driver;
 use self::engine::{Engine, TIMEOUT};
 use self::known::KnownNetworks;
 use self::networks::DRIVER;
-pub(crate) use self::sync::DockerReport;
+pub(crate) use self::report::DockerReport;
 use self::sync::Synchroniser;
 use crate::api::socket::{ApiSocket, SocketError};
 use crate::config::Config;
 use crate::daemon::api::daemon::Daemon;
+use crate::translate::dns::ExpectedEndpoints;
 
 /// Socket by which Docker finds the driver `weft`.
 const PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";
@@ -48,6 +59,7 @@ pub(crate) fn start(
     daemon: Daemon,
     config: &Config,
     report: watch::Sender<Arc<DockerReport>>,
+    expected: watch::Sender<ExpectedEndpoints>,
     stop: CancellationToken,
 ) -> Option<JoinHandle<()>> {
     if !config.docker.enabled {
@@ -70,11 +82,13 @@ pub(crate) fn start(
     };
     let engine = Engine::new(config.docker.socket.clone());
     let known = KnownNetworks::open(&config.data_dir);
-    let driver = Arc::new(Driver::new(daemon, engine, known));
+    let driver = Arc::new(Driver::new(daemon, engine, known, expected));
     let synchroniser = Synchroniser::new(driver.clone(), config.docker.networks.clone(), report);
     Some(crate::task::spawn(async move {
-        let serving = server::serve(listener, driver, stop.clone());
-        tokio::join!(serving, synchroniser.run(stop));
+        tokio::select! {
+            () = server::serve(listener, driver, stop) => {}
+            () = synchroniser.run() => {}
+        }
         drop(socket);
     }))
 }

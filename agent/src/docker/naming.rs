@@ -1,182 +1,269 @@
-//! Gives endpoints the names and services of their containers.
+//! Gives an endpoint the names of its container.
 
-use std::path::Path;
+use std::sync::Arc;
 
-use tracing::info;
-use weft_raft::model::{Endpoint, EndpointKind, PublishedPort, Service, View};
+use weft_raft::command::EndpointChange;
+use weft_raft::model::{Endpoint, EndpointId, EndpointKind, Labels, REPLICA_SET, Role, View};
+use weft_raft::state::WRITTEN_NAMES;
 
 use super::driver::Driver;
-use super::identity::{Identity, ServiceWish};
-use crate::api::ApiBackend;
-use crate::api::types::{ApiError, EndpointUpdateRequest, ErrorCode, Port, PublishRequest};
-use crate::daemon::api::reserve::complete;
-use crate::daemon::api::services::create_for_endpoint;
+use super::identity::{Identity, Spelling};
+use crate::api::types::{ApiError, ErrorCode};
+use crate::daemon::api::attach::remove_predecessor;
+use crate::daemon::api::endpoint_update::command;
 use crate::runtime::similar_names;
+use crate::{container, name};
+
+/// Label of an endpoint: the container's name from which its own name derives. Until the container is renamed, the
+/// endpoint keeps its name, even one that an operator chose.
+const CONTAINER_NAME: &str = "weft.container-name";
+
+/// Names that a container should have on one network.
+#[derive(Debug)]
+struct WantedNames {
+    /// Names for the endpoint, in order of preference.
+    candidates: Vec<String>,
+    /// The container's own name.
+    own: String,
+    /// All names that should resolve to it.
+    all: Vec<String>,
+}
 
 impl Driver {
-    /// Creates the service that a container publishes, unless it exists, and adds the reserved endpoint. The
-    /// service is removed with its last endpoint, so a container that fails to start leaves none.
-    pub(super) async fn prepare_service(
-        &self,
-        row: &Endpoint,
-        identity: &Identity,
-    ) -> Result<(), ApiError> {
-        let Some(ServiceWish { name, ports }) = &identity.service else {
-            return Ok(());
-        };
-        let find = |view: &View| {
-            let mut services = view.services.values();
-            services.find(|service| service.name == *name).cloned()
-        };
-        match self.daemon.control.with_view(find) {
-            Some(service) => check_ports(&service, ports)?,
-            None if ports.is_empty() => {
-                let network = self.network_name(row);
-                return Err(ApiError::not_found(format!(
-                    "label weft.service: no service `{name}`; create it with 'weft service create {name} \
-                     --network {network}', or add the label weft.publish=8080:80"
-                )));
-            }
-            None => {
-                let request = PublishRequest {
-                    name: Some(name.clone()),
-                    networks: Vec::new(),
-                    ports: ports.clone(),
-                };
-                create_for_endpoint(&self.daemon, request, row).await?;
-            }
-        }
-        let joining = EndpointUpdateRequest {
-            service: Some(name.clone()),
-            ..EndpointUpdateRequest::default()
-        };
-        self.change(row, None, joining).await
-    }
-
-    /// Gives an endpoint the names of its container. `netns` also completes a reserved endpoint.
+    /// Gives an endpoint the names of its container, which has `aliases` on this network. Returns the names that the
+    /// cluster refuses, with the reasons.
     ///
-    /// If the name is taken in the network, the endpoint gets a longer one and the name as an alias. Aliases that
-    /// the cluster refuses are omitted: a worker may share names with other nodes only within a service.
-    pub(super) async fn assume(
+    /// If the container's name is taken in the network, the endpoint gets a longer one and the name as an alias.
+    pub(super) async fn name(
         &self,
-        row: &Endpoint,
+        id: EndpointId,
         identity: &Identity,
-        netns: Option<&Path>,
-    ) -> Result<(), ApiError> {
-        let node = self.daemon.control.with_view(|view| {
-            let node = view.nodes.get(&row.node);
-            node.map(|node| node.name.clone()).unwrap_or_default()
-        });
-        let unique = match &row.kind {
-            EndpointKind::Docker { endpoint } => endpoint.as_str(),
-            _ => "",
-        };
-        let mut names = similar_names(&identity.name, &node, unique);
-        if identity.name.is_empty() || names.contains(&row.name) {
-            names = vec![row.name.clone()];
+        aliases: &[String],
+    ) -> Result<Vec<String>, ApiError> {
+        let mut row = self.row(id)?;
+        let wanted = { &self.daemon.control }
+            .with_view(|view| WantedNames::new(view, &row, identity, aliases));
+        let first = wanted.candidates.first().unwrap_or(&row.name).clone();
+        let whole = wanted.change(&row, identity, &first);
+        if whole.name.is_some() {
+            let boot_id =
+                container::boot_id().map_err(|error| ApiError::failed(error.to_string()))?;
+            remove_predecessor(&self.daemon, (row.network, &first), &boot_id).await?;
         }
-        let mut refused = Ok(());
-        for name in names {
-            let own = [&identity.name].into_iter().filter(|own| **own != name);
-            let aliases: Vec<String> = own
-                .chain(&identity.aliases)
-                .filter(|alias| !alias.is_empty() && !row.aliases.contains(alias))
-                .cloned()
-                .collect();
-            if netns.is_none() && aliases.is_empty() && name == row.name {
-                return Ok(());
-            }
-            let renamed = EndpointUpdateRequest {
-                name: Some(name),
-                ..EndpointUpdateRequest::default()
+        match self.change(&row, whole).await {
+            Err(error) if is_refusal(&error) => {}
+            changed => return changed.map(|_| Vec::new()),
+        }
+        // Some name is taken. Every other one must still resolve.
+        let mut refused = Vec::new();
+        for name in &wanted.candidates {
+            let renamed = EndpointChange {
+                aliases_add: Vec::new(),
+                ..wanted.change(&row, identity, name)
             };
-            let complete = EndpointUpdateRequest {
-                aliases_add: aliases.clone(),
-                ..renamed.clone()
-            };
-            match self.change(row, netns, complete).await {
-                Err(error) if error.code == ErrorCode::Conflict => refused = Err(error),
-                result => return result,
-            }
-            if aliases.is_empty() {
-                continue;
-            }
-            match self.change(row, netns, renamed).await {
-                Err(error) if error.code == ErrorCode::Conflict => refused = Err(error),
-                Err(error) => return Err(error),
-                Ok(()) => {
-                    self.add_permitted(row, aliases).await;
-                    return Ok(());
+            match self.change(&row, renamed).await {
+                Err(error) if is_refusal(&error) => {}
+                changed => {
+                    row = changed?;
+                    break;
                 }
             }
         }
-        refused
-    }
-
-    async fn add_permitted(&self, row: &Endpoint, aliases: Vec<String>) {
-        for alias in aliases {
-            let request = EndpointUpdateRequest {
-                aliases_add: vec![alias],
-                ..EndpointUpdateRequest::default()
+        for alias in wanted.change(&row, identity, &row.name).aliases_add {
+            let added = EndpointChange {
+                aliases_add: vec![alias.clone()],
+                ..EndpointChange::default()
             };
-            if let Err(error) = self.change(row, None, request).await {
-                info!(endpoint = %row.id, %error, "a container lacks one of its names");
+            match self.change(&row, added).await {
+                Err(error) if is_refusal(&error) => {
+                    refused.push(format!("lacks the name {alias}: {}", error.message));
+                }
+                changed => drop(changed?),
             }
         }
+        Ok(refused)
     }
 
+    /// Changes an endpoint, unless the change is empty.
     pub(super) async fn change(
         &self,
-        row: &Endpoint,
-        netns: Option<&Path>,
-        request: EndpointUpdateRequest,
-    ) -> Result<(), ApiError> {
-        match netns {
-            Some(netns) => complete(&self.daemon, row.id, netns, request).await,
-            None => {
-                let id = row.id.to_string();
-                self.daemon.endpoint_update(id, request).await
-            }
+        row: &Arc<Endpoint>,
+        change: EndpointChange,
+    ) -> Result<Arc<Endpoint>, ApiError> {
+        if change == EndpointChange::default() {
+            return Ok(row.clone());
         }
-        .map(drop)
+        self.daemon.propose_endpoint(command(row.id, change)).await
     }
 
-    fn network_name(&self, row: &Endpoint) -> String {
-        self.daemon.control.with_view(|view| {
-            let network = view.networks.get(&row.network);
-            network
-                .map(|network| network.name.clone())
-                .unwrap_or_default()
-        })
+    /// Returns the current row of an endpoint.
+    pub(super) fn row(&self, id: EndpointId) -> Result<Arc<Endpoint>, ApiError> {
+        let row = self
+            .daemon
+            .control
+            .with_view(|view| view.endpoints.get(&id).cloned());
+        row.ok_or_else(|| ApiError::not_found(format!("its endpoint {id} has been removed")))
     }
 }
 
-/// Checks whether a service publishes all ports that a container's label lists.
-fn check_ports(service: &Service, wanted: &[Port]) -> Result<(), ApiError> {
-    let publishes = |wanted: &Port| {
-        let wanted = PublishedPort::from(wanted.clone());
-        service.ports.iter().any(|port| {
-            (port.target, port.protocol) == (wanted.target, wanted.protocol)
-                && [0, port.published].contains(&wanted.published)
-        })
-    };
-    match wanted.iter().find(|port| !publishes(port)) {
-        None => Ok(()),
-        Some(port) => {
-            let Port {
-                published,
-                target,
-                protocol,
-                ..
-            } = port;
-            Err(ApiError::new(
-                ErrorCode::Conflict,
-                format!(
-                    "label weft.publish: service {0} exists without port {published}; add it with \
-                     'weft service update {0} --publish-add {published}:{target}/{protocol}'",
-                    service.name
-                ),
-            ))
+impl WantedNames {
+    fn new(view: &View, row: &Endpoint, identity: &Identity, aliases: &[String]) -> Self {
+        let spelling = spelling(view);
+        let node = view.nodes.get(&row.node);
+        let own = spelling.alias(&identity.name).unwrap_or_default();
+        let mut candidates = match (spelling.name(&identity.name), &row.kind, node) {
+            (Some(name), EndpointKind::Docker { endpoint }, Some(node)) => {
+                similar_names(&name, &node.name, endpoint)
+            }
+            _ => Vec::new(),
+        };
+        if row.labels.get(CONTAINER_NAME) == Some(&own) || has(&candidates, &row.name) {
+            candidates = vec![row.name.clone()];
         }
+        // A worker may not give its container the name of a shared service, which leads to the container anyway.
+        let is_worker = node.is_some_and(|node| node.role == Role::Worker);
+        let service = row
+            .service
+            .and_then(|id| view.services.get(&id))
+            .filter(|_| is_worker);
+        let mut all: Vec<String> = Vec::new();
+        for text in [&identity.name]
+            .into_iter()
+            .chain(&identity.aliases)
+            .chain(aliases)
+        {
+            let is_covered = |name: &String| {
+                has(&all, name) || service.is_some_and(|row| row.name.eq_ignore_ascii_case(name))
+            };
+            let name = spelling.alias(text).filter(|name| !is_covered(name));
+            all.extend(name);
+        }
+        Self {
+            candidates,
+            own,
+            all,
+        }
+    }
+
+    /// Returns the change that gives an endpoint this name, and the other names as aliases.
+    fn change(&self, row: &Endpoint, identity: &Identity, name: &String) -> EndpointChange {
+        let is_missing =
+            |alias: &&String| !alias.eq_ignore_ascii_case(name) && !has(&row.aliases, alias);
+        // Converted names would also answer for a container that is really called so.
+        let mut stale: Vec<String> = self
+            .all
+            .iter()
+            .filter_map(|name| name::to_label(name))
+            .collect();
+        stale.extend(
+            row.labels
+                .get(CONTAINER_NAME)
+                .filter(|former| **former != self.own)
+                .cloned(),
+        );
+        let is_stale = |alias: &&String| has(&stale, alias) && !has(&self.all, alias);
+        let labels = [
+            (CONTAINER_NAME, Some(&self.own)),
+            (REPLICA_SET, identity.replica_set.as_ref()),
+        ];
+        EndpointChange {
+            name: Some(name).filter(|name| **name != row.name).cloned(),
+            aliases_add: self.all.iter().filter(is_missing).cloned().collect(),
+            aliases_remove: row.aliases.iter().filter(is_stale).cloned().collect(),
+            labels_add: new_labels(&row.labels, labels),
+            ..EndpointChange::default()
+        }
+    }
+}
+
+/// Returns those of the wanted labels that differ from the present ones.
+pub(super) fn new_labels<'a>(
+    present: &Labels,
+    wanted: impl IntoIterator<Item = (&'a str, Option<&'a String>)>,
+) -> Labels {
+    let differing = wanted
+        .into_iter()
+        .filter(|(key, value)| present.get(*key) != *value);
+    differing
+        .filter_map(|(key, value)| Some((key.to_owned(), value?.clone())))
+        .collect()
+}
+
+/// Returns how the cluster spells names.
+pub(super) fn spelling(view: &View) -> Spelling {
+    if view.is_at(WRITTEN_NAMES) {
+        Spelling::Original
+    } else {
+        Spelling::Converted
+    }
+}
+
+/// Whether the cluster has refused a request. Otherwise it was unavailable, and the request may still take effect.
+pub(super) fn is_refusal(error: &ApiError) -> bool {
+    use ErrorCode::{Conflict, Exhausted, InUse, Invalid, NotFound};
+    matches!(
+        error.code,
+        Conflict | Exhausted | InUse | Invalid | NotFound
+    )
+}
+
+fn has(names: &[String], wanted: &str) -> bool {
+    names.iter().any(|name| name.eq_ignore_ascii_case(wanted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::docker::identity::tests::labels;
+    use crate::translate::tests::{endpoint, view};
+
+    fn change(protocol: u16, row: &Endpoint, name: &str, aliases: &[&str]) -> EndpointChange {
+        let mut view = view();
+        view.cluster.as_mut().unwrap().protocol = protocol;
+        let identity = Identity {
+            name: name.to_owned(),
+            ..Identity::default()
+        };
+        let aliases: Vec<String> = aliases.iter().map(|alias| (*alias).to_owned()).collect();
+        let wanted = WantedNames::new(&view, row, &identity, &aliases);
+        wanted.change(row, &identity, &wanted.candidates[0])
+    }
+
+    fn row(name: &str, aliases: &[&str], container: Option<&str>) -> Endpoint {
+        Endpoint {
+            name: name.to_owned(),
+            aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
+            labels: labels(container.map(|name| (CONTAINER_NAME, name)).as_slice()),
+            kind: EndpointKind::Docker {
+                endpoint: "585e92c6".to_owned(),
+            },
+            ..endpoint(9, 1, 1)
+        }
+    }
+
+    #[test]
+    fn converted_names_yield_to_the_originals() {
+        let old = row("shop-db", &["db-shop-example", "mine"], None);
+        let before_upgrade = change(11, &old, "shop_db", &["db.shop.example"]);
+        assert_eq!(
+            (before_upgrade.name, before_upgrade.aliases_add),
+            (None, vec![])
+        );
+        let after = change(12, &old, "shop_db", &["db.shop.example"]);
+        assert_eq!(after.name.as_deref(), Some("shop_db"));
+        assert_eq!(after.aliases_add, ["db.shop.example"]);
+        assert_eq!(after.aliases_remove, ["db-shop-example"]);
+    }
+
+    #[test]
+    fn endpoint_is_renamed_only_with_its_container() {
+        let chosen = row("chosen", &["cache"], Some("cache"));
+        assert_eq!(
+            change(12, &chosen, "cache", &["Cache"]),
+            EndpointChange::default()
+        );
+        let renamed = change(12, &chosen, "queue", &[]);
+        assert_eq!(renamed.name.as_deref(), Some("queue"));
+        assert_eq!(renamed.aliases_remove, ["cache"]);
     }
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_raft::model::{NodeId, Role, View};
 
-use super::call::{MANAGED, NETWORK};
-use super::engine::Network;
+use super::call::MANAGED;
+use super::objects::Network;
 
 /// Name of the plugin, and of the driver that Docker finds by it.
 pub(super) const DRIVER: &str = "weft";
@@ -48,7 +48,7 @@ pub(super) fn offers(view: &View, this: NodeId, wanted: Option<&BTreeSet<String>
 pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network]) -> Plan {
     let mut plan = Plan::default();
     for network in docker {
-        let Some(target) = target(network) else {
+        let Some(target) = network.target() else {
             continue;
         };
         let offer = offers.iter().find(|offer| offer.name == target);
@@ -59,7 +59,7 @@ pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network
         }
     }
     for offer in offers {
-        let reachable = docker.iter().any(|one| target(one) == Some(&offer.name));
+        let reachable = docker.iter().any(|one| one.target() == Some(&offer.name));
         match docker.iter().find(|one| one.name == offer.name) {
             _ if reachable => {}
             None => plan.create.push(offer.clone()),
@@ -72,12 +72,6 @@ pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network
     plan
 }
 
-/// Returns the weft network that a Docker network stands for.
-fn target(network: &Network) -> Option<&str> {
-    let name = network.options.get(NETWORK)?;
-    (network.driver == DRIVER).then_some(name)
-}
-
 fn conflict(name: &str, driver: &str) -> String {
     format!(
         "Docker has another network of this name (driver {driver}); to connect Docker's containers to weft's, \
@@ -88,6 +82,7 @@ fn conflict(name: &str, driver: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::call::NETWORK;
     use super::*;
 
     fn offer(name: &str) -> Offer {

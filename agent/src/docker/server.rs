@@ -22,6 +22,8 @@ use tracing::{debug, info, warn};
 
 use super::call::{Call, Refused};
 
+/// Start of refusals, by which the errors of containers are told from those of other plugins.
+pub(super) const REFUSAL: &str = "weft: ";
 /// Time limit of a call.
 const LIMIT: Duration = Duration::from_secs(18);
 /// Time for open calls to finish when the agent stops.
@@ -108,7 +110,7 @@ async fn answer<H: Handler>(
 }
 
 fn refusal(why: &str) -> Value {
-    json!({"Err": why})
+    json!({"Err": format!("{REFUSAL}{why}")})
 }
 
 fn json_of(answer: &Value) -> impl IntoResponse + use<> {
@@ -176,7 +178,7 @@ mod tests {
             (200, &json!("NetworkDriver"))
         );
         let (status, answer) = ask(&handler, "NetworkDriver.GetCapabilities", long).await;
-        assert_eq!((status, answer), (200, json!({"Err": "refused"})));
+        assert_eq!((status, answer), (200, json!({"Err": "weft: refused"})));
         let (status, _) = ask(&handler, "NetworkDriver.AllocateNetwork", long).await;
         assert_eq!(status, 404);
     }

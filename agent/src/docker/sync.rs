@@ -1,24 +1,26 @@
 //! Keeps Docker's networks and weft's endpoints of Docker containers consistent.
 //!
 //! Level-triggered: after connecting to Docker, after changes on either side and at intervals, one pass compares
-//! everything. Docker's events also name the containers whose names may have changed.
+//! all networks and endpoints, and gives each container a [follower](super::follow).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 use weft_raft::model::{Change, EndpointId, EndpointKind, Revision};
 use weft_raft::watch::WatchItem;
 
-use super::call::NETWORK;
 use super::containers::Containers;
 use super::driver::Driver;
-use super::engine::{EngineError, Event, Events, Network, TIMEOUT};
+use super::engine::{EngineError, Events, TIMEOUT};
+use super::follow::Followers;
 use super::networks::{DRIVER, Offer, offers, plan};
+use super::objects::Network;
+use super::report::DockerReport;
+use crate::ages::Ages;
 use crate::api::ApiBackend;
 use crate::daemon::api::reserve::Reservations;
 
@@ -36,31 +38,19 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// milliseconds after it got its addresses.
 const ABSENCE: Duration = Duration::from_secs(5);
 
-/// State of weft's networks in this host's Docker.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct DockerReport {
-    /// Docker has all networks of this revision, except those with a conflict; `None` if Docker is not running.
-    pub(crate) revision: Option<Revision>,
-    /// Why networks (by name) are not available in Docker.
-    pub(crate) conflicts: BTreeMap<String, String>,
-    /// Why Docker cannot use any network.
-    pub(crate) error: Option<String>,
-}
-
 /// Task that follows Docker and the cluster. See the module documentation.
 pub(super) struct Synchroniser {
     driver: Arc<Driver>,
     containers: Containers,
+    followers: Followers,
     /// Names of the networks to offer; `None` offers all.
     wanted: Option<BTreeSet<String>>,
     report: watch::Sender<Arc<DockerReport>>,
-    /// Endpoints that Docker did not have, and since when.
-    absent: BTreeMap<EndpointId, Instant>,
+    /// Endpoints that Docker did not have.
+    absent: Ages<EndpointId>,
     reservations: Reservations,
     /// Whether a network remains in Docker only because containers use it.
     kept: bool,
-    /// Whether the containers were not inspected since connecting to Docker.
-    connected: bool,
     /// Whether containers may have failed to start because weft was away.
     restarts: bool,
     next: Instant,
@@ -74,59 +64,79 @@ impl Synchroniser {
     ) -> Self {
         Self {
             containers: Containers::new(driver.clone()),
+            followers: Followers::new(driver.clone(), report.clone()),
             driver,
             wanted,
             report,
-            absent: BTreeMap::new(),
+            absent: Ages::default(),
             reservations: Reservations::default(),
             kept: false,
-            connected: false,
             restarts: false,
             next: Instant::now(),
         }
     }
 
-    /// Runs until `stop`.
-    pub(super) async fn run(mut self, stop: CancellationToken) {
-        let follow = async {
-            let mut expiry = Instant::now();
-            loop {
-                // Fails every second on a host without Docker.
-                if let Ok(events) = self.driver.engine.events().await {
-                    info!("connected to Docker");
-                    self.session(events).await;
-                    info!("Docker has stopped");
-                    self.publish(DockerReport::default());
-                }
-                if Instant::now() >= expiry {
-                    self.reservations.remove_expired(&self.driver.daemon).await;
-                    expiry = Instant::now() + EXPIRY_INTERVAL;
-                }
-                sleep(CONNECT_INTERVAL).await;
+    /// Never returns.
+    pub(super) async fn run(mut self) {
+        let mut expiry = Instant::now();
+        loop {
+            // Fails every second on a host without Docker.
+            if let Ok(events) = self.driver.engine.events().await {
+                info!("connected to Docker");
+                self.session(events).await;
+                info!("Docker has stopped");
+                self.followers.clear();
+                self.driver.set_containers_dir(None);
+                self.publish(None, BTreeMap::new());
             }
-        };
-        tokio::select! {
-            () = follow => {}
-            () = stop.cancelled() => {}
+            if Instant::now() >= expiry {
+                self.reservations.remove_expired(&self.driver.daemon).await;
+                expiry = Instant::now() + EXPIRY_INTERVAL;
+            }
+            sleep(CONNECT_INTERVAL).await;
         }
     }
 
-    /// Follows Docker until it stops.
+    /// Follows Docker until it stops. A slow pass delays no event: a stopping container must leave its service at once.
     async fn session(&mut self, mut events: Events) {
-        (self.connected, self.restarts) = (true, true);
+        let (followers, control) = (self.followers.clone(), self.driver.daemon.control.clone());
+        let (networks, removal) = (Notify::new(), Notify::new());
+        let dispatch = async {
+            while let Some(event) = events.next().await {
+                match (event.of.as_str(), event.action.as_str()) {
+                    ("network", "create" | "destroy") => networks.notify_one(),
+                    ("container", "destroy") => removal.notify_one(),
+                    _ => followers.take(&event),
+                }
+            }
+        };
+        let follow_cluster = async {
+            let mut changes = control.subscribe();
+            while let Some(item) = changes.next().await {
+                if concerns_networks(&item) {
+                    networks.notify_one();
+                }
+                followers.cluster_changed();
+            }
+            // The agent is stopping.
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = dispatch => {}
+            () = follow_cluster => {}
+            () = self.passes(&networks, &removal) => {}
+        }
+    }
+
+    /// Runs passes for ever: at intervals, and after changes of `networks` or the `removal` of a container.
+    async fn passes(&mut self, networks: &Notify, removal: &Notify) {
+        self.restarts = true;
         self.next = Instant::now();
-        let mut changes = self.driver.daemon.control.subscribe();
         loop {
             tokio::select! {
-                event = events.next() => match event {
-                    Some(event) => self.take(&event),
-                    None => return,
-                },
-                item = changes.next() => match item {
-                    Some(item) if !concerns_networks(&item) => {}
-                    Some(_) => self.next = Instant::now(),
-                    // The agent is stopping.
-                    None => std::future::pending().await,
+                () = networks.notified() => self.next = Instant::now(),
+                () = removal.notified() => if self.kept {
+                    self.next = Instant::now();
                 },
                 () = self.driver.unavailable.notified() => {
                     self.restarts = true;
@@ -147,24 +157,6 @@ impl Synchroniser {
         self.next = self.next.min(Instant::now() + pause);
     }
 
-    fn take(&mut self, event: &Event) {
-        let attribute = |name| event.actor.attributes.get(name);
-        match (event.of.as_str(), event.action.as_str()) {
-            ("network", "connect") if attribute("type").is_some_and(|kind| kind == DRIVER) => {
-                if let Some(container) = attribute("container") {
-                    self.containers.identify(container.clone(), None);
-                }
-            }
-            ("container", "rename") => {
-                let former = attribute("oldName").cloned();
-                self.containers.identify(event.actor.id.clone(), former);
-            }
-            ("network", "create" | "destroy") => self.next = Instant::now(),
-            ("container", "destroy") if self.kept => self.next = Instant::now(),
-            _ => {}
-        }
-    }
-
     async fn pass(&mut self) -> Result<(), EngineError> {
         if !self.has_state() {
             self.again_in(STATE_POLL);
@@ -174,10 +166,14 @@ impl Synchroniser {
         self.offer(&networks).await?;
         let ours = networks.into_iter().filter(|one| one.driver == DRIVER);
         let ours: Vec<Network> = ours.collect();
-        let names = { ours.iter() }
-            .filter_map(|one| Some((one.id.clone(), one.options.get(NETWORK)?.clone())));
+        let names =
+            { ours.iter() }.filter_map(|one| Some((one.id.clone(), one.target()?.to_owned())));
         self.driver.known.replace(names.collect());
         self.compare_endpoints(&ours).await?;
+        if self.driver.containers_dir().is_none() && !ours.is_empty() {
+            let dir = self.driver.engine.containers_dir().await?;
+            self.driver.set_containers_dir(Some(dir));
+        }
         if self.restarts {
             match self.driver.daemon.control.status().leader {
                 Some(_) => {
@@ -217,11 +213,7 @@ impl Synchroniser {
                 plan.conflicts.insert(offer.name, why);
             }
         }
-        self.publish(DockerReport {
-            revision: Some(revision),
-            conflicts: plan.conflicts,
-            error: None,
-        });
+        self.publish(Some(revision), plan.conflicts);
         self.kept = false;
         for network in plan.remove {
             self.kept |= !self.remove(&network).await?;
@@ -237,7 +229,7 @@ impl Synchroniser {
                 self.containers.reconnect(&offer.name).await?;
                 Ok(None)
             }
-            Err(EngineError::Refused { message }) => {
+            Err(EngineError::Refused { message } | EngineError::NotFound(message)) => {
                 Ok(Some(format!("Docker cannot use this network: {message}")))
             }
             Err(error) => Err(error),
@@ -260,15 +252,20 @@ impl Synchroniser {
                 info!(network = network.name, "removed the network from Docker");
                 Ok(true)
             }
+            Err(EngineError::NotFound(_)) => Ok(true),
             Err(EngineError::Refused { .. }) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    /// Publishes the report, with an event for each new and each resolved conflict.
-    fn publish(&self, report: DockerReport) {
-        let now = Arc::new(report);
-        let before = self.report.send_replace(now.clone());
+    /// Publishes the state of the networks, with an event for each new and each resolved conflict.
+    fn publish(&self, revision: Option<Revision>, conflicts: BTreeMap<String, String>) {
+        let before = self.report.borrow().clone();
+        self.report.send_modify(|report| {
+            let report = Arc::make_mut(report);
+            (report.revision, report.conflicts) = (revision, conflicts);
+        });
+        let now = self.report.borrow().clone();
         let is_in = |report: &DockerReport, (name, why): (&String, &String)| {
             report.conflicts.get(name) == Some(why)
         };
@@ -286,24 +283,23 @@ impl Synchroniser {
         }
     }
 
-    /// Inspects all containers after connecting to Docker, and removes endpoints that Docker does not have: their
+    /// Follows all containers, and removes endpoints that Docker does not have: their
     /// containers stopped while the agent was away, or never started.
     async fn compare_endpoints(&mut self, networks: &[Network]) -> Result<(), EngineError> {
         let mut present = BTreeSet::new();
         for network in networks {
             let network = match self.driver.engine.network(&network.id, TIMEOUT).await {
                 // Removed in the meantime.
-                Err(EngineError::Refused { .. }) => continue,
+                Err(EngineError::NotFound(_)) => continue,
                 network => network?,
             };
             for (container, connected) in network.containers {
                 present.insert(connected.endpoint);
-                if self.connected && !container.starts_with("ep-") {
-                    self.containers.identify(container, None);
+                if !container.starts_with("ep-") {
+                    self.followers.add(&container);
                 }
             }
         }
-        self.connected = false;
         let daemon = &self.driver.daemon;
         let this = daemon.control.membership().map(|member| member.node);
         let absent: BTreeSet<EndpointId> = daemon.control.with_index(|_, index| {
@@ -313,18 +309,14 @@ impl Synchroniser {
             });
             absent.map(|row| row.id).collect()
         });
-        self.absent.retain(|id, _| absent.contains(id));
-        let now = Instant::now();
-        for id in absent {
-            let since = *self.absent.entry(id).or_insert(now);
-            if now.duration_since(since) >= ABSENCE {
-                info!(endpoint = %id, "Docker no longer has the endpoint; removing it");
-                if let Err(error) = daemon.detach(id.to_string(), true).await {
-                    debug!(endpoint = %id, %error, "cannot remove the endpoint yet");
-                }
+        let has_absent = !absent.is_empty();
+        for id in self.absent.older_than(ABSENCE, absent, Instant::now()) {
+            info!(endpoint = %id, "Docker no longer has the endpoint; removing it");
+            if let Err(error) = daemon.detach(id.to_string(), true).await {
+                debug!(endpoint = %id, %error, "cannot remove the endpoint yet");
             }
         }
-        if !self.absent.is_empty() {
+        if has_absent {
             self.again_in(RETRY);
         }
         Ok(())

@@ -14,7 +14,7 @@ use weft_raft::model::{
     ServiceId, View,
 };
 
-pub(crate) use self::current::{ContainerDns, container_key};
+pub(crate) use self::current::{ContainerDns, ExpectedEndpoints, container_key};
 use super::services::{LocalNode, weight};
 use super::{EndpointIndex, netns};
 use crate::dataplane::dns::PlaceSpec;

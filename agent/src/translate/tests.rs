@@ -57,7 +57,7 @@ pub(crate) fn network(number: u8) -> Network {
     }
 }
 
-pub(super) fn endpoint(number: u8, network: u8, node: u8) -> Endpoint {
+pub(crate) fn endpoint(number: u8, network: u8, node: u8) -> Endpoint {
     let ipv4 = Ipv4Addr::new(10, 0, network, number);
     Endpoint {
         id: EndpointId::new([number; 10]),

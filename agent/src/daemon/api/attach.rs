@@ -8,12 +8,12 @@ use tokio::time::Instant;
 use tracing::warn;
 use weft_raft::command::{Command, EndpointSpec, RefusalKind};
 use weft_raft::control::ProposeError;
-use weft_raft::model::{self, Attachment, BackendState, NetworkId, NodeId, Revision};
+use weft_raft::model::{self, BackendState, NetworkId, NodeId, Revision};
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::endpoint_spec::spec;
 use super::services::PriorState;
-use super::{drain, services};
+use super::{drain, idle_services, services};
 use crate::api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Warning};
 use crate::daemon::node::kernel_state::KernelState;
 use crate::translate;
@@ -34,12 +34,21 @@ const PEERS_POLL: (Duration, Duration) = (Duration::from_millis(1), Duration::fr
 /// network's other nodes too. A failure leaves no endpoint behind.
 pub(super) async fn attach(daemon: Daemon, request: AttachRequest) -> Result<Endpoint, ApiError> {
     let this = daemon.this()?;
+    if let Some(publish) = &request.publish {
+        let name = publish.name.as_ref().or(request.name.as_ref());
+        idle_services::make_room(&daemon, name, &publish.ports, None).await?;
+    }
     let spec = spec(&daemon, this, request)?;
     let before = match &spec.new_service {
         Some(service) => Some(PriorState::new(&daemon, &service.ports).await),
         None => None,
     };
-    remove_predecessor(&daemon, (spec.network, &spec.name), &spec.attachment).await?;
+    remove_predecessor(
+        &daemon,
+        (spec.network, &spec.name),
+        &spec.attachment.boot_id,
+    )
+    .await?;
     let row = create(&daemon, spec).await?;
     match programmed(&daemon, &row).await {
         Ok(()) => {
@@ -62,10 +71,10 @@ pub(super) async fn attach(daemon: Daemon, request: AttachRequest) -> Result<End
 
 /// Removes an endpoint of this node with the same name whose namespace is gone. A container that restarts
 /// immediately arrives before the agent has noticed the end of its predecessor.
-pub(super) async fn remove_predecessor(
+pub(crate) async fn remove_predecessor(
     daemon: &Daemon,
     (network, name): (NetworkId, &str),
-    next: &Attachment,
+    boot_id: &str,
 ) -> Result<(), ApiError> {
     let this = daemon.this()?;
     let holder = daemon.control.with_index(|_, index| {
@@ -77,7 +86,7 @@ pub(super) async fn remove_predecessor(
         return Ok(());
     };
     let place = translate::netns(&holder.attachment);
-    let rebooted = holder.attachment.boot_id != next.boot_id;
+    let rebooted = holder.attachment.boot_id != boot_id;
     // The path may be on a file system that does not respond.
     let gone = rebooted
         || tokio::task::spawn_blocking(move || place.is_gone())
@@ -174,7 +183,7 @@ pub(super) async fn detach(
 }
 
 /// Waits until the kernel reflects the revision that created the endpoint.
-pub(super) async fn programmed(
+pub(crate) async fn programmed(
     daemon: &Daemon,
     row: &Arc<model::Endpoint>,
 ) -> Result<(), ApiError> {
@@ -216,7 +225,9 @@ pub(super) async fn taking_traffic(
                 let service = view.services.get(&service);
                 (now, service.is_some_and(|service| service.health.is_none()))
             });
-            let starting = |row: &Arc<model::Endpoint>| row.backend == BackendState::Starting;
+            let starting = |row: &Arc<model::Endpoint>| {
+                row.backend == BackendState::Starting && row.hold.is_none()
+            };
             if !waits || !now.as_ref().is_some_and(starting) {
                 return now;
             }

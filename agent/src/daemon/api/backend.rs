@@ -15,7 +15,8 @@ use weft_raft::model::{NodeId, ServiceId, View};
 
 use super::daemon::{ASK_LEADER, Daemon, PROPOSE_TIMEOUT};
 use super::{
-    attach, diagnosis, endpoint_update, member, nodes, services, source_filter, status, wait,
+    attach, diagnosis, endpoint_update, idle_services, member, nodes, services, source_filter,
+    status, wait,
 };
 use crate::api::types::{
     ApiError, Applied, AttachRequest, Ca, Diagnosis, Endpoint, EndpointUpdateRequest, InitRequest,
@@ -254,6 +255,7 @@ impl ApiBackend for Daemon {
         Box::pin(detached(async move {
             let row = daemon.member_view(|view, _| lookup::network(view, &network).cloned())?;
             let was = daemon.describe_network(&row).await?;
+            idle_services::clear_network(&daemon, &row).await?;
             daemon
                 .propose(Command::RemoveNetwork { id: row.id })
                 .await?;

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use weft_overlay::IPV6;
 use weft_raft::command::{Command, Object};
 use weft_raft::control::{ControlPlane, Everything, NumbersOf};
-use weft_raft::model::{Endpoint, Id, NodeId, ServiceId, View};
+use weft_raft::model::{Endpoint, Id, NodeId, Service, ServiceId, View};
 
 use super::former::FormerAddresses;
 use crate::api::types::{ApiError, Feature};
@@ -119,13 +119,13 @@ impl Daemon {
     }
 
     /// Returns this node's id, or an error if it is in no cluster.
-    pub(super) fn this(&self) -> Result<NodeId, ApiError> {
+    pub(crate) fn this(&self) -> Result<NodeId, ApiError> {
         Ok(self.control.member()?.node)
     }
 
     /// Commits a command and waits until this node's view reflects it, so that subsequent reads here include
     /// the change.
-    pub(super) async fn propose(&self, command: Command) -> Result<Object, ApiError> {
+    pub(crate) async fn propose(&self, command: Command) -> Result<Object, ApiError> {
         let applied = self.control.propose(command, PROPOSE_TIMEOUT).await?;
         self.control
             .wait_revision(applied.revision, PROPOSE_TIMEOUT)
@@ -134,7 +134,7 @@ impl Daemon {
     }
 
     /// Like [`Self::propose`], for a command that creates or changes an endpoint.
-    pub(super) async fn propose_endpoint(
+    pub(crate) async fn propose_endpoint(
         &self,
         command: Command,
     ) -> Result<Arc<Endpoint>, ApiError> {
@@ -144,6 +144,11 @@ impl Daemon {
                 "unexpected response from the cluster: not an endpoint",
             )),
         }
+    }
+
+    /// Like [`Self::propose`], for a command that creates or changes a service.
+    pub(crate) async fn propose_service(&self, command: Command) -> Result<Arc<Service>, ApiError> {
+        service_of(self.propose(command).await?)
     }
 
     pub(super) fn random_id(&self) -> Result<Id, ApiError> {
@@ -171,5 +176,15 @@ impl Daemon {
     pub(super) async fn own_numbers(&self, service: Option<ServiceId>) -> NumbersOf {
         let kernel = self.kernel.borrow().clone();
         service_plane::numbers(&self.control, &kernel, service).await
+    }
+}
+
+/// Returns the service that a command has created or changed.
+pub(super) fn service_of(object: Object) -> Result<Arc<Service>, ApiError> {
+    match object {
+        Object::Service(row) => Ok(row),
+        _ => Err(ApiError::failed(
+            "unexpected response from the cluster: not a service",
+        )),
     }
 }

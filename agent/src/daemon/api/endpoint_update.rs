@@ -66,7 +66,7 @@ async fn rejoin(daemon: &Daemon, row: &model::Endpoint, error: &ApiError) {
     }
 }
 
-pub(super) fn command(id: EndpointId, change: EndpointChange) -> Command {
+pub(crate) fn command(id: EndpointId, change: EndpointChange) -> Command {
     Command::UpdateEndpoint {
         id,
         change: Box::new(change),

@@ -1,16 +1,17 @@
 //! Answers the local API, from this node's state and the cluster's. Depends on [`node`](super::node), never the
 //! reverse.
 
-mod attach;
+pub(crate) mod attach;
 mod backend;
 pub(crate) mod daemon;
 pub(super) mod diagnosis;
 mod drain;
 mod endpoint_spec;
-mod endpoint_update;
+pub(crate) mod endpoint_update;
 mod endpoints;
 mod errors;
 mod former;
+pub(crate) mod idle_services;
 mod member;
 pub(super) mod metrics;
 mod network_spec;
@@ -18,7 +19,7 @@ mod networks;
 mod nodes;
 mod own_ports;
 pub(crate) mod reserve;
-mod service_spec;
+pub(crate) mod service_spec;
 pub(crate) mod services;
 mod source_filter;
 pub(super) mod status;

@@ -2,7 +2,6 @@
 //! asks for the addresses first reserves an endpoint, completes it when the namespace exists, and detaches it
 //! like any other.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +14,11 @@ use weft_raft::model::{self, EndpointId, EndpointKind};
 use super::daemon::Daemon;
 use super::endpoint_spec::{identify, reserved};
 use super::{attach, endpoint_update};
-use crate::api::types::{ApiError, AttachRequest, Endpoint, EndpointUpdateRequest, ErrorCode};
+use crate::ages::Ages;
+use crate::api::types::{ApiError, AttachRequest, ErrorCode};
 
-/// Default interface name of reserved endpoints; the next one in a container is `weft1`. Runtimes number their own
-/// interfaces from `eth0`.
+/// Default interface name of reserved endpoints; the next one in a container is `weft1`. Runtimes name the
+/// interface `eth0` or similar, and this becomes its alternative name.
 const IFNAME: &str = "weft0";
 
 /// Time after which a reserved endpoint is abandoned. Runtimes need seconds, even on a busy host.
@@ -44,54 +44,37 @@ pub(crate) async fn complete(
     daemon: &Daemon,
     id: EndpointId,
     netns: &Path,
-    change: EndpointUpdateRequest,
-) -> Result<Endpoint, ApiError> {
-    let control = &daemon.control;
-    let row = control
-        .with_view(|view| view.endpoints.get(&id).cloned())
-        .ok_or_else(|| ApiError::not_found(format!("reserved endpoint {id} no longer exists")))?;
-    let attachment = identify(daemon, None, Some(netns))?.into();
-    let change = control.with_view(|view| endpoint_update::change(view, change))?;
-    if let Some(name) = change
-        .name
-        .as_ref()
-        .filter(|name| !name.eq_ignore_ascii_case(&row.name))
-    {
-        attach::remove_predecessor(daemon, (row.network, name), &attachment).await?;
-    }
+) -> Result<(), ApiError> {
     let change = EndpointChange {
-        attachment: Some(attachment),
-        ..change
+        attachment: Some(identify(daemon, None, Some(netns))?.into()),
+        ..EndpointChange::default()
     };
     let complete = endpoint_update::command(id, change);
     let row = daemon.propose_endpoint(complete).await?;
     attach::programmed(daemon, &row).await?;
     let row = attach::taking_traffic(daemon, row).await;
     attach::wait_for_peers(daemon, &row).await;
-    Ok(daemon.describe(&row, None))
+    Ok(())
 }
 
-/// Reserved endpoints of this node, with the time when each was first seen. The age is not stored, because a
-/// host's clock may jump when it starts.
+/// Reserved endpoints of this node, with their ages.
 #[derive(Debug, Default)]
-pub(crate) struct Reservations {
-    since: BTreeMap<EndpointId, Instant>,
-}
+pub(crate) struct Reservations(Ages<EndpointId>);
 
 impl Reservations {
     /// Removes endpoints that were reserved more than [`EXPIRY`] ago. Call it about once a minute.
     pub(crate) async fn remove_expired(&mut self, daemon: &Daemon) {
         let Ok(this) = daemon.this() else {
-            self.since.clear();
+            self.0 = Ages::default();
             return;
         };
-        let reserved: Vec<EndpointId> = daemon.control.with_index(|_, index| {
+        let reserved = daemon.control.with_index(|_, index| {
             let reserved = index
                 .endpoints_on(this)
                 .filter(|row| row.attachment.is_reserved());
             reserved.map(|row| row.id).collect()
         });
-        for id in self.expired(&reserved, Instant::now()) {
+        for id in self.0.older_than(EXPIRY, reserved, Instant::now()) {
             info!(endpoint = %id, "no container was attached to it; removing the reserved endpoint");
             match daemon.propose(Command::RemoveEndpoint { id }).await {
                 Err(error) if error.code != ErrorCode::NotFound => {
@@ -100,33 +83,5 @@ impl Reservations {
                 _ => {}
             }
         }
-    }
-
-    fn expired(&mut self, reserved: &[EndpointId], now: Instant) -> Vec<EndpointId> {
-        self.since.retain(|id, _| reserved.contains(id));
-        for id in reserved {
-            self.since.entry(*id).or_insert(now);
-        }
-        let old = { self.since.iter() }.filter(|(_, since)| now.duration_since(**since) >= EXPIRY);
-        old.map(|(id, _)| *id).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_abandoned_reservations_expire() {
-        let [first, second] = [1, 2].map(|n| EndpointId::new([n; 10]));
-        let mut reservations = Reservations::default();
-        let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(reservations.expired(&[first], at(0)), []);
-        assert_eq!(reservations.expired(&[first, second], at(299)), []);
-        assert_eq!(reservations.expired(&[first, second], at(300)), [first]);
-        // A completed endpoint is forgotten.
-        assert_eq!(reservations.expired(&[second], at(400)), []);
-        assert_eq!(reservations.expired(&[first, second], at(600)), [second]);
     }
 }

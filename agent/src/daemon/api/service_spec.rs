@@ -95,7 +95,7 @@ fn ports(
 }
 
 /// Rejects ports that are unreachable or that would cut the cluster's own connections.
-pub(super) fn check_ports(daemon: &Daemon, ports: &[Port]) -> Result<(), ApiError> {
+pub(crate) fn check_ports(daemon: &Daemon, ports: &[Port]) -> Result<(), ApiError> {
     let here = own_addresses();
     daemon.control.with_view(|view| {
         for port in ports {

@@ -9,9 +9,9 @@ use weft_raft::command::{Command, Object, RefusalKind, ServiceSpec};
 use weft_raft::control::{BackendNumbers, NumbersOf, ProposeError};
 use weft_raft::model::{self, NetworkId, NodeId, PublishedPort, ServiceId, View};
 
-use super::daemon::{Daemon, PROPOSE_TIMEOUT};
+use super::daemon::{Daemon, PROPOSE_TIMEOUT, service_of};
 use super::service_spec::{change, check_ports, networks};
-use super::wait;
+use super::{idle_services, wait};
 use crate::api::types::host_wide;
 use crate::api::types::{
     ApiError, ErrorCode, Port, PublishRequest, Service, ServiceAnswer, ServiceCreateRequest,
@@ -72,6 +72,7 @@ pub(super) async fn create(
 ) -> Result<ServiceAnswer, ApiError> {
     daemon.this()?;
     check_ports(&daemon, &request.ports)?;
+    idle_services::make_room(&daemon, Some(&request.name), &request.ports, None).await?;
     let spec = ServiceSpec {
         id: ServiceId(daemon.random_id()?),
         name: request.name,
@@ -93,19 +94,8 @@ pub(super) async fn create(
     answer(&daemon, created, &before).await
 }
 
-/// Creates a service for an existing endpoint, which joins it next.
-pub(crate) async fn create_for_endpoint(
-    daemon: &Daemon,
-    request: PublishRequest,
-    endpoint: &model::Endpoint,
-) -> Result<(), ApiError> {
-    let spec = with_endpoint(daemon, request, &endpoint.name, endpoint.network)?;
-    let create = Command::CreateService(Box::new(spec));
-    daemon.propose(create).await.map(drop)
-}
-
 /// Builds the specification of a service that is created with its first endpoint, `endpoint` on `network`.
-pub(super) fn with_endpoint(
+pub(crate) fn with_endpoint(
     daemon: &Daemon,
     request: PublishRequest,
     endpoint: &str,
@@ -153,6 +143,8 @@ pub(super) async fn update(
 ) -> Result<ServiceAnswer, ApiError> {
     daemon.this()?;
     check_ports(&daemon, &request.ports_add)?;
+    let id = found(&daemon, &wanted)?.id;
+    idle_services::make_room(&daemon, None, &request.ports_add, Some(id)).await?;
     let new = request.ports_add.iter().cloned().map(PublishedPort::from);
     let PriorState { host, .. } = PriorState::new(&daemon, &new.collect::<Vec<_>>()).await;
     let deadline = Instant::now() + PROPOSE_TIMEOUT;
@@ -266,11 +258,7 @@ async fn answer(
     object: Object,
     before: &PriorState,
 ) -> Result<ServiceAnswer, ApiError> {
-    let Object::Service(row) = object else {
-        return Err(ApiError::failed(
-            "unexpected response from the cluster: not a service",
-        ));
-    };
+    let row = service_of(object)?;
     let warnings = new_warnings(daemon, &row, before).await?;
     Ok(ServiceAnswer {
         service: describe(daemon, &row, &NumbersOf::new()).await?,

@@ -90,7 +90,9 @@ pub(super) fn status(known: &LocalState<'_>, view: &View) -> Status {
         peers: peers(control, applied, view),
         features: features.to_vec(),
         problems: problems(known, view),
-        warnings: own.map(|node| warnings(node, view)).unwrap_or_default(),
+        warnings: { own.into_iter().flat_map(|node| warnings(node, view)) }
+            .chain(known.docker.warnings())
+            .collect(),
         drops: drops(control, kernel),
         certificate: certificate(control),
         dataplane: dataplane_status(dataplane),

@@ -21,7 +21,7 @@ use crate::dataplane::DataplanePaths;
 use crate::dataplane::client::DataplaneClient;
 use crate::dataplane::dns::{self as dns_server, DnsSpec, DnsState, PlaceSpec};
 use crate::translate::EndpointIndex;
-use crate::translate::dns::{ContainerDns, container_key};
+use crate::translate::dns::{ContainerDns, ExpectedEndpoints, container_key};
 use crate::translate::services::{LocalNode, ServiceIndex, container_of};
 
 /// Lists the host's DNS servers, to which external names are forwarded.
@@ -60,6 +60,10 @@ pub(crate) struct Names {
     task: JoinHandle<()>,
     resolv_conf: PathBuf,
     dns: ContainerDns,
+    expected: (
+        watch::Sender<ExpectedEndpoints>,
+        watch::Receiver<ExpectedEndpoints>,
+    ),
     /// Containers without working DNS at the last check, with the reason.
     seen: BTreeMap<String, String>,
     /// Whether the process answered in time when last waited for.
@@ -88,6 +92,7 @@ impl Names {
             task: crate::task::spawn(updater.run()),
             resolv_conf: PathBuf::from(RESOLV_CONF),
             dns: ContainerDns::default(),
+            expected: watch::channel(ExpectedEndpoints::new()),
             seen: BTreeMap::new(),
             answers: true,
         }
@@ -98,9 +103,21 @@ impl Names {
         self.report.clone()
     }
 
-    /// Waits until DNS fails or recovers in a container.
+    /// Returns the list of containers that get DNS without waiting for the cluster, because their programs do not
+    /// wait either.
+    pub(crate) fn expected(&self) -> watch::Sender<ExpectedEndpoints> {
+        self.expected.0.clone()
+    }
+
+    /// Waits until DNS fails or recovers in a container, or other containers are expected.
     pub(super) async fn changed(&mut self) {
-        while self.report.changed().await.is_ok() {
+        loop {
+            tokio::select! {
+                Ok(()) = self.expected.1.changed() => {
+                    return self.dns.expect(self.expected.1.borrow_and_update().clone());
+                }
+                Ok(()) = self.report.changed() => {}
+            }
             let report = self.report.borrow_and_update();
             let failed = report.state.as_ref().map(|state| &state.failed);
             if failed.is_some_and(|failed| *failed != self.seen) {
@@ -108,7 +125,6 @@ impl Names {
                 return;
             }
         }
-        std::future::pending::<()>().await;
     }
 
     /// Marks everything as changed, after the view was replaced.

@@ -68,6 +68,7 @@ fn endpoint_options_select_addresses() {
         ip: Some("10.0.1.9".parse().unwrap()),
         ip6: Some("fd00::9".parse().unwrap()),
         mac: Some(MacAddr([2, 0, 0, 0, 0, 0x99])),
+        ifname: None,
     };
     assert_eq!(
         call(method, &body(options)),

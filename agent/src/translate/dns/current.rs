@@ -13,6 +13,9 @@ use crate::dataplane::dns::PlaceSpec;
 use crate::translate::EndpointIndex;
 use crate::translate::services::{ContainerKey, LocalNode, ServiceIndex, container_of};
 
+/// Reserved endpoints of this node as they will be once the cluster has recorded their namespaces.
+pub(crate) type ExpectedEndpoints = BTreeMap<EndpointId, Arc<Endpoint>>;
+
 /// The containers of this node and their zones.
 #[derive(Debug, Default)]
 pub(crate) struct ContainerDns {
@@ -21,6 +24,7 @@ pub(crate) struct ContainerDns {
     pub(crate) places: Records<String, Arc<PlaceSpec>>,
     /// Number of containers that use each zone.
     users: BTreeMap<String, usize>,
+    expected: ExpectedEndpoints,
     /// `None` if anything may have changed.
     pending: Option<PendingChanges>,
 }
@@ -85,6 +89,15 @@ impl ContainerDns {
         }
     }
 
+    /// Serves the containers of these endpoints too.
+    pub(crate) fn expect(&mut self, rows: ExpectedEndpoints) {
+        let former = std::mem::replace(&mut self.expected, rows);
+        if let Some(pending) = &mut self.pending {
+            let rows = former.values().chain(self.expected.values());
+            pending.containers.extend(rows.map(|row| container_of(row)));
+        }
+    }
+
     /// Whether nothing has changed since the last update.
     pub(crate) fn is_clean(&self) -> bool {
         self.pending == Some(PendingChanges::default())
@@ -137,15 +150,18 @@ impl ContainerDns {
         here: LocalNode<'_>,
         pending: &PendingChanges,
     ) -> bool {
+        let expected = self.expected.values().map(AsRef::as_ref);
         let (former, current): (Vec<String>, _) = if pending.all_containers {
             let keys = self.places.iter().map(|(key, _)| key.clone());
             (
                 keys.collect(),
-                places(view, index.endpoints_on(here.node), here),
+                places(view, index.endpoints_on(here.node).chain(expected), here),
             )
         } else {
             let local = { pending.containers.iter() }.filter(|(node, _)| *node == here.node);
             let rows = local.clone().flat_map(|place| index.endpoints_at(*place));
+            let rows =
+                rows.chain(expected.filter(|row| pending.containers.contains(&container_of(row))));
             let keys = local.map(|(_, place)| container_key(*place));
             (keys.collect(), places(view, rows, here))
         };

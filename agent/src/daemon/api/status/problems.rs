@@ -94,6 +94,12 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         object: format!("network {name}"),
         message: message.clone(),
     });
+    let containers = docker.containers.values().flat_map(|findings| {
+        findings.problems.iter().map(|message| Problem {
+            object: format!("container {}", findings.name),
+            message: message.clone(),
+        })
+    });
     let networks = kernel.failed.iter().map(|(id, message)| {
         let row = id.parse().ok().and_then(|id| view.networks.get(&id));
         Problem {
@@ -126,6 +132,7 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         .chain(unopened)
         .chain(plugin)
         .chain(not_in_docker)
+        .chain(containers)
         .chain(networks)
         .chain(endpoints)
         .chain(services)

@@ -4,16 +4,12 @@ use anyhow::{Result, ensure};
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{conform, eventually};
 
-use super::docker_host::start;
+use super::docker_host::{shell as sh, start};
 
 cases![docker_containers_reach_each_other,];
 
 /// Command as in the documentation.
 const RUN: &str = "docker run --detach --network none --dns 127.0.0.11 --dns-option ndots:0";
-
-fn sh(cluster: &Cluster, host: usize, line: &str) -> Result<String> {
-    cluster.sh(host, &["sh", "-c", line])
-}
 
 /// Attaches a running container and returns its address.
 fn attach(cluster: &Cluster, host: usize, name: &str) -> Result<String> {

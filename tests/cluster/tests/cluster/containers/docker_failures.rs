@@ -4,24 +4,12 @@ use anyhow::{Result, ensure};
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, eventually};
 
-use super::docker_host::{daemon, docker, endpoints, is_clean, offers, start, try_docker};
+use super::docker_host::{RUN, daemon, docker, endpoints, is_clean, reaches, try_docker, with_app};
 
 cases![docker_failures_leave_nothing, agent_failures_leave_nothing];
 
-const RUN: &str = "run --pull never --detach --network app";
-
-/// Waits until a container reaches another by name.
-fn reaches(cluster: &Cluster, host: usize, from: &str, to: &str) -> Result<()> {
-    eventually(&format!("{from} on h{host} reaches {to}"), || {
-        docker(cluster, host, &format!("exec {from} ping -c 1 -w 5 {to}")).map(drop)
-    })
-}
-
-fn with_app() -> Result<Cluster> {
-    let cluster = Cluster::up(2)?;
-    start(&cluster, &[1, 2])?;
-    cluster.weft(1, "network create app")?;
-    (1..=2).try_for_each(|host| offers(&cluster, host, "app", true))?;
+fn with_containers() -> Result<Cluster> {
+    let cluster = with_app(Cluster::up(2)?, &[1, 2])?;
     docker(&cluster, 1, &format!("{RUN} --name one box"))?;
     docker(
         &cluster,
@@ -33,7 +21,7 @@ fn with_app() -> Result<Cluster> {
 }
 
 fn docker_failures_leave_nothing() -> Result<()> {
-    let cluster = with_app()?;
+    let cluster = with_containers()?;
     docker(&cluster, 2, "restart two")?;
     reaches(&cluster, 1, "one", "two")?;
 
@@ -85,10 +73,18 @@ fn docker_is_not_needed(cluster: &Cluster, address: &str) -> Result<()> {
 }
 
 fn agent_failures_leave_nothing() -> Result<()> {
-    let cluster = with_app()?;
+    let cluster = with_containers()?;
     let host = cluster.host(2)?;
 
-    // Docker starts while the agent is away, and gives up.
+    // Docker starts while the agent is away, and gives up. It also tries a container that the user has stopped.
+    let always = "--restart always box";
+    docker(
+        &cluster,
+        2,
+        &format!("run --detach --network container:two --name sidecar {always} sleep 1000"),
+    )?;
+    docker(&cluster, 2, &format!("{RUN} --name stopped {always}"))?;
+    docker(&cluster, 2, "stop stopped")?;
     host.kill_agent()?;
     daemon(&cluster, 2, "stop")?;
     daemon(&cluster, 2, "start")?;
@@ -100,6 +96,10 @@ fn agent_failures_leave_nothing() -> Result<()> {
     host.start_agent()?;
     host.wait_ready(PATIENCE)?;
     reaches(&cluster, 1, "one", "two")?;
+    reaches(&cluster, 2, "sidecar", "one")?;
+    let state = docker(&cluster, 2, "inspect --format {{.State.Status}} stopped")?;
+    ensure!(state == "exited", "the stopped container is {state}");
+    docker(&cluster, 2, "rm --force sidecar stopped")?;
 
     // A container that starts meanwhile waits for the agent.
     host.kill_agent()?;

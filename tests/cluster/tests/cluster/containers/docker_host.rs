@@ -1,10 +1,34 @@
 //! Docker on the hosts of a lab.
 
 use anyhow::{Context, Result, ensure};
-use weft_cluster_tests::cluster::{Cluster, Ran};
+use weft_cluster_tests::cluster::{Cluster, OUTSIDE, Ran, options};
 use weft_cluster_tests::{conform, eventually};
 
 const DAEMON: &str = include_str!("docker/daemon.sh");
+/// Arguments that start a container on network `app`.
+pub(super) const RUN: &str = "run --pull never --detach --network app";
+
+/// Starts Docker on these hosts, and waits until it offers the new network `app`.
+pub(super) fn with_app(cluster: Cluster, hosts: &[usize]) -> Result<Cluster> {
+    start(&cluster, hosts)?;
+    cluster.weft(1, "network create app")?;
+    hosts
+        .iter()
+        .try_for_each(|host| offers(&cluster, *host, "app", true))?;
+    Ok(cluster)
+}
+
+/// Starts the manager h1, and workers with Docker and the network `app`.
+pub(super) fn with_workers(hosts: usize) -> Result<Cluster> {
+    let mut options = options(hosts)?;
+    options.managers = 1;
+    with_app(Cluster::with(&options)?, &Vec::from_iter(2..=hosts))
+}
+
+/// Runs a line of shell commands on a host.
+pub(super) fn shell(cluster: &Cluster, host: usize, line: &str) -> Result<String> {
+    cluster.sh(host, &["sh", "-ec", line])
+}
 
 /// Starts Docker on these hosts at the same time.
 pub(crate) fn start(cluster: &Cluster, hosts: &[usize]) -> Result<()> {
@@ -99,4 +123,28 @@ pub(super) fn is_clean(cluster: &Cluster) -> Result<()> {
             conform::check(cluster, host)
         })
     })
+}
+
+/// Waits until a container reaches another by name.
+pub(super) fn reaches(cluster: &Cluster, host: usize, from: &str, to: &str) -> Result<()> {
+    eventually(&format!("{from} on h{host} reaches {to}"), || {
+        docker(cluster, host, &format!("exec {from} ping -c 1 -w 5 {to}")).map(drop)
+    })
+}
+
+/// Requests a page from a host's port, from outside the cluster, and waits until the answer is `wanted`: a
+/// container's server starts to listen after `docker run` has returned.
+pub(super) fn until_answers(cluster: &Cluster, host: usize, port: u16, wanted: &str) -> Result<()> {
+    eventually(&format!("port {port} of h{host} answers"), || {
+        let answer = ask(cluster, host, port)?;
+        ensure!(answer.starts_with(wanted), "{answer:?}");
+        Ok(())
+    })
+}
+
+/// Requests a page from a host's port, from outside the cluster.
+pub(super) fn ask(cluster: &Cluster, host: usize, port: u16) -> Result<String> {
+    let url = format!("http://198.18.0.{host}:{port}/cgi-bin/ask");
+    let wget = ["timeout", "20", "busybox", "wget", "-q", "-O", "-", &url];
+    Ok(cluster.sh(OUTSIDE, &wget)?.trim_end().to_owned())
 }

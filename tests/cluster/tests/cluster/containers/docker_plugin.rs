@@ -5,10 +5,12 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
+use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
 
-use super::docker_host::{docker, endpoints, is_clean, offers, start, try_docker};
+use super::docker_host::{
+    RUN, ask, docker, endpoints, is_clean, offers, start, try_docker, until_answers,
+};
 use crate::encryption::secret::may_make_devices;
 use crate::operator::quickstart::{Block, blocks, repository};
 
@@ -19,24 +21,6 @@ cases![
 ];
 
 const COMPOSE: &str = include_str!("docker/compose.yaml");
-const RUN: &str = "run --pull never --detach --network app";
-
-/// Requests a page from a host's port, from outside the cluster, and waits until the answer is `wanted`: a
-/// container's server starts to listen after `docker run` has returned.
-fn until_answers(cluster: &Cluster, host: usize, port: u16, wanted: &str) -> Result<()> {
-    eventually(&format!("port {port} of h{host} answers"), || {
-        let answer = ask(cluster, host, port)?;
-        ensure!(answer.starts_with(wanted), "{answer:?}");
-        Ok(())
-    })
-}
-
-/// Requests a page from a host's port, from outside the cluster.
-fn ask(cluster: &Cluster, host: usize, port: u16) -> Result<String> {
-    let url = format!("http://198.18.0.{host}:{port}/cgi-bin/ask");
-    let wget = ["timeout", "20", "busybox", "wget", "-q", "-O", "-", &url];
-    Ok(cluster.sh(OUTSIDE, &wget)?.trim_end().to_owned())
-}
 
 /// Types the commands of `docs/runtimes.md`, with the test's image under the names of public ones.
 fn documentation_works(cluster: &Cluster) -> Result<()> {
@@ -87,7 +71,7 @@ fn application_spans_hosts() -> Result<()> {
     }
     endpoints(
         &cluster,
-        &["shop-api-1.app", "shop-db-1.app", "shop-web-1.app"],
+        &["shop_api_1.app", "shop_db_1.app", "shop_web_1.app"],
     )?;
     names_follow_docker(&cluster)?;
     labels_select_services(&cluster)?;
@@ -120,10 +104,10 @@ fn names_follow_docker(cluster: &Cluster) -> Result<()> {
             Ok(())
         })
     };
-    aliases("cache", &["store-1"])?;
-    aliases("cache-h2", &["cache", "store-2"])?;
+    aliases("cache", &["store_1"])?;
+    aliases("cache-h2", &["cache", "store_2"])?;
     docker(cluster, 2, "rename cache queue")?;
-    aliases("queue", &["store-2"])?;
+    aliases("queue", &["store_2"])?;
     for name in ["cache", "store-2", "queue"] {
         let ping = format!("exec shop_web_1 ping -c 1 -w 20 {name}");
         eventually(&format!("{name} is known"), || docker(cluster, 1, &ping))?;
@@ -132,17 +116,6 @@ fn names_follow_docker(cluster: &Cluster) -> Result<()> {
         let name = ["cache", "queue"][host - 1];
         docker(cluster, host, &format!("rm --force {name}")).map(drop)
     })
-}
-
-/// Applies the remedy that `weft status` prints for Docker's packet filter.
-fn permit_forwarding(cluster: &Cluster, host: usize) -> Result<()> {
-    let remedy = eventually("status names the remedy", || {
-        let status = cluster.json(host, "status")?;
-        let mut warnings = status["warnings"].as_array().into_iter().flatten();
-        let remedy = warnings.find_map(|line| line.as_str()?.split_once("allow them with: "));
-        Ok(remedy.context("no warning")?.1.to_owned())
-    })?;
-    cluster.sh(host, &["sh", "-euc", &remedy]).map(drop)
 }
 
 /// Checks the labels and options that weft reads.
@@ -155,9 +128,6 @@ fn labels_select_services(cluster: &Cluster) -> Result<()> {
             host,
             &format!("{RUN} --name site{host} {published} box"),
         )?;
-    }
-    for host in 1..=2 {
-        permit_forwarding(cluster, host)?;
     }
     eventually("every host answers", || {
         for host in 1..=2 {
@@ -306,7 +276,7 @@ fn call(cluster: &Cluster, method: &str, body: &Value) -> Result<Value> {
     Ok(answer)
 }
 
-/// Docker 28 creates the namespace before `Join`, and starts the container right after it.
+/// Docker 28 creates the namespace before `Join`, and starts the container right after `EndpointOperInfo`.
 fn join_connects_existing_namespace() -> Result<()> {
     let cluster = Cluster::up(1)?;
     cluster.weft(1, "network create app")?;
@@ -324,15 +294,20 @@ fn join_connects_existing_namespace() -> Result<()> {
     cluster.sh(1, &["ip", "netns", "add", "box"])?;
     let join = json!({"NetworkID": "n1", "EndpointID": "e1", "SandboxKey": "/run/netns/box"});
     let joined = call(&cluster, "Join", &join)?;
-    ensure!(joined == json!({}), "{joined}");
-    eventually("the interface is up", || {
-        let inside = cluster.sh(1, &["ip", "-n", "box", "address", "show", "weft0"])?;
-        ensure!(
-            inside.contains("inet 10.0.1.2/24") && inside.contains("state UP"),
-            "{inside}"
-        );
-        Ok(())
-    })?;
+    let offered = joined["InterfaceName"]["SrcName"]
+        .as_str()
+        .context("no interface")?;
+    let deliver = format!(
+        "ip -n box link set lo up; ip link set {offered} netns box; ip -n box link set {offered} name eth0
+         ip -n box address add 10.0.1.2/24 dev eth0; ip -n box link set eth0 up"
+    );
+    cluster.sh(1, &["sh", "-ec", &deliver])?;
+    call(&cluster, "EndpointOperInfo", &endpoint)?;
+    let inside = cluster.sh(1, &["ip", "-n", "box", "address", "show", "weft0"])?;
+    ensure!(
+        inside.contains(": eth0@") && inside.contains("inet 10.0.1.2/24"),
+        "{inside}"
+    );
     call(&cluster, "Leave", &endpoint)?;
     call(&cluster, "DeleteEndpoint", &endpoint)?;
     // Docker repeats calls whose answer it missed.

@@ -6,7 +6,9 @@ mod containerd;
 mod docker;
 mod docker_failures;
 pub(crate) mod docker_host;
+mod docker_interfaces;
 mod docker_plugin;
+mod docker_services;
 mod netavark;
 mod podman;
 mod run;
@@ -20,7 +22,9 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     containerd::CASES,
     docker::CASES,
     docker_failures::CASES,
+    docker_interfaces::CASES,
     docker_plugin::CASES,
+    docker_services::CASES,
     netavark::CASES,
     podman::CASES,
     run::CASES,

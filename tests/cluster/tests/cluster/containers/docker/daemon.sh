@@ -36,7 +36,7 @@ END
 }
 
 start() {
-    dockerd --rootless --group root --host unix:///run/docker.sock --bridge none --ip6tables=false \
+    dockerd --rootless --group root --host unix:///run/docker.sock --bridge none \
         --storage-driver vfs --data-root /run/docker/data --exec-root /run/docker/exec --pidfile /run/docker/pid \
         --containerd /run/docker/containerd/socket --add-runtime own=/run/docker/runtime --default-runtime own \
         "$@" >>docker/log 2>&1 &

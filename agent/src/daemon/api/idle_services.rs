@@ -1,0 +1,95 @@
+//! Removes services that containers' labels made, once they have no endpoints.
+//!
+//! Such a service remains for [`GRACE`], so that a restarted or replaced container finds its virtual IPs and settings.
+//! It never obstructs a request meanwhile.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+use weft_raft::command::Command;
+use weft_raft::model::{LABEL_PORTS, Network, Service, ServiceId, View};
+use weft_raft::state::REPLICAS;
+
+use super::daemon::Daemon;
+use crate::ages::Ages;
+use crate::api::types::{ApiError, Port};
+
+/// Time for which a service waits for its containers.
+const GRACE: Duration = Duration::from_secs(30);
+/// Interval of looking for idle services.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// Removes services after their grace period while this node leads the cluster, until `stop`.
+pub(crate) async fn keep(daemon: Daemon, stop: CancellationToken) {
+    let mut ages = Ages::default();
+    let expire = async {
+        loop {
+            sleep(INTERVAL).await;
+            let leads = daemon
+                .this()
+                .is_ok_and(|this| daemon.control.status().leader == Some(this));
+            let idle = daemon.control.with_view(|view| idle(view, |_| leads));
+            for id in ages.older_than(GRACE, idle, Instant::now()) {
+                if let Err(error) = daemon.propose(Command::ExpireService(id)).await {
+                    debug!(service = %id, %error, "cannot remove an idle service yet");
+                }
+            }
+        }
+    };
+    stop.run_until_cancelled(expire).await;
+}
+
+/// Removes idle services that have this name or one of these ports, except `spared`.
+pub(crate) async fn make_room(
+    daemon: &Daemon,
+    name: Option<&String>,
+    ports: &[Port],
+    spared: Option<ServiceId>,
+) -> Result<(), ApiError> {
+    let ports: BTreeSet<_> = ports
+        .iter()
+        .map(|port| (port.published, port.protocol))
+        .collect();
+    let obstructs = |service: &Service| {
+        let mut own = service.ports.iter();
+        name.is_some_and(|name| name.eq_ignore_ascii_case(&service.name))
+            || own.any(|port| ports.contains(&(port.published, port.protocol)))
+    };
+    remove(daemon, |service| {
+        Some(service.id) != spared && obstructs(service)
+    })
+    .await
+}
+
+/// Removes the idle services that need a network.
+pub(super) async fn clear_network(daemon: &Daemon, network: &Network) -> Result<(), ApiError> {
+    let needs = |service: &Service| service.networks.iter().any(|on| on.network == network.id);
+    remove(daemon, |service| network.ingress || needs(service)).await
+}
+
+async fn remove(daemon: &Daemon, is_wanted: impl Fn(&Service) -> bool) -> Result<(), ApiError> {
+    for id in daemon.control.with_view(|view| idle(view, is_wanted)) {
+        daemon.propose(Command::ExpireService(id)).await?;
+    }
+    Ok(())
+}
+
+/// Returns the wanted services that wait for containers. Every node knows the members of services with ports.
+fn idle(view: &View, is_wanted: impl Fn(&Service) -> bool) -> BTreeSet<ServiceId> {
+    let waits = |row: &Service| row.ends_with_endpoints && row.labels.contains_key(LABEL_PORTS);
+    let services = view
+        .services
+        .values()
+        .filter(|row| is_wanted(row) && waits(row));
+    let mut idle: BTreeSet<ServiceId> = services.map(|row| row.id).collect();
+    if idle.is_empty() || !view.is_at(REPLICAS) {
+        return BTreeSet::new();
+    }
+    for service in view.endpoints.values().filter_map(|row| row.service) {
+        idle.remove(&service);
+    }
+    idle
+}
