@@ -10,8 +10,8 @@ use std::net::IpAddr;
 use weft_lb::dns::{SrvTarget, Zone};
 use weft_netns::NamespaceIdentity;
 use weft_raft::model::{
-    Change, Endpoint, EndpointMode, Network, NetworkId, Node, NodeId, NodeStatus, Service,
-    ServiceId, View,
+    Change, Endpoint, EndpointKind, EndpointMode, Network, NetworkId, Node, NodeId, NodeStatus,
+    Service, ServiceId, View,
 };
 
 pub(crate) use self::current::{ContainerDns, ExpectedEndpoints, container_key};
@@ -65,6 +65,7 @@ fn places<'a>(
         place.netns.insert(netns(&row.attachment));
         // One network with external connectivity is enough for external DNS.
         place.forwards |= !network.settings.internal;
+        place.of_docker |= matches!(row.kind, EndpointKind::Docker { .. });
     }
     for (place, mut on) in zones {
         // If several networks have a name, the first network's meaning applies.

@@ -9,6 +9,7 @@
 //! - [`Budget`]: limits the forwarded queries of one container.
 //! - [`DnsPrecedence`]: answers before another server in the container, Docker's, which then gets all names
 //!   that no zone has.
+//! - [`probe`]: asks that server whether a private network of the container has a name of the zones.
 //!
 //! Names that exist in a zone, or did recently, are never forwarded to the host's resolvers. Unknown names are,
 //! even below a network's name: `dev` is also a top-level domain. Names that a container could have get a fast
@@ -23,6 +24,7 @@ mod forwarded;
 mod negative;
 mod packet;
 mod precedence;
+mod private;
 mod records;
 mod resolv_conf;
 #[cfg(test)]
@@ -34,7 +36,8 @@ pub use datagrams::Datagrams;
 pub use exchange::{Exchange, ExchangeStep, RetryPolicy};
 pub use forwarded::QueryKey;
 pub use packet::{DnsTransport, ForwardedQuery, QueryOutcome, ResponseKind, resolve};
-pub use precedence::{DnsPrecedence, MARK, remove_leftovers};
+pub use precedence::{DnsPrecedence, MARK, has_legacy_nat, remove_leftovers};
+pub use private::{barrier, probe, probed};
 pub use records::Records;
 pub use resolv_conf::{NameServer, OWN_ADDRESS, ResolvConf};
 pub use zones::{ContainerZones, SrvTarget, Zone};

@@ -19,7 +19,7 @@ const UDP_PLAIN: u16 = 512;
 /// Length of an OPT record without options (RFC 6891 section 6.1.2).
 pub(super) const OPT_LENGTH: usize = 11;
 /// Largest name in wire format, in bytes (RFC 1035 section 3.1); its text without the final dot is shorter.
-const NAME_MAX: usize = 255;
+pub(super) const NAME_MAX: usize = 255;
 
 /// Transport protocol of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,7 +157,7 @@ fn is_no_lookup(rtype: Rtype) -> bool {
 
 /// Writes a name to `text` in the form that zones use. Bytes that no zone label contains, dots within a label
 /// above all, become spaces, so such names match nothing.
-fn key<'a>(name: &ParsedName<&[u8]>, text: &'a mut [u8; NAME_MAX]) -> &'a str {
+pub(super) fn key<'a>(name: &ParsedName<&[u8]>, text: &'a mut [u8; NAME_MAX]) -> &'a str {
     let plain = |byte: u8| match byte {
         b'.' => b' ',
         byte if byte.is_ascii_graphic() => byte.to_ascii_lowercase(),

@@ -23,10 +23,14 @@
 //!   instead of returning to this server.
 //! - **Lifetime**: the kernel removes the table when the process ends, and the other server answers again.
 //!   Before Linux 5.12, [`remove_leftovers`] does so.
+//! - **Legacy iptables**: the chain precedes Docker's rules there, too. They have no notifications and cannot be
+//!   read through netlink, so a table `nat` together with Docker's socket stands for them.
 //! - **Upgrade**: while two processes serve the same sockets, each has a table.
 
+use std::fs;
 use std::sync::Arc;
 
+use weft_netns::listeners::{IPPROTO_TCP, listeners};
 use weft_netns::nft::condition::{is_family, is_tcp, is_udp};
 use weft_netns::nft::{
     Chain, Expr, Hook, MetaKey, NatFamily, NftError, NftSocket, OwnedTable, Register, Rule,
@@ -61,7 +65,23 @@ impl DnsPrecedence {
         Self { netns, table }
     }
 
-    /// Whether the container's packet filter redirects queries to another server.
+    /// Whether legacy iptables redirect queries to another server. `has_server` states that the container has
+    /// one, whose socket is missing while Docker is stopped.
+    pub fn is_needed_by_legacy(&self, has_server: bool) -> bool {
+        let listens = || {
+            let mut addresses = listeners(IPPROTO_TCP)
+                .into_iter()
+                .flatten()
+                .map(|one| one.address);
+            addresses.any(|address| address.ip() == OWN_ADDRESS && address.port() != PORT)
+        };
+        let found = self
+            .netns
+            .visit(|| has_legacy_nat() && (has_server || listens()));
+        found.unwrap_or_default()
+    }
+
+    /// Whether nftables redirect the container's queries to another server.
     ///
     /// # Errors
     /// If the packet filter cannot be read.
@@ -124,6 +144,12 @@ impl Drop for DnsPrecedence {
     fn drop(&mut self) {
         self.release();
     }
+}
+
+/// Whether the current thread's network namespace uses the table `nat` of legacy iptables.
+pub fn has_legacy_nat() -> bool {
+    let tables = fs::read_to_string("/proc/thread-self/net/ip_tables_names");
+    tables.is_ok_and(|tables| tables.lines().any(|name| name == "nat"))
 }
 
 /// Removes the tables of processes that have ended, which the kernel does itself since Linux 5.12. Keeps those of

@@ -134,6 +134,14 @@ impl ContainerZones {
             .or_else(network)
     }
 
+    /// Whether a name stands for endpoints or a service, without selecting a network or `tasks`.
+    pub(super) fn has_unqualified(&self, name: &str) -> bool {
+        match self.find(name) {
+            Some(known) => !known.is_network && !name.contains('.'),
+            None => self.find_plain(name, Zone::get_dotted).is_some(),
+        }
+    }
+
     fn find_plain(&self, name: &str, get: ZoneLookup) -> Option<NameRecords<'_>> {
         self.zones.iter().find_map(|zone| get(zone, name))
     }

@@ -8,9 +8,12 @@
 mod counts;
 mod other_server;
 mod precedence;
+mod private_links;
+mod private_names;
 mod recent;
 mod server;
 mod sites;
+mod sockets;
 mod spec;
 mod upstream;
 
@@ -23,12 +26,13 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, UdpSocket};
 use tracing::{debug, info, warn};
-use weft_lb::dns::{Zone, remove_leftovers};
+use weft_lb::dns::{Zone, has_legacy_nat, remove_leftovers};
 use weft_netns::{NamespaceIdentity, Netns};
 
 use self::recent::RecentNames;
-use self::server::{DnsContext, DnsServer, Serving, Sockets};
+use self::server::{DnsContext, DnsServer, Serving};
 use self::sites::{Site, Sites};
+use self::sockets::Sockets;
 pub(crate) use counts::DnsCounts;
 pub(crate) use spec::{DnsSpec, DnsUpdate, PlaceSpec};
 
@@ -178,7 +182,7 @@ impl Dns {
     }
 
     /// Closes the sockets of ended containers, which would keep their namespaces alive, and drops removed
-    /// names after their retention time.
+    /// names after their retention time. Notices redirections that cause no notification.
     pub(super) fn look(&self) {
         let mut inner = self.inner();
         let current = inner.spec.zones.clone();
@@ -191,6 +195,10 @@ impl Dns {
             place.is_none_or(|place| place.netns.iter().all(|netns| netns.is_gone()))
         });
         inner.unsettled.extend(ended.map(|(key, _)| key));
+        let is_legacy = has_legacy_nat();
+        for serving in inner.serving.values() {
+            serving.precedence.poll(is_legacy);
+        }
     }
 
     /// Returns the state for a successor. This process keeps answering queries for now.
@@ -232,7 +240,7 @@ impl Dns {
             };
             let site = inner.site(&place);
             let sockets = Sockets::adopt(udp, tcp)?;
-            let serving = DnsServer::start(&self.shared, (&key, netns), site, sockets);
+            let serving = DnsServer::start(&self.shared, (&key, &place, netns), site, sockets);
             inner.serving.insert(key, serving);
         }
         Ok(())
@@ -302,12 +310,12 @@ impl DnsServerState {
         let site = self.site(&place);
         if let Some(serving) = self.serving.get(key) {
             serving.server.set(site);
-            serving.precedence.retry();
+            serving.precedence.retry(place.of_docker);
             return Ok(());
         }
         let netns = find(&place)?;
         let sockets = Sockets::open(&netns)?;
-        let serving = DnsServer::start(shared, (key, netns), site, sockets);
+        let serving = DnsServer::start(shared, (key, &place, netns), site, sockets);
         self.serving.insert(key.to_owned(), serving);
         info!(container = key, "DNS started");
         Ok(())

@@ -28,6 +28,11 @@ impl OtherServer {
         Self { netns, sent }
     }
 
+    /// Returns the container's namespace.
+    pub(super) fn netns(&self) -> &Netns {
+        &self.netns
+    }
+
     /// Registers a query that is sent with this message id.
     pub(super) fn sending(&self, query: &ForwardedQuery, id: u16) -> SentQuery<'_> {
         let key = query.key_with(id);

@@ -18,6 +18,9 @@ use super::server::DnsServer;
 const PAUSE: Duration = Duration::from_millis(10);
 /// Minimum pause in relation to the duration of a check: limits the effect of a container with many rules.
 const PAUSE_FACTOR: u32 = 10;
+/// How long a container that Docker has attached counts as redirected without evidence. Legacy iptables report no
+/// changes, and the container's first query must already reach weft's server.
+const DOCKER_START: Duration = Duration::from_secs(30);
 
 /// Watches the packet filter of a container. Dropping it ends the precedence.
 #[derive(Debug)]
@@ -34,6 +37,19 @@ struct PrecedenceState {
     /// Key of the container.
     key: String,
     reports: PrecedenceReports,
+    /// Since when the container has an endpoint of Docker's, if it has one.
+    of_docker: Option<Instant>,
+    redirection: Redirection,
+}
+
+/// How a container's queries are led to another server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Redirection {
+    None,
+    /// Docker is about to do so.
+    Expected,
+    Legacy,
+    Nftables,
 }
 
 /// Collects the exceptions of all containers, so that a report does not visit each one.
@@ -59,7 +75,7 @@ impl PrecedenceWatch {
     /// Takes precedence over an existing server, and over later ones once they appear. Must be called inside a
     /// tokio runtime.
     pub(super) fn start(
-        key: &str,
+        (key, of_docker): (&str, bool),
         netns: &Arc<Netns>,
         server: &Arc<DnsServer>,
         reports: &PrecedenceReports,
@@ -69,6 +85,8 @@ impl PrecedenceWatch {
             server: Arc::downgrade(server),
             key: key.to_owned(),
             reports: reports.clone(),
+            of_docker: of_docker.then(Instant::now),
+            redirection: Redirection::None,
         }));
         let task = match Ipv4TableMonitor::open(netns) {
             Ok(monitor) => Some(crate::task::spawn(follow(monitor, state.clone())).abort_handle()),
@@ -81,11 +99,27 @@ impl PrecedenceWatch {
         Self { state, task }
     }
 
-    /// Tries again after an error.
-    pub(super) fn retry(&self) {
+    /// Tries again after an error, or if the container has got or lost its endpoints of Docker's.
+    pub(super) fn retry(&self, of_docker: bool) {
         let mut state = lock(&self.state);
         let has_failed = lock(&state.reports.0).errors.contains_key(&state.key);
-        if has_failed {
+        if state.of_docker.is_some() != of_docker {
+            state.of_docker = of_docker.then(Instant::now);
+        } else if !has_failed {
+            return;
+        }
+        state.update();
+    }
+
+    /// Checks for changes that cause no notification. `is_legacy` states that the host uses legacy iptables.
+    pub(super) fn poll(&self, is_legacy: bool) {
+        let mut state = lock(&self.state);
+        let may_differ = match state.redirection {
+            Redirection::None => is_legacy,
+            Redirection::Expected | Redirection::Legacy => true,
+            Redirection::Nftables => false,
+        };
+        if may_differ && state.without_nftables() != state.redirection {
             state.update();
         }
     }
@@ -114,19 +148,32 @@ impl Drop for PrecedenceWatch {
 }
 
 impl PrecedenceState {
+    /// Returns the redirection of a container whose nftables have none.
+    fn without_nftables(&self) -> Redirection {
+        let is_legacy = |one: &DnsPrecedence| one.is_needed_by_legacy(self.of_docker.is_some());
+        match self.of_docker {
+            _ if self.precedence.as_ref().is_some_and(is_legacy) => Redirection::Legacy,
+            Some(since) if since.elapsed() < DOCKER_START => Redirection::Expected,
+            _ => Redirection::None,
+        }
+    }
+
     /// Adapts to the current rules of the container.
     fn update(&mut self) {
-        let (Some(precedence), Some(server)) = (&mut self.precedence, self.server.upgrade()) else {
-            return;
-        };
-        let needed = match precedence.is_needed() {
-            Ok(needed) => needed,
-            Err(error) => {
-                // Without nf_tables, no redirection exists there.
+        self.redirection = match self.precedence.as_mut().map(DnsPrecedence::is_needed) {
+            None => return,
+            Some(Ok(true)) => Redirection::Nftables,
+            Some(Ok(false)) => self.without_nftables(),
+            Some(Err(error)) => {
+                // Without nf_tables, no precedence is possible there.
                 debug!(%error, "cannot read the packet filter of a container");
                 return;
             }
         };
+        let (Some(precedence), Some(server)) = (&mut self.precedence, self.server.upgrade()) else {
+            return;
+        };
+        let needed = self.redirection != Redirection::None;
         // The server must know where to forward queries before it gets the first one.
         let changed = server.set_other_server(needed);
         if changed {

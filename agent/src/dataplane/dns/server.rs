@@ -3,15 +3,11 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::net::{
-    SocketAddr, SocketAddrV4, TcpListener as StdTcpListener, UdpSocket as StdUdpSocket,
-};
-use std::os::fd::OwnedFd;
+use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -20,19 +16,21 @@ use tokio::task::{AbortHandle, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 use weft_lb::dns::{
-    Budget, ContainerZones, Datagrams, DnsTransport, ForwardedQuery, OWN_ADDRESS, PORT, QUERY_MAX,
-    QueryOutcome, resolve,
+    Budget, ContainerZones, Datagrams, DnsTransport, ForwardedQuery, QUERY_MAX, QueryOutcome,
+    resolve,
 };
 use weft_netns::Netns;
 
+use super::PlaceSpec;
 use super::counts::{DnsCounters, add};
 use super::other_server::OtherServer;
 use super::precedence::{PrecedenceReports, PrecedenceWatch};
+use super::private_links::HostChanges;
+use super::private_names::{ContestedName, PrivateNames};
 use super::sites::Site;
+use super::sockets::Sockets;
 use super::upstream::{Upstreams, write};
 
-/// Connections waiting to be accepted.
-const BACKLOG: i32 = 64;
 /// Maximum number of connections per container.
 const CONNECTIONS_MAX: usize = 64;
 /// Idle timeout of a connection (RFC 7766 section 6.2.3: "of the order of a few seconds").
@@ -57,6 +55,7 @@ pub(super) struct DnsContext {
     pub(super) counter: DnsCounters,
     pub(super) upstreams: Upstreams,
     pub(super) precedence: PrecedenceReports,
+    host: Arc<HostChanges>,
     pending: Arc<Semaphore>,
     started: Instant,
 }
@@ -67,6 +66,7 @@ impl DnsContext {
             counter: DnsCounters::default(),
             upstreams: Upstreams::new(),
             precedence: PrecedenceReports::default(),
+            host: Arc::new(HostChanges::open()),
             pending: Arc::new(Semaphore::new(PENDING_ALL_MAX)),
             started: Instant::now(),
         }
@@ -82,20 +82,16 @@ impl DnsContext {
 #[derive(Debug)]
 pub(super) struct DnsServer {
     shared: Arc<DnsContext>,
-    other: OtherServer,
+    other: Arc<OtherServer>,
+    private: PrivateNames,
+    /// Limits the datagrams that wait for the names of private networks.
+    undecided: Arc<Semaphore>,
     site: RwLock<Arc<Site>>,
     has_other_server: AtomicBool,
     turn: AtomicU64,
     budget: Mutex<Budget>,
     pending: Arc<Semaphore>,
     connections: Arc<Semaphore>,
-}
-
-/// UDP and TCP socket of a container.
-#[derive(Debug)]
-pub(super) struct Sockets {
-    pub(super) udp: Arc<UdpSocket>,
-    pub(super) tcp: Arc<TcpListener>,
 }
 
 /// Handle to a running server. Dropping it stops the server.
@@ -115,88 +111,21 @@ impl Drop for Serving {
     }
 }
 
-impl Sockets {
-    /// Opens the sockets in a container. Must be called inside a tokio runtime.
-    ///
-    /// # Errors
-    /// With a one-line reason.
-    pub(super) fn open(netns: &Netns) -> Result<Self, String> {
-        let at = SocketAddr::from((OWN_ADDRESS, PORT));
-        let opened = netns.visit(|| Ok::<_, String>((udp(at)?, tcp(at)?)));
-        let (udp, tcp) = opened.map_err(|error| error.to_string())??;
-        let into_tokio = || -> io::Result<Self> {
-            Ok(Self {
-                udp: Arc::new(UdpSocket::from_std(udp)?),
-                tcp: Arc::new(TcpListener::from_std(tcp)?),
-            })
-        };
-        into_tokio().map_err(|error| error.to_string())
-    }
-
-    /// Adopts the sockets of a predecessor. Must be called inside a tokio runtime.
-    pub(super) fn adopt(udp: OwnedFd, tcp: OwnedFd) -> io::Result<Self> {
-        let (udp, tcp) = (StdUdpSocket::from(udp), StdTcpListener::from(tcp));
-        // The predecessor has set this already: the flag belongs to the shared open file description.
-        udp.set_nonblocking(true)?;
-        tcp.set_nonblocking(true)?;
-        Ok(Self {
-            udp: Arc::new(UdpSocket::from_std(udp)?),
-            tcp: Arc::new(TcpListener::from_std(tcp)?),
-        })
-    }
-}
-
-fn udp(at: SocketAddr) -> Result<StdUdpSocket, String> {
-    let open = || -> io::Result<StdUdpSocket> {
-        let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
-        bind(&socket, at)?;
-        Ok(socket.into())
-    };
-    open().map_err(|error| refused("UDP", &error))
-}
-
-fn tcp(at: SocketAddr) -> Result<StdTcpListener, String> {
-    let open = || -> io::Result<StdTcpListener> {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
-        bind(&socket, at)?;
-        socket.listen(BACKLOG)?;
-        Ok(socket.into())
-    };
-    open().map_err(|error| refused("TCP", &error))
-}
-
-fn bind(socket: &Socket, at: SocketAddr) -> io::Result<()> {
-    // The loopback device may not be up yet.
-    socket.set_freebind_v4(true)?;
-    // Allow binding despite connections in TIME_WAIT, and beside a program that listens on another address
-    // with the same option.
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&at.into())
-}
-
-fn refused(protocol: &str, error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::AddrInUse => format!(
-            "{protocol} port {PORT} of {OWN_ADDRESS} is taken by a program in the container; let it \
-             listen on the container's own address"
-        ),
-        _ => format!("cannot open {protocol} port {PORT} of {OWN_ADDRESS}: {error}"),
-    }
-}
-
 impl DnsServer {
     /// Starts the server of a container. Must be called inside a tokio runtime. Blocks for some milliseconds.
     pub(super) fn start(
         shared: &Arc<DnsContext>,
-        (key, netns): (&str, Netns),
+        (key, place, netns): (&str, &PlaceSpec, Netns),
         site: Arc<Site>,
         sockets: Sockets,
     ) -> Serving {
         let netns = Arc::new(netns);
+        let other = Arc::new(OtherServer::new(netns.clone()));
         let server = Arc::new(Self {
             shared: shared.clone(),
-            other: OtherServer::new(netns.clone()),
+            private: PrivateNames::new(other.clone(), shared.host.clone()),
+            undecided: Arc::new(Semaphore::new(PENDING_MAX)),
+            other,
             site: RwLock::new(site),
             has_other_server: AtomicBool::new(false),
             turn: AtomicU64::new(0),
@@ -208,7 +137,12 @@ impl DnsServer {
         let streams = crate::task::spawn(server.clone().streams(sockets.tcp.clone()));
         let tasks = [datagrams.abort_handle(), streams.abort_handle()];
         Serving {
-            precedence: PrecedenceWatch::start(key, &netns, &server, &shared.precedence),
+            precedence: PrecedenceWatch::start(
+                (key, place.of_docker),
+                &netns,
+                &server,
+                &shared.precedence,
+            ),
             server,
             sockets,
             tasks,
@@ -268,15 +202,19 @@ impl DnsServer {
     /// Handles the datagrams received so far. Returns `WouldBlock` when the socket is drained.
     fn answer(self: &Arc<Self>, socket: &Arc<UdpSocket>) -> io::Result<()> {
         let site = self.site();
-        let answer = |packet: &[u8], from, room| match self.resolve(
-            &site,
-            packet,
-            DnsTransport::Udp,
-            room,
-        ) {
-            QueryOutcome::Ignore => None,
-            QueryOutcome::Answer(answer, _) => Some(answer),
-            QueryOutcome::Forward(query) => self.forward_datagram(query, socket, from),
+        let subnets = self.private.subnets(&site);
+        let answer = |packet: &[u8], from, room| {
+            let client = (socket, from);
+            match self.private.contested(&site, &subnets, packet) {
+                None => self.answer_one(&site, packet, client, room),
+                Some(name) if name.is_decided() => {
+                    self.answer_one(&name.zones(&site), packet, client, room)
+                }
+                Some(name) => {
+                    self.answer_later(name, packet, client);
+                    None
+                }
+            }
         };
         let more = DATAGRAMS.with_borrow_mut(|datagrams| datagrams.turn(socket, answer))?;
         match more {
@@ -284,6 +222,42 @@ impl DnsServer {
             // Clears tokio's readiness: the next datagram sets it again.
             false => Err(io::ErrorKind::WouldBlock.into()),
         }
+    }
+
+    /// Returns the response to a datagram, unless it is sent later or never.
+    fn answer_one(
+        self: &Arc<Self>,
+        site: &ContainerZones,
+        packet: &[u8],
+        (socket, from): (&Arc<UdpSocket>, SocketAddrV4),
+        room: Vec<u8>,
+    ) -> Option<Vec<u8>> {
+        match self.resolve(site, packet, DnsTransport::Udp, room) {
+            QueryOutcome::Ignore => None,
+            QueryOutcome::Answer(answer, _) => Some(answer),
+            QueryOutcome::Forward(query) => self.forward_datagram(query, socket, from),
+        }
+    }
+
+    /// Answers a datagram once it is known whether a private network has its name.
+    fn answer_later(
+        self: &Arc<Self>,
+        mut name: ContestedName,
+        packet: &[u8],
+        (socket, from): (&Arc<UdpSocket>, SocketAddrV4),
+    ) {
+        let Ok(permit) = self.undecided.clone().try_acquire_owned() else {
+            return add(&self.shared.counter.limited);
+        };
+        let (server, socket, packet) = (self.clone(), socket.clone(), packet.to_vec());
+        crate::task::spawn(async move {
+            name.decided().await;
+            let site = name.zones(&server.site());
+            if let Some(answer) = server.answer_one(&site, &packet, (&socket, from), Vec::new()) {
+                drop(socket.send_to(&answer, from).await);
+            }
+            drop(permit);
+        });
     }
 
     /// Forwards a query. Returns a response at once if the query is rejected.
@@ -345,7 +319,13 @@ impl DnsServer {
                 Ok(packet)
             };
             let packet = timeout(IDLE, read).await??;
-            let verdict = self.resolve(&self.site(), &packet, DnsTransport::Tcp, Vec::new());
+            let mut site = self.site();
+            let subnets = self.private.subnets(&site);
+            if let Some(mut name) = self.private.contested(&site, &subnets, &packet) {
+                name.decided().await;
+                site = name.zones(&site);
+            }
+            let verdict = self.resolve(&site, &packet, DnsTransport::Tcp, Vec::new());
             let answer = match verdict {
                 QueryOutcome::Ignore => return Ok(()),
                 QueryOutcome::Answer(answer, _) => answer,

@@ -33,6 +33,9 @@ pub(crate) struct PlaceSpec {
     pub(crate) zones: Vec<String>,
     /// Whether external names are forwarded.
     pub(crate) forwards: bool,
+    /// Whether Docker has attached it, and therefore starts a DNS server in it.
+    #[serde(default)]
+    pub(crate) of_docker: bool,
 }
 
 /// Difference between two configurations.
@@ -176,6 +179,7 @@ mod tests {
             netns: BTreeSet::new(),
             zones,
             forwards: true,
+            of_docker: false,
         };
         let ids = || zones.iter().map(|(id, _)| (*id).to_owned()).collect();
         DnsSpec {

@@ -1,4 +1,4 @@
-//! Aliases with dots, and substitute spellings.
+//! Aliases with dots, substitute spellings, and names of private networks.
 
 use super::*;
 
@@ -85,4 +85,32 @@ fn substitute_spelling_comes_last() {
     let later = Arc::make_mut(&mut site.zones[1]);
     later.names.insert("a-b".to_owned(), vec![ip("10.0.2.7")]);
     assert_eq!(found(&site, "a-b", Rtype::A), ["10.0.2.7"]);
+}
+
+#[test]
+fn private_network_contests_unqualified_names() {
+    let site = with(&["shop.example", "two.db"], &[("old", "list")]);
+    let contested = |name, rtype| site.contested(&query(name, rtype, None));
+    for name in ["two", "old", "shop.example"] {
+        assert_eq!(contested(name, Rtype::AAAA).as_deref(), Some(name));
+    }
+    for name in ["two.db", "tasks.list", "web", "nobody", "example.org"] {
+        assert_eq!(contested(name, Rtype::A), None, "{name}");
+    }
+    assert_eq!(contested("two", Rtype::MX), None);
+    let private = site.with_private("one".to_owned(), vec![ip("172.18.0.2")]);
+    assert_eq!(found(&private, "ONE", Rtype::A), ["172.18.0.2"]);
+    assert!(found(&private, "one", Rtype::AAAA).is_empty());
+}
+
+#[test]
+fn probe_ends_with_signature() {
+    let packet = probe("one", weft_netns::Family::V6, 7).unwrap();
+    let message = Message::from_octets(packet.clone()).unwrap();
+    let last = message.additional().unwrap().last().unwrap().unwrap();
+    assert_eq!((last.rtype(), message.header().rd()), (Rtype::TSIG, false));
+    let QueryOutcome::Answer(answer, _) = resolve(&site(), &packet, DnsTransport::Udp, 0) else {
+        panic!("no answer");
+    };
+    assert_eq!(probed(&answer), Some((7, vec![ip("fd00::2")])));
 }

@@ -12,6 +12,8 @@ use crate::containers::docker_host::start;
 cases![
     docker_names_are_preserved,
     docker_container_resolves_all_names,
+    private_name_precedes_cluster_name,
+    legacy_redirection_is_preceded,
 ];
 
 const RESOLVER: &str = include_str!("docker/resolver.py");
@@ -34,9 +36,14 @@ pub(super) fn redirect(cluster: &Cluster, enter: &[&str]) -> Result<()> {
 
 /// Sends a query from the container, without its resolv.conf.
 fn ask(cluster: &Cluster, query: &str) -> Result<Reply> {
+    ask_in(cluster, &INSIDE, query)
+}
+
+/// Sends a query from the namespace that `enter` leads to.
+fn ask_in(cluster: &Cluster, enter: &[&str], query: &str) -> Result<Reply> {
     let dig = "dig @127.0.0.11 +noall +comments +answer +tries=1 +time=5";
     let argv: Vec<&str> = dig.split(' ').chain(query.split(' ')).collect();
-    Reply::read(&inside(cluster, &argv)?).with_context(|| query.to_owned())
+    Reply::read(&cluster.sh(1, &[enter, &argv].concat())?).with_context(|| query.to_owned())
 }
 
 fn docker_names_are_preserved() -> Result<()> {
@@ -156,5 +163,82 @@ fn docker_container_resolves_all_names() -> Result<()> {
         }
     }
     drop(external);
+    Ok(())
+}
+
+fn private_name_precedes_cluster_name() -> Result<()> {
+    let cluster = Cluster::up(1)?;
+    let sh = |line: &str| cluster.sh(1, &["sh", "-c", line]);
+    let external = upstream(&cluster, "127.0.0.2", "first")?;
+    host_asks(&cluster, "nameserver 127.0.0.2\\n")?;
+    start(&cluster, &[1])?;
+    cluster.weft(1, "network create shared")?;
+    let foreign = cluster.container(1, "shared", "db")?;
+    let cache = cluster.container(1, "shared", "cache")?;
+    sh("docker network create own")?;
+    eventually("Docker has the network", || {
+        sh("docker network inspect shared")
+    })?;
+    sh("docker run --detach --network shared --name web box /bin/sleep 1000")?;
+    let pid = sh("docker inspect -f '{{.State.Pid}}' web")?;
+    let enter = ["nsenter", "--net", "--target", pid.trim()];
+    let resolves = |query: &str, address: &str| {
+        eventually(query, || {
+            says(&ask_in(&cluster, &enter, query)?, "NOERROR", &[address])
+        })
+    };
+    // Counts the queries to Docker's server, and those that it forwards.
+    let count = |enter: &[&str], condition: &str| {
+        let chain = "chain out { type filter hook output priority raw";
+        let rules = format!("table ip count {{ {chain}; {condition} counter; }}; }}");
+        cluster.sh(1, &[enter, &["nft", &rules]].concat())
+    };
+    let is_zero = |enter: &[&str]| {
+        let table = cluster.sh(1, &[enter, &["nft", "list table ip count"]].concat())?;
+        anyhow::Ok(table.contains("counter packets 0 "))
+    };
+    count(&enter, "meta mark 0x780")?;
+    count(&[], "ip daddr 127.0.0.2 udp dport 53")?;
+    resolves("db", &foreign)?;
+    ensure!(
+        is_zero(&enter)?,
+        "Docker is asked without a private network"
+    );
+
+    sh("docker network connect own web")?;
+    sh("docker run --detach --network own --network-alias db --name mine box /bin/sleep 1000")?;
+    let own = sh("docker inspect -f '{{.NetworkSettings.Networks.own.IPAddress}}' mine")?;
+    resolves("db", own.trim())?;
+    resolves("+tcp DB", own.trim())?;
+    resolves("db.shared", &foreign)?;
+    resolves("cache", &cache)?;
+    sh("docker rm --force mine")?;
+    resolves("db", &foreign)?;
+    ensure!(!is_zero(&enter)?, "Docker is not asked");
+    ensure!(is_zero(&[])?, "a name of the cluster has left the host");
+    resolves("www.example", "203.0.113.1")?;
+    ensure!(!is_zero(&[])?, "external queries are not counted");
+    drop(external);
+    Ok(())
+}
+
+fn legacy_redirection_is_preceded() -> Result<()> {
+    let cluster = Cluster::up(1)?;
+    cluster.weft(1, "network create web")?;
+    let one = cluster.container(1, "web", "one")?;
+    cluster.sh(1, &["ip", "netns", "add", "box"])?;
+    cluster.sh(1, &["ip", "-n", "box", "link", "set", "lo", "up"])?;
+    cluster.weft(1, "attach web --netns /run/netns/box --name box")?;
+    let resolver = [&INSIDE[..], &[PYTHON, "-c", RESOLVER]].concat();
+    let resolver = cluster.spawn(1, &resolver)?;
+    // Docker uses the same kind of iptables on the host and in containers.
+    cluster.sh(1, &["iptables-legacy", "-t", "nat", "-N", "DOCKER"])?;
+    let rule = "iptables-legacy -t nat -A OUTPUT -d 127.0.0.11 -p udp --dport 53 -j DNAT --to 127.0.0.11:41053";
+    inside(&cluster, &Vec::from_iter(rule.split(' ')))?;
+    eventually("both servers answer", || {
+        says(&ask(&cluster, "db")?, "NOERROR", &["172.18.0.2"])?;
+        says(&ask(&cluster, "one")?, "NOERROR", &[&one])
+    })?;
+    drop(resolver);
     Ok(())
 }
