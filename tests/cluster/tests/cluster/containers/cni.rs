@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_cluster_tests::backend::Server;
-use weft_cluster_tests::cluster::Cluster;
-use weft_cluster_tests::eventually;
+use weft_cluster_tests::cluster::{Cluster, options};
+use weft_cluster_tests::{PATIENCE, eventually};
 
 use super::run::{endpoints, with_web};
 
@@ -14,6 +14,7 @@ cases![
     every_version_attaches_and_detaches,
     containers_are_replaced_and_collected,
     host_ports_lead_to_container,
+    names_are_converted_until_upgrade,
     absent_agent_is_reported_quickly,
 ];
 
@@ -257,4 +258,45 @@ fn absent_agent_is_reported_quickly() -> Result<()> {
         ensure!(started.elapsed() < QUICK, "{:?}", started.elapsed());
         Ok(())
     })
+}
+
+fn names_are_converted_until_upgrade() -> Result<()> {
+    const CONFIG: &str = "/etc/weft/weft.toml";
+    let mut options = options(1)?.without_cluster();
+    options.agent_args = vec!["--config".to_owned(), CONFIG.to_owned()];
+    options.agents = false;
+    let cluster = Cluster::with(&options)?;
+    let start = |config: &str| {
+        cluster.sh(1, &["sh", "-c", &format!("echo '{config}' >{CONFIG}")])?;
+        cluster.host(1)?.start_agent()?;
+        anyhow::Ok(cluster.host(1)?.wait_ready(PATIENCE)?)
+    };
+    let attach = |id, args, name: &str| {
+        let mut plugin = Plugin::new(&cluster, id, "1.0.0")?;
+        plugin.args = args;
+        plugin.config["runtimeConfig"] = json!({"aliases": {"web": ["DB.example"]}});
+        plugin.done("ADD")?;
+        let endpoint = cluster.json(1, &format!("endpoint inspect {name}"))?;
+        anyhow::Ok(json!([endpoint["name"], endpoint["aliases"]]))
+    };
+    start("protocol = 11")?;
+    cluster.weft(1, "init")?;
+    cluster.weft(1, "network create web")?;
+    cluster.refused(1, "network create My_Net", 1, &["upgrade h1"])?;
+    let found = attach("k1", "K8S_POD_NAME=Shop_db", "shop-db")?;
+    ensure!(found == json!(["shop-db", ["db-example"]]), "{found}");
+
+    cluster.host(1)?.kill_agent()?;
+    start("")?;
+    eventually("the protocol is raised", || {
+        cluster.weft(1, "network create My_Net")
+    })?;
+    let found = attach("k2", "K8S_POD_NAME=Shop_db", "shop_db")?;
+    ensure!(found == json!(["Shop_db", ["DB.example"]]), "{found}");
+    let found = attach("k3", "K8S_POD_NAME=my.app", "my-app")?;
+    ensure!(
+        found == json!(["my-app", ["my.app", "DB.example"]]),
+        "{found}"
+    );
+    Ok(())
 }
