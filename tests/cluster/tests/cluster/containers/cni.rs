@@ -193,6 +193,7 @@ fn containers_are_replaced_and_collected() -> Result<()> {
 }
 
 fn host_ports_lead_to_container() -> Result<()> {
+    weft_test_netns::tools::check("/usr/lib/cni/portmap iptables")?;
     let cluster = with_web(2)?;
     // As the documentation describes it; the directory may be the machine's.
     cluster.sh(
