@@ -22,6 +22,7 @@ use weft_raft::model::{
 use weft_raft::state::limits;
 use weft_raft::watch::WatchItem;
 
+use self::permit::Progress;
 use super::host_ports::{self, HostPorts};
 use super::kernel_state::KernelState;
 use crate::api::lookup;
@@ -34,6 +35,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const FIREWALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between checks, so that a burst of changes costs only a few.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Maximum wait for a repair of the firewall, which may include a reload of firewalld.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for publishing the notices.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -44,11 +47,11 @@ pub(crate) async fn keep(
     manage_firewall: bool,
     stop: CancellationToken,
 ) {
-    let (changed, changes) = watch::channel(());
+    let (progress, repairs) = watch::channel(Progress::default());
     // It observes `stop` itself, so that it completes a change of the firewall.
-    let permitting = permit::keep(&control, kernel.clone(), manage_firewall, changed, &stop);
+    let permitting = permit::keep(&control, kernel.clone(), manage_firewall, progress, &stop);
     tokio::select! {
-        () = run_task(control.clone(), kernel, changes) => {}
+        () = run_task(control.clone(), kernel, repairs) => {}
         () = host_ports::keep_reporting(control.clone()) => {}
         () = permitting => {}
     }
@@ -57,12 +60,14 @@ pub(crate) async fn keep(
 async fn run_task(
     control: ControlPlane,
     mut kernel: watch::Receiver<Arc<KernelState>>,
-    mut firewall: watch::Receiver<()>,
+    repairs: watch::Receiver<Progress>,
 ) {
     let mut subscription = control.subscribe();
     let mut checks = PortObstacleTask {
         control,
         left: BTreeSet::new(),
+        repairs,
+        firewall_changes: 0,
         firewall: Vec::new(),
         next_firewall_check: Instant::now(),
     };
@@ -93,8 +98,7 @@ async fn run_task(
         let now = Instant::now();
         if now >= ask {
             ask = now + FIREWALL_CHECK_INTERVAL;
-            if firewall.has_changed().unwrap_or_default() {
-                firewall.mark_unchanged();
+            if checks.repairs.borrow().changes != checks.firewall_changes {
                 checks.next_firewall_check = now;
                 look = now;
             }
@@ -111,6 +115,9 @@ struct PortObstacleTask {
     control: ControlPlane,
     /// Ports that yield to programs of this host.
     left: BTreeSet<(Protocol, u16)>,
+    repairs: watch::Receiver<Progress>,
+    /// [`Progress::changes`] at the last check of the firewall.
+    firewall_changes: u64,
     /// Last result, because a check of the firewall takes longer than one of the ports.
     firewall: Vec<String>,
     next_firewall_check: Instant,
@@ -174,6 +181,10 @@ impl PortObstacleTask {
     }
 
     async fn read_firewall(&mut self, id: NodeId) {
+        // Do not warn about rules that the agent is about to override.
+        let settled = self.repairs.wait_for(|progress| progress.settled);
+        let _ = tokio::time::timeout(REPAIR_TIMEOUT, settled).await;
+        self.firewall_changes = self.repairs.borrow().changes;
         if let Some(lines) = firewall_now(&self.control, id).await {
             self.firewall = lines;
         }

@@ -14,6 +14,8 @@ use crate::router::DEVICE_PREFIX;
 
 /// firewalld's table in nftables.
 pub(super) const TABLE: &str = "firewalld";
+/// Table that drops everything during a reload.
+pub(super) const RELOADING: &str = "firewalld_policy_drop";
 /// A chain of firewalld's backend for iptables.
 pub(super) const IPTABLES_CHAIN: &str = "FORWARD_direct";
 

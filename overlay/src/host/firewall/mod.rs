@@ -155,7 +155,7 @@ pub fn obstacles(passing: &RequiredTraffic<'_>) -> Result<Vec<Obstacle>, Firewal
     for family in TableFamily::ALL {
         let chains = netlink.chains_of(family)?;
         let mut tables: BTreeMap<String, Vec<Chain>> = BTreeMap::new();
-        for chain in chains.into_iter().filter(|chain| !is_ours(family, chain)) {
+        for chain in chains.into_iter().filter(|chain| is_judged(family, chain)) {
             tables.entry(chain.table.clone()).or_default().push(chain);
         }
         for (table, chains) in tables {
@@ -176,8 +176,9 @@ pub fn obstacles(passing: &RequiredTraffic<'_>) -> Result<Vec<Obstacle>, Firewal
     Ok(found)
 }
 
-fn is_ours(family: TableFamily, chain: &Chain) -> bool {
-    family == TableFamily::Inet && is_own_link(&chain.table)
+fn is_judged(family: TableFamily, chain: &Chain) -> bool {
+    family != TableFamily::Inet
+        || !(is_own_link(&chain.table) || chain.table == firewalld::RELOADING)
 }
 
 type Verdicts = BTreeMap<Traffic, ChainEffect>;

@@ -28,19 +28,24 @@ const WAITS_MAX: usize = 8;
 /// Failures in a row that cause a warning. Single ones are races with other programs.
 const FAILURES_WARNED: u32 = 3;
 
-/// Reconciles the firewall until `stop`. Notifies `changed` after repairing what has changed.
+/// Tells when the firewall's rules are worth inspecting.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Progress {
+    /// Whether the firewall was reconciled for a cluster member, and no repair is in progress.
+    pub(super) settled: bool,
+    /// Number of detected changes.
+    pub(super) changes: u64,
+}
+
+/// Reconciles the firewall until `stop`.
 pub(super) async fn keep(
     control: &ControlPlane,
     kernel: watch::Receiver<Arc<KernelState>>,
     enabled: bool,
-    changed: watch::Sender<()>,
+    progress: watch::Sender<Progress>,
     stop: &CancellationToken,
 ) {
-    let access = || match (enabled, control.membership()) {
-        (false, _) => Access::Removed,
-        (true, Some(_)) => Access::Permitted,
-        (true, None) => Access::WhileUsed,
-    };
+    let is_member = || control.membership().is_some();
     let mut triggers = Triggers {
         kernel,
         rules: Netns::current()
@@ -52,11 +57,23 @@ pub(super) async fn keep(
     let mut firewall = HostFirewall::new(MESH_IF);
     let mut failures = 0;
     loop {
-        let Some(has_changed) = stop.run_until_cancelled(settle(&mut firewall)).await else {
-            return;
-        };
-        let wanted = access();
+        let has_changed = firewall.has_changed();
+        let member = is_member();
         if has_changed || Instant::now() >= triggers.due {
+            progress.send_modify(|progress| progress.settled = false);
+            if has_changed
+                && stop
+                    .run_until_cancelled(settle(&mut firewall))
+                    .await
+                    .is_none()
+            {
+                return;
+            }
+            let wanted = match (enabled, member) {
+                (false, _) => Access::Removed,
+                (true, true) => Access::Permitted,
+                (true, false) => Access::WhileUsed,
+            };
             let pass = move || (firewall.reconcile(wanted), firewall);
             // Fails only after a panic in the task.
             let Ok((result, back)) = tokio::task::spawn_blocking(pass).await else {
@@ -64,12 +81,11 @@ pub(super) async fn keep(
             };
             firewall = back;
             failures = if result.is_ok() { 0 } else { failures + 1 };
-            triggers.due = Instant::now()
-                + if failures == 0 {
-                    RESYNC
-                } else {
-                    RESYNC.min(POLL * failures)
-                };
+            triggers.due = Instant::now() + pause(failures);
+            progress.send_modify(|progress| {
+                progress.settled = member;
+                progress.changes += u64::from(has_changed);
+            });
             match result {
                 Ok(0) => {}
                 Ok(ops) => info!(ops, "updated weft's part of this host's firewall"),
@@ -79,28 +95,30 @@ pub(super) async fn keep(
                 Err(error) => debug!(%error, "cannot update this host's firewall"),
             }
         }
-        if has_changed {
-            changed.send_replace(());
-        }
-        let next = triggers.next(|| access() != wanted);
+        let next = triggers.next(|| is_member() != member);
         if stop.run_until_cancelled(next).await.is_none() {
             return;
         }
     }
 }
 
-/// Returns whether the firewall has changed, after the end of a series of changes.
-async fn settle(firewall: &mut HostFirewall) -> bool {
-    if !firewall.has_changed() {
-        return false;
+/// Returns the time until the next reconciliation of an unchanged firewall.
+fn pause(failures: u32) -> Duration {
+    if failures == 0 {
+        RESYNC
+    } else {
+        RESYNC.min(POLL * failures)
     }
+}
+
+/// Waits for the end of a series of changes.
+async fn settle(firewall: &mut HostFirewall) {
     for _ in 0..WAITS_MAX {
         sleep(QUIET).await;
         if !firewall.has_changed() {
             break;
         }
     }
-    true
 }
 
 /// Events that bring the next check forward. Without a monitor, polling finds the same changes.

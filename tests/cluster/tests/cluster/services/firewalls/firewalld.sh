@@ -3,6 +3,7 @@
 set -e
 rm /etc/firewalld
 mkdir /etc/firewalld /run/dbus
+touch /etc/firewalld/firewalld.conf
 cat >/run/dbus/bus.conf <<'END'
 <busconfig>
   <type>system</type>
