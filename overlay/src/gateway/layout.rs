@@ -66,7 +66,9 @@ pub const EGRESS_METRIC: u32 = 0x7767;
 /// `RT_TABLE_LOCAL`.
 pub const LOCAL_TABLE: u32 = 255;
 
-/// Priority of the host's first gateway rule, for packets with a node's mark. The kernel evaluates
+/// Priority of the rules for a firewall's reverse path filter of IPv6.
+pub const RULES_REVERSE: u32 = RULES_GATE - 1;
+/// Priority of the first rule of the tree, for packets with a node's mark. The kernel evaluates
 /// rules sequentially, at 8 to 9 ns each here. They therefore form a tree of three levels over the hex
 /// digits of the node number, in which a packet meets at most 48 rules and usually fewer than 20. A
 /// packet without a node's mark meets two rules, the second of which ([`RULES_SKIP`]) skips the tree.

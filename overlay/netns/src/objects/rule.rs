@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
+use ipnet::IpNet;
 use netlink_packet_route::IpProtocol;
 use netlink_packet_route::rule::{
     RuleAction as KernelAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange,
@@ -38,6 +39,15 @@ pub enum RuleSelector {
         value: u32,
         /// Bit mask.
         mask: u32,
+    },
+    /// As [`Mark`](Self::Mark), for the host's own packets and for netfilter's lookups of IPv6 reverse paths.
+    LocalMark {
+        /// Value of the masked bits.
+        value: u32,
+        /// Bit mask.
+        mask: u32,
+        /// Destinations; `None` for all.
+        to: Option<IpNet>,
     },
     /// Packets from this source address.
     From(IpAddr),
@@ -108,6 +118,9 @@ impl RoutingRule {
                 RuleAttribute::Goto(number) => target = *number,
                 RuleAttribute::FwMark(bits) => seen.mark = *bits,
                 RuleAttribute::FwMask(bits) => seen.mask = *bits,
+                RuleAttribute::Destination(address) => {
+                    seen.destination = IpNet::new(*address, header.dst_len).ok();
+                }
                 RuleAttribute::Source(address) => seen.from = Some((*address, header.src_len)),
                 RuleAttribute::Iifname(name) if name == LOOPBACK => seen.local = true,
                 RuleAttribute::IpProtocol(IpProtocol::Udp) => seen.udp = true,
@@ -179,6 +192,12 @@ impl RoutingRule {
             RuleSelector::Mark { value, mask } => {
                 attributes.extend([RuleAttribute::FwMark(value), RuleAttribute::FwMask(mask)]);
             }
+            RuleSelector::LocalMark { value, mask, to } => {
+                attributes.extend([RuleAttribute::FwMark(value), RuleAttribute::FwMask(mask)]);
+                attributes.push(RuleAttribute::Iifname(LOOPBACK.to_owned()));
+                message.header.dst_len = to.map_or(0, |to| to.prefix_len());
+                attributes.extend(to.map(|to| RuleAttribute::Destination(to.addr())));
+            }
             RuleSelector::From(address) => {
                 message.header.src_len = whole(address);
                 attributes.push(RuleAttribute::Source(address));
@@ -214,6 +233,7 @@ fn whole(address: IpAddr) -> u8 {
 struct Selectors {
     mark: u32,
     mask: u32,
+    destination: Option<IpNet>,
     /// Source address and prefix length.
     from: Option<(IpAddr, u8)>,
     /// Only packets of the host itself.
@@ -228,6 +248,11 @@ struct Selectors {
 impl Selectors {
     /// Returns `None` for a combination that weft's rules do not use.
     fn select(&self, family: Family) -> Option<RuleSelector> {
+        if self.destination.is_some() || (self.local && self.mask != 0) {
+            let others = (self.from, self.udp, self.ports, self.to) != (None, false, None, None);
+            let (value, mask, to) = (self.mark, self.mask, self.destination);
+            return (self.local && !others).then_some(RuleSelector::LocalMark { value, mask, to });
+        }
         if self.local || self.to.is_some() {
             let others = (self.mask, self.from, self.ports) != (0, None, None);
             let port = self.to.filter(|_| self.local && self.udp && !others);
@@ -257,6 +282,9 @@ impl fmt::Display for RoutingRule {
         match self.select {
             RuleSelector::All => {}
             RuleSelector::Mark { value, mask } => write!(f, " for mark {value:#x}/{mask:#x}")?,
+            RuleSelector::LocalMark { value, mask, .. } => {
+                write!(f, " for local mark {value:#x}/{mask:#x}")?;
+            }
             RuleSelector::From(address) => write!(f, " from {address}")?,
             RuleSelector::Answers { first, last } => write!(f, " from UDP ports {first}-{last}")?,
             RuleSelector::LocalTo(port) => write!(f, " to UDP port {port}")?,

@@ -1,14 +1,16 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
+use ipnet::Ipv6Net;
 use weft_netns::Family;
 use weft_netns::engine::Objects;
-use weft_netns::objects::{Route, RouteKind, RoutingRule, RuleAction, RuleSelector};
+use weft_netns::objects::{MAIN_TABLE, Route, RouteKind, RoutingRule, RuleAction, RuleSelector};
 
 use super::Gateway;
 use crate::gateway::layout::{
     HOST_END, LOCAL_TABLE, MARK_MESH, MARK_NODES, PROTOCOL, RULES_DIGIT1, RULES_DIGIT2, RULES_END,
-    RULES_GATE, RULES_LAST, RULES_NODES, RULES_SKIP, clients_table, mark, mark_mask, table,
+    RULES_GATE, RULES_LAST, RULES_NODES, RULES_REVERSE, RULES_SKIP, clients_table, mark, mark_mask,
+    table,
 };
 
 /// Default metric of an IPv6 route (`IP6_RT_PRIO_USER`).
@@ -39,6 +41,10 @@ impl Gateway<'_> {
             routes.insert(default_route(clients_table(), via.into(), &mesh.ifname));
             rules.insert(clients_rule());
         }
+        let six = entries().find(|(_, entry)| entry.via6.is_some() && self.observed.ipv6);
+        if let Some((node, _)) = six {
+            rules.extend(reverse_rules(*node, self.spec.subnet6));
+        }
         for (node, entry) in entries() {
             let v4 = entry.via4.map(IpAddr::V4);
             let v6 = entry.via6.map(IpAddr::V6).filter(|_| self.observed.ipv6);
@@ -66,6 +72,32 @@ fn clients_rule() -> RoutingRule {
         RuleAction::Table(clients_table()),
     );
     RoutingRule::new(PROTOCOL, Family::V4, RULES_LAST, select, action)
+}
+
+/// Rules for the strict reverse path filter that firewalld applies to IPv6. It looks up a packet's source with the
+/// packet's mark, and drops the packet unless the route uses its input interface. Clients of packets from the mesh
+/// therefore need a route through the mesh, such as that to `node`, and containers with marked replies one through
+/// the gateway.
+fn reverse_rules(node: u16, legs: Ipv6Net) -> [RoutingRule; 2] {
+    let rule = |value, mask, to, table| {
+        let select = RuleSelector::LocalMark { value, mask, to };
+        RoutingRule::new(
+            PROTOCOL,
+            Family::V6,
+            RULES_REVERSE,
+            select,
+            RuleAction::Table(table),
+        )
+    };
+    [
+        rule(MARK_MESH, u32::MAX, None, table(node)),
+        rule(
+            MARK_NODES,
+            mark_mask(3),
+            Some(legs.trunc().into()),
+            MAIN_TABLE,
+        ),
+    ]
 }
 
 /// Returns a default route of the host.

@@ -399,7 +399,8 @@ fn check_routing(spec: &GatewaySpec, kernel: &ObservedGateway) {
         .rules
         .iter()
         .filter(|rule| matches!(rule.action, RuleAction::Table(_)));
-    assert_eq!(tables.count(), wanted.len());
+    let has_six = wanted.iter().any(|(_, via)| via.is_ipv6());
+    assert_eq!(tables.count(), wanted.len() + 2 * usize::from(has_six));
     let value = |name: &str| host(kernel).sysctls.get(name).map(String::as_str);
     assert_eq!(value("ipv4/ip_forward"), Some("1"));
     assert_eq!(
