@@ -41,8 +41,12 @@ pub(crate) fn remove_state() -> Result<ExitCode, CliError> {
 /// agent must be stopped.
 pub(super) fn remove(config: &Config) -> Result<(), CliError> {
     if !config.run_dir.is_dir() {
-        // No agent has run since the host was booted.
-        return restore_firewall();
+        // No agent has run since the host was booted, so only firewalld can remember weft.
+        return if HostFirewall::has_files() {
+            restore_firewall()
+        } else {
+            Ok(())
+        };
     }
     daemon::remove(config.clone()).map_err(|error| CliError::failed(error_chain(&error)))?;
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -235,3 +235,40 @@ fn rules(spec: ChainSpec<'_>, protect: bool) -> Vec<DeviceRule> {
     }
     rules
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines(links: &[&str], bridges: &[&str]) -> Vec<String> {
+        let owned = |name: &&str| (*name).to_owned();
+        let spec = ChainSpec {
+            devices: &["weft-gw"],
+            links: &links.iter().map(owned).collect::<Vec<_>>(),
+            bridges: &bridges.iter().map(owned).collect(),
+            enabled_forwarding: false,
+        };
+        let line = |rule: DeviceRule| {
+            let [from, to] = [rule.input, rule.output].map(Option::unwrap_or_default);
+            format!("{from}>{to} {:?}", rule.verdict)
+        };
+        rules(spec, false).into_iter().map(line).collect()
+    }
+
+    #[test]
+    fn only_dockers_bridges_are_spared() {
+        let links = ["br-0123456789ab", "br-lan", "br-mine", "docker0", "mine"];
+        assert_eq!(
+            lines(&links, &["br-mine", "docker0", "mine"]),
+            [
+                "weft-gw>br-lan Accept",
+                ">br-lan Return",
+                ">docker+ Return",
+                ">br-+ Return",
+                ">mine Return",
+                "weft-gw> Accept",
+                ">weft-gw Accept",
+            ]
+        );
+    }
+}

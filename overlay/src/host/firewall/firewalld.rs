@@ -180,7 +180,7 @@ fn file(directory: &str, name: &str) -> PathBuf {
 }
 
 /// Returns the paths of all files, with the zone last, because the policies need it.
-fn files() -> impl Iterator<Item = PathBuf> {
+pub(super) fn files() -> impl Iterator<Item = PathBuf> {
     let policies = POLICIES.iter().map(|(name, ..)| file("policies", name));
     policies.chain([file("zones", ZONE)])
 }

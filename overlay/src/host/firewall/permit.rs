@@ -114,6 +114,11 @@ impl HostFirewall {
         results.into_iter().sum()
     }
 
+    /// Whether firewalld's configuration contains weft's zone or policies.
+    pub fn has_files() -> bool {
+        firewalld::files().any(|file| file.exists())
+    }
+
     /// Removes weft's part of the firewall, including the files of a firewalld that is not running.
     ///
     /// # Errors
