@@ -171,13 +171,16 @@ fn iptables_is_passed(kind: &str) -> Result<()> {
     let both = |words: &str| format!("for t in {four} {six}; do {words}; done");
     hosts.start_docker(&four)?;
     // A chain that sorts after weft's, a counter, and a rule without a target.
-    let own = "printf '*filter\n:ZONE - [0:0]\n[7:700] -A ZONE -i unused -j DROP\nCOMMIT\n' | $t-restore -n -c; \
-               $t -A FORWARD -j ZONE; $t -A FORWARD -i unused; $t -P FORWARD DROP";
+    let own = "$t -N ZONE; $t -A ZONE -i unused -c 7 700 -j DROP; $t -A FORWARD -j ZONE; \
+               $t -A FORWARD -i unused; $t -P FORWARD DROP";
     hosts.sh(&both(own))?;
     let theirs = hosts.sh(&both("$t -S | grep -v WEFT"))?;
     hosts.all_pass()?;
     ensure!(hosts.docker_is_reached()? == [false; 2]);
-    hosts.sh(&both("$t-save -c | grep -F '[7:700] -A ZONE'"))?;
+    if kind == "legacy" {
+        // weft has replaced the whole table.
+        hosts.sh(&both("$t-save -c | grep -F '[7:700] -A ZONE'"))?;
+    }
 
     // The administrator's later rules apply, too.
     let refuse = "FORWARD -i weft-gw -p tcp --dport 80 -j REJECT";
@@ -241,10 +244,10 @@ fn firewalld_is_passed() -> Result<()> {
                     firewall-cmd --add-rich-rule 'rule family=ipv4 source address=192.0.2.1 drop'; \
                     firewall-cmd --remove-service ssh --remove-service dhcpv6-client; firewall-cmd --remove-forward";
     hosts.sh(run_time)?;
-    let public = hosts.sh("firewall-cmd --list-all")?;
+    let public = hosts.sh("firewall-cmd --zone public --list-all")?;
     agent.start_agent()?;
     hosts.all_pass()?;
-    let now = hosts.sh("firewall-cmd --list-all")?;
+    let now = hosts.sh("firewall-cmd --zone public --list-all")?;
     ensure!(now.len() == public.len(), "{public} became {now}");
     hosts.sh("firewall-cmd --query-port 99/tcp; ! firewall-cmd --query-service ssh")?;
     for to in H2 {
