@@ -30,6 +30,7 @@ pub mod publish;
 #[cfg(test)]
 mod released;
 mod runtime;
+mod supervision;
 mod terminal;
 mod translate;
 mod version;

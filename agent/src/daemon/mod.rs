@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 use weft_overlay::segment::SegmentReconciler;
 use weft_overlay::{Overlay, OverlayConfig, host};
 use weft_raft::codec;
@@ -48,6 +48,8 @@ use crate::core_dumps;
 use crate::docker;
 use crate::metrics::PageSource;
 use crate::private;
+use crate::supervision::{self, Tasks};
+use crate::task::{self, Failures};
 
 /// Directory in the run directory for the namespaces of networks on interfaces of the host.
 const SEGMENTS: &str = "segments";
@@ -55,17 +57,21 @@ const SEGMENTS: &str = "segments";
 const REMOVAL_DIR: &str = "removal";
 /// Number of threads for the control plane and the API. Packets need none, because they stay in the kernel.
 const WORKER_THREADS: usize = 2;
+/// Name of these threads.
+const THREAD_NAME: &str = "weft";
 
-/// Runs the agent until a termination signal. Namespaces, tunnels and containers remain unchanged.
+/// Runs the agent until a termination signal, or until one of its tasks fails. Namespaces, tunnels and
+/// containers remain unchanged.
 pub fn run(config: Config) -> Result<(), anyhow::Error> {
     if let Some(protocol) = config.protocol {
         codec::speak_at_most(protocol);
     }
     raise_descriptor_limit();
     core_dumps::disable();
+    supervision::watch_threads(THREAD_NAME.to_owned());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)
-        .thread_name("weft")
+        .thread_name(THREAD_NAME)
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
@@ -129,9 +135,10 @@ async fn serve(config: Config, purpose: Purpose) -> Result<(), anyhow::Error> {
     let _claim = RunClaim::acquire(&config.run_dir)?;
     let mut control_config = ControlConfig::new(&config.data_dir, env!("CARGO_PKG_VERSION"));
     control_config.timing = timing(&config.timing);
+    let failures = Failures::subscribe();
     let control = ControlPlane::open(control_config).await?;
-    let result = with_control(&config, &control, purpose).await;
-    control.shutdown().await;
+    let result = with_control(&config, &control, purpose, failures).await;
+    supervision::wind_down(result.is_err(), control.shutdown()).await;
     result
 }
 
@@ -139,6 +146,7 @@ async fn with_control(
     config: &Config,
     control: &ControlPlane,
     purpose: Purpose,
+    mut failures: Failures,
 ) -> Result<(), anyhow::Error> {
     // Install the handler before the socket exists: a client that sees the socket may already send a signal.
     let mut terminate = signal(SignalKind::terminate())?;
@@ -185,12 +193,9 @@ async fn with_control(
         (control.outage(), "this manager does not vote"),
     ];
     let problem_tasks = problem_tasks.map(|(trouble, what)| {
-        crate::task::spawn(problem_events::publish_problems(
-            control.clone(),
-            events.clone(),
-            trouble,
-            what,
-        ))
+        let events = events.clone();
+        let publishing = problem_events::publish_problems(control.clone(), events, trouble, what);
+        task::spawn_endless("problem events", publishing)
     });
     let (docker_report, docker) = watch::channel(Arc::default());
     let parts = DaemonParts {
@@ -210,27 +215,28 @@ async fn with_control(
     control.provide_numbers(Arc::new(daemon.clone()));
 
     let stop = CancellationToken::new();
-    let measuring = match config.metrics {
-        Some(addr) => {
-            let daemon = daemon.clone();
-            let source: PageSource = Arc::new(move || Box::pin(metrics::page(daemon.clone())));
-            Some(crate::metrics::start(addr, source, stop.clone()).await)
-        }
-        None => None,
-    };
-    let mut reconciling = crate::task::spawn(reconciler.run(stop.clone()));
-    let noticing = crate::task::spawn(port_obstacles::keep(
+    let mut tasks = Tasks::default();
+    if let Some(addr) = config.metrics {
+        let daemon = daemon.clone();
+        let source: PageSource = Arc::new(move || Box::pin(metrics::page(daemon.clone())));
+        let server = crate::metrics::start(addr, source, stop.clone()).await;
+        tasks.adopt("metrics server", server);
+    }
+    tasks.spawn("reconciler", reconciler.run(stop.clone()));
+    let noticing = port_obstacles::keep(
         control.clone(),
         daemon.kernel.clone(),
         config.manage_firewall,
         stop.clone(),
-    ));
+    );
+    tasks.spawn("port checks", noticing);
     let testing = daemon.tunnels.clone().keep(control.clone(), stop.clone());
-    let testing = crate::task::spawn(testing);
+    tasks.spawn("tunnel tests", testing);
     let remembering = daemon.former.clone().keep(control.clone(), stop.clone());
-    let remembering = crate::task::spawn(remembering);
-    let expiring = crate::task::spawn(api::idle_services::keep(daemon.clone(), stop.clone()));
-    let trying_out = crate::task::spawn(pmtu::keep(control.clone(), stop.clone()));
+    tasks.spawn("former addresses", remembering);
+    let expiring = api::idle_services::keep(daemon.clone(), stop.clone());
+    tasks.spawn("idle services", expiring);
+    tasks.spawn("path MTU", pmtu::keep(control.clone(), stop.clone()));
     // Before the service manager starts Docker, which starts containers at once.
     let plugin = docker::start(
         daemon.clone(),
@@ -239,11 +245,15 @@ async fn with_control(
         expected,
         stop.clone(),
     );
-    let serving = crate::task::spawn(server::serve(
-        socket,
-        Arc::new(daemon),
-        stop.clone().cancelled_owned(),
-    ));
+    if let Some(plugin) = plugin {
+        tasks.adopt("Docker plugin", plugin);
+    }
+    let serving = server::serve(socket, Arc::new(daemon), stop.clone().cancelled_owned());
+    tasks.spawn("API server", async {
+        if let Err(error) = serving.await {
+            error!(%error, "cannot serve the local API");
+        }
+    });
     notify_service_manager(&[sd_notify::NotifyState::Ready]);
     info!(socket = %config.socket.display(), version = env!("CARGO_PKG_VERSION"), "agent ready");
 
@@ -251,30 +261,16 @@ async fn with_control(
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         removed = removal::finished(config, kernel), if purpose == Purpose::Remove => removed,
-        ended = &mut reconciling => match ended {
-            Ok(()) => Err(anyhow::anyhow!("the reconciler stopped unexpectedly")),
-            Err(error) => Err(anyhow::anyhow!("the reconciler failed: {error}")),
-        },
+        failure = failures.next() => {
+            error!(%failure, "the agent cannot continue; exiting");
+            Err(failure.into())
+        }
     };
     notify_service_manager(&[sd_notify::NotifyState::Stopping]);
     info!("agent stopping; the data plane keeps running");
     stop.cancel();
-    if ended.is_ok() {
-        let _ = reconciling.await;
-    }
-    let _ = serving.await;
-    if let Some(plugin) = plugin {
-        let _ = plugin.await;
-    }
-    if let Some(measuring) = measuring {
-        let _ = measuring.await;
-    }
+    supervision::wind_down(ended.is_err(), tasks.join()).await;
     problem_tasks.iter().for_each(JoinHandle::abort);
-    let _ = noticing.await;
-    let _ = trying_out.await;
-    let _ = expiring.await;
-    let _ = remembering.await;
-    let _ = testing.await;
     ended
 }
 

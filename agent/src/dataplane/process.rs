@@ -56,7 +56,15 @@ pub(super) fn run(paths: DataplanePaths) -> anyhow::Result<()> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    runtime.block_on(serve(paths, descriptors))
+    crate::supervision::watch_threads(NAME.to_string_lossy().into_owned());
+    let mut failures = crate::task::Failures::subscribe();
+    runtime.block_on(async {
+        tokio::select! {
+            result = serve(paths, descriptors) => result,
+            // The agent starts a new process.
+            failure = failures.next() => Err(failure.into()),
+        }
+    })
 }
 
 /// Checks that the peer of a connection runs as this process's user.
@@ -123,7 +131,7 @@ async fn serve(paths: DataplanePaths, descriptors: u64) -> anyhow::Result<()> {
         hello,
     });
     let listener = take_over(&paths, &work).await?;
-    let clients = crate::task::spawn(answer_all(listener, work.clone()));
+    let clients = crate::task::spawn_endless("control socket", answer_all(listener, work.clone()));
     let untold = Instant::now() + UNCONFIGURED_TIMEOUT;
     let mut looks = interval(dns::CHECK_INTERVAL);
     let mut done_at = None;

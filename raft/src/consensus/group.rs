@@ -444,6 +444,10 @@ impl RaftGroup {
                 return;
             }
             if metrics.changed().await.is_err() {
+                // It publishes the reason of every end except a panic.
+                if metrics.borrow_watched().running_state.is_ok() {
+                    crate::task::TaskFailure::ended("Raft").report();
+                }
                 return;
             }
         }

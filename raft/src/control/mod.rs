@@ -198,7 +198,7 @@ impl ControlPlane {
             }
             inner.set_running(running);
             let inner = Arc::new(inner);
-            crate::task::spawn(role_sync::keep(Arc::downgrade(&inner)));
+            crate::task::spawn_endless("role changes", role_sync::keep(Arc::downgrade(&inner)));
             Ok(Self { inner })
         })
     }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -24,6 +23,7 @@ use crate::codec;
 use crate::consensus::RaftGroup;
 use crate::model::{ClusterId, NodeId, Role, View};
 use crate::peering::{self, PeerSessionTask, Peering, PeeringAcceptor};
+use crate::task::{endless, essential};
 use crate::transport::{CallError, Transport};
 use crate::watch::WatchHub;
 use crate::wire::{Failure, Leader, Request, Response};
@@ -144,16 +144,24 @@ impl ActiveMembership {
         running
             .transport
             .serve(Arc::new(server::ControlServer::new(&running)));
-        running.spawn(|it| async move { it.keep_probing().await });
-        running.spawn(|it| async move { it.keep_searching().await });
-        running.spawn(|it| async move { it.keep_certified().await });
+        running.spawn(
+            "manager probes",
+            |it| async move { it.keep_probing().await },
+        );
+        running.spawn(
+            "manager search",
+            |it| async move { it.keep_searching().await },
+        );
+        running.spawn("certificate renewal", |it| async move {
+            it.keep_certified().await
+        });
         let session_task = PeerSessionTask::new(
             running.node,
             running.transport.clone(),
             running.hub.clone(),
             &parts.peering,
         );
-        running.spawn(|_| session_task.run(incoming));
+        running.spawn("peer sessions", |_| session_task.run(incoming));
         running.tell_outage();
         running.take_up_duties();
         running
@@ -221,33 +229,48 @@ impl ActiveMembership {
         if let Some(group) = self.group() {
             let (relaying, judging, keeping, closing) = (it(), it(), it(), it());
             let (remembering, astray) = (it(), Arc::clone(&self.astray));
-            duties.spawn(async move { remembering.keep_remembering().await }.boxed());
+            duties.spawn(endless("manager list", async move {
+                remembering.keep_remembering().await
+            }));
             let noticing = async move {
                 group.failed().await;
                 astray.notify_one();
             };
-            duties.spawn(noticing.boxed());
-            duties.spawn(async move { relaying.keep_relaying().await }.boxed());
-            duties.spawn(async move { judging.keep_judging().await }.boxed());
-            duties.spawn(async move { keeping.keep_membership().await }.boxed());
-            duties.spawn(async move { closing.keep_disconnecting().await }.boxed());
+            duties.spawn(essential("Raft monitor", noticing));
+            duties.spawn(endless("report relay", async move {
+                relaying.keep_relaying().await
+            }));
+            duties.spawn(endless("node liveness", async move {
+                judging.keep_judging().await
+            }));
+            duties.spawn(essential("Raft membership", async move {
+                keeping.keep_membership().await
+            }));
+            duties.spawn(endless("removed nodes", async move {
+                closing.keep_disconnecting().await
+            }));
         }
         let locking = it();
-        duties.spawn(async move { locking.keep_locked().await }.boxed());
+        duties.spawn(essential(
+            "autolock",
+            async move { locking.keep_locked().await },
+        ));
         let following = it();
-        duties.spawn(async move { following.follow_until_caught_up().await }.boxed());
+        duties.spawn(essential("watch", async move {
+            following.follow_until_caught_up().await
+        }));
         *lock(&self.duties) = duties;
     }
 
-    fn spawn<F>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F)
+    fn spawn<F>(self: &Arc<Self>, name: &'static str, task: impl FnOnce(Arc<Self>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let task = task(Arc::clone(self));
-        lock(&self.tasks).spawn(task.boxed());
+        lock(&self.tasks).spawn(endless(name, task));
     }
 
-    /// Spawns a task that ends with the membership at the latest.
+    /// Spawns the watch of the full view, which ends with the membership at the latest.
     pub(super) fn spawn_for_now<F>(
         self: &Arc<Self>,
         task: impl FnOnce(Arc<Self>) -> F,
@@ -259,7 +282,7 @@ impl ActiveMembership {
         let mut tasks = lock(&self.tasks);
         // Free the entries of finished tasks.
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(task.boxed())
+        tasks.spawn(essential("full watch", task))
     }
 
     /// Stops all tasks; the port and the store are free afterwards.

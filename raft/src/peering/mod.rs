@@ -108,7 +108,8 @@ impl Peering {
     pub fn events(&self) -> mpsc::Receiver<PeerEvent> {
         let (sender, receiver) = mpsc::channel(EVENTS);
         if !self.shared.taken.swap(true, Ordering::Relaxed) {
-            crate::task::spawn(hand_on(self.shared.outbox.clone(), sender));
+            let handing_on = hand_on(self.shared.outbox.clone(), sender);
+            crate::task::spawn(crate::task::essential("peer events", handing_on));
         }
         receiver
     }

@@ -24,6 +24,7 @@ mod tls;
 mod verify;
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -51,6 +52,7 @@ use self::socket::CountedSocket;
 use self::tls::Credentials;
 use crate::identity::{CaDigest, Identity, IdentityError, NodeKey, PeerIdentity};
 use crate::model::NodeId;
+use crate::task::{TaskFailure, essential};
 
 /// Handles incoming calls and streams, and authorises them.
 pub trait Handler: Send + Sync + 'static {
@@ -89,6 +91,9 @@ pub struct ConnectionInfo {
 
 /// Time that [`Transport::close`] waits for peers to acknowledge the close.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
+/// Name of the task that accepts connections.
+const SERVER_TASK: &str = "control port";
+
 /// Control port of this agent. Clones share it; dropping the last one closes the port.
 #[derive(Clone)]
 pub struct Transport {
@@ -134,6 +139,7 @@ impl Transport {
         );
         let core = Core {
             local_addr,
+            closed: Arc::default(),
             endpoint: endpoint.map_err(failed)?,
             socket,
             server: Arc::new(Server::new(&limits, &counters)),
@@ -203,7 +209,15 @@ impl Transport {
                 ),
             }
         }
-        crate::task::spawn(core.server.clone().run(core.endpoint.clone()));
+        let accepting = core.server.clone().run(core.endpoint.clone());
+        let closed = core.closed.clone();
+        crate::task::spawn(essential(SERVER_TASK, async move {
+            accepting.await;
+            // The endpoint also ends with its driver, after a panic or an error of the socket.
+            if !closed.load(Ordering::Relaxed) {
+                TaskFailure::ended(SERVER_TASK).report();
+            }
+        }));
     }
 
     /// Sends a request to `to` over the pooled connection for that address. The peer must be `expect`,
@@ -334,7 +348,7 @@ impl Transport {
 
     /// Closes all connections and the port, and drops the handler. Returns when the port is free.
     pub async fn close(&self) {
-        self.core.endpoint.close(code::CLOSING, b"closing");
+        self.core.close();
         // Peers that miss the close detect it by their idle timeout.
         let _ = timeout(CLOSE_WAIT, self.core.endpoint.wait_idle()).await;
         self.core.socket.shut();

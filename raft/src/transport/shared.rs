@@ -1,6 +1,7 @@
 //! State shared by all handles of a transport, and connection setup.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -26,6 +27,8 @@ const MAX_DIALS: usize = 3;
 pub(super) struct Core {
     pub(super) local_addr: SocketAddr,
     pub(super) endpoint: Endpoint,
+    /// Whether this agent has closed the endpoint.
+    pub(super) closed: Arc<AtomicBool>,
     pub(super) socket: Arc<CountedSocket>,
     pub(super) limits: Arc<TransportLimits>,
     pub(super) counters: Arc<Counters>,
@@ -39,6 +42,12 @@ pub(super) struct Core {
 }
 
 impl Core {
+    /// Closes all connections, and accepts no further ones.
+    pub(super) fn close(&self) {
+        self.closed.store(true, Ordering::Relaxed);
+        self.endpoint.close(code::CLOSING, b"closing");
+    }
+
     /// Opens a stream to `to` and sends its first frame. Dials again if the pooled connection was dead
     /// before the frame was sent.
     pub(super) async fn begin(
@@ -196,6 +205,6 @@ impl Core {
 
 impl Drop for Core {
     fn drop(&mut self) {
-        self.endpoint.close(code::CLOSING, b"closing");
+        self.close();
     }
 }

@@ -58,7 +58,7 @@ impl EventBroadcaster {
                 control,
                 source,
             };
-            crate::task::spawn(publisher.run());
+            crate::task::spawn(crate::task::essential("events", publisher.run()));
         }
     }
 }

@@ -110,7 +110,7 @@ impl Dataplane {
             pause: PAUSE.0,
             retry_at: None,
         };
-        let task = crate::task::spawn(supervisor.run());
+        let task = crate::task::spawn_endless("data-plane supervisor", supervisor.run());
         Self {
             wanted,
             report,

@@ -57,7 +57,7 @@ impl Health {
             seen: None,
             reasons: Reasons(reasons),
             counters,
-            task: crate::task::spawn(checks.run(follow)),
+            task: crate::task::spawn_endless("health checks", checks.run(follow)),
         }
     }
 

@@ -42,7 +42,10 @@ impl Liveness {
         Self {
             watched,
             gone,
-            task: crate::task::spawn(watch_namespaces(interval, follow, tell)),
+            task: crate::task::spawn_endless(
+                "container liveness",
+                watch_namespaces(interval, follow, tell),
+            ),
         }
     }
 

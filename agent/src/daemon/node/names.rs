@@ -89,7 +89,7 @@ impl Names {
         Self {
             wanted,
             report,
-            task: crate::task::spawn(updater.run()),
+            task: crate::task::spawn_endless("DNS configuration", updater.run()),
             resolv_conf: PathBuf::from(RESOLV_CONF),
             dns: ContainerDns::default(),
             expected: watch::channel(ExpectedEndpoints::new()),

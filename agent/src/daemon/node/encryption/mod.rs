@@ -104,7 +104,7 @@ impl Encryptor {
             ports: opened,
         };
         let reconciler = EncryptionTask::new(config, control, dataplane, ends);
-        let task = crate::task::spawn(reconciler.run());
+        let task = crate::task::spawn_endless("encryption", reconciler.run());
         Self {
             wanted,
             opened: 0,

@@ -64,7 +64,7 @@ impl DeadBackendTask {
         let (suspects, follow) = watch::channel(Arc::default());
         Self {
             suspects,
-            task: crate::task::spawn(probe_suspects(follow)),
+            task: crate::task::spawn_endless("backend probes", probe_suspects(follow)),
         }
     }
 

@@ -66,7 +66,10 @@ impl Loads {
             counted,
             found,
             known: Arc::default(),
-            task: crate::task::spawn(count_flows(follow, tell, changed.clone())),
+            task: crate::task::spawn_endless(
+                "backend loads",
+                count_flows(follow, tell, changed.clone()),
+            ),
             changed,
         }
     }
