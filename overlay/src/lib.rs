@@ -77,7 +77,7 @@ pub struct Feature {
 }
 
 /// Name of the feature that restricts endpoints to their own source addresses.
-const SOURCE_FILTER: &str = "source-filter";
+pub const SOURCE_FILTER: &str = "source-filter";
 
 /// Name of the feature that networks, tunnels and published ports with IPv6 need.
 pub const IPV6: &str = "ipv6";

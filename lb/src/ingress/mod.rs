@@ -24,7 +24,7 @@
 //! host test single bits and leave no field free. It has none of the bits that portmap, kube-proxy,
 //! Tailscale and Calico test. The table sets it after other programs' usual chains (priority `mangle`),
 //! because `wg-quick` and others restore a mark there from the connection. The connection's own mark is
-//! left to them.
+//! left to them, with one exception (below).
 //!
 //! A host with several uplinks often has a routing rule for each of its addresses
 //! (`from ADDRESS lookup TABLE`). A reply gets that address only after routing, so replies from such
@@ -32,6 +32,14 @@
 //!
 //! Packets from the mesh have the mark [`MARK_MESH`]. With it, the kernel's reverse path filter finds a
 //! route to clients that the host has no route to.
+//!
+//! # Clients in the host's own subnets
+//!
+//! An outside client may have an address that the host routes to the gateway, the mesh or a container network
+//! ([`shadowed`](IngressSpec::shadowed)). Its connection gets a mark, unless it already has one, and the replies get
+//! [`MARK_OUTSIDE`], which selects the host's other routes. A zone would hide the connection from the ICMP errors of
+//! routers. The remaining packets from the gateway and the mesh to these subnets get a mark too, so that routing
+//! rules can tell them from the lookups of a strict reverse path filter, which have none.
 //!
 //! # Egress
 //!
@@ -71,7 +79,7 @@
 //!
 //! # The table
 //!
-//! As `nft` lists it, for IPv4, without the chains that count and drop:
+//! As `nft` lists it, for IPv4, without the chains that count and drop, and the rules for shadowed subnets:
 //!
 //! ```text
 //! table inet weft-ingress {
@@ -91,7 +99,7 @@
 //!         type filter hook prerouting priority mangle + 10; policy accept;
 //!         iifname "wf-ingress" goto from-mesh
 //!         iifname "weft-gw" goto from-gateway
-//!         ct state new goto limits
+//!         ct state new goto from-outside      # ends with `goto limits`
 //!     }
 //!     chain replies {
 //!         meta mark set ct original zone map @replies
@@ -210,8 +218,8 @@ pub use error::IngressError;
 use layout::IngressLayout;
 use rules::DropReason;
 pub use spec::{
-    DEVICES_MAX, ENTRIES_MAX, IngressSpec, IngressSpecError, MARK_MESH, MARK_NODES, NODE_MAX,
-    PEERS_MAX, PORTS_MAX, PREFIXES_MAX, ProtocolPort, SOURCES_MAX, mark,
+    DEVICES_MAX, ENTRIES_MAX, IngressSpec, IngressSpecError, MARK_MESH, MARK_NODES, MARK_OUTSIDE,
+    NODE_MAX, PEERS_MAX, PORTS_MAX, PREFIXES_MAX, ProtocolPort, SOURCES_MAX, mark,
 };
 
 /// Owner of the ingress table of a host's network namespace.

@@ -2,6 +2,7 @@
 
 mod forward;
 mod marks;
+mod outside;
 mod sessions;
 mod source;
 
@@ -13,6 +14,8 @@ use crate::spec::Family;
 
 /// Before destination NAT: the first chain that sets a flow's destination takes precedence.
 const PRIORITY_SESSIONS: i32 = priority::DESTINATION_NAT - 10;
+/// After destination NAT.
+const PRIORITY_TRANSLATED: i32 = priority::DESTINATION_NAT + 10;
 const R: Register = Register::R1;
 
 const ZONES: &str = "zones";
@@ -33,6 +36,9 @@ const TO_GATEWAY: &str = "to-gateway";
 const LEAVING: &str = "leaving";
 const FITTING: &str = "fitting";
 const LIMITS: &str = "limits";
+const FROM_OUTSIDE: &str = "from-outside";
+const TRANSLATED: &str = "translated";
+const TO_INSIDE: &str = "to-inside";
 
 /// A rule's chain and expressions.
 type ChainRule = (&'static str, Vec<Expr>);
@@ -79,6 +85,8 @@ impl IngressLayout {
         let mut chains = DropReason::ALL.map(|reason| chain(reason.chain())).to_vec();
         chains.extend([
             chain(LIMITS),
+            chain(FROM_OUTSIDE),
+            chain(TO_INSIDE),
             chain(REPLIES),
             chain(FROM_MESH),
             chain(FROM_GATEWAY),
@@ -88,6 +96,7 @@ impl IngressLayout {
             chain(LEAVING),
             chain(ZONES).at("filter", Hook::PREROUTING, priority::RAW),
             chain(PREROUTING).at("filter", Hook::PREROUTING, PRIORITY_MARK),
+            chain(TRANSLATED).at("filter", Hook::PREROUTING, PRIORITY_TRANSLATED),
             chain(OUTPUT).at("route", Hook::OUTPUT, PRIORITY_MARK),
             chain(FORWARD).at("filter", Hook::FORWARD, priority::FILTER),
             chain(POSTROUTING).at("nat", Hook::POSTROUTING, priority::SOURCE_NAT),
@@ -108,6 +117,7 @@ impl IngressLayout {
             .to_vec();
         rules.extend(Family::ALL.map(|family| (LIMITS, marks::limit(family))));
         rules.extend(marks::rules(spec));
+        rules.extend(outside::rules(spec));
         rules.extend(forward::rules(spec));
         rules.extend(source::rules(spec));
         if self.sockets {

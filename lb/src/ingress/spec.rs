@@ -13,12 +13,14 @@ use crate::spec::Protocol;
 pub const MARK_NODES: u32 = 0x1000;
 /// Mark of packets received from the mesh.
 pub const MARK_MESH: u32 = 0x0700;
+/// Mark of replies to outside clients in a [`shadowed`](IngressSpec::shadowed) subnet.
+pub const MARK_OUTSIDE: u32 = 0x0781;
 /// Largest node number in a mark. Numbers start at 1.
 pub const NODE_MAX: u16 = 0xfff;
 /// Maximum number of [`entries`](IngressSpec::entries): one per node number.
 pub const ENTRIES_MAX: usize = NODE_MAX as usize;
-/// Maximum number of [`peers`](IngressSpec::peers): four addresses per node.
-pub const PEERS_MAX: usize = 4 * ENTRIES_MAX;
+/// Maximum number of [`peers`](IngressSpec::peers): six addresses per node.
+pub const PEERS_MAX: usize = 6 * ENTRIES_MAX;
 /// Maximum number of ports in [`snat_ports`](IngressSpec::snat_ports), and in
 /// [`allowed`](IngressSpec::allowed).
 pub const PORTS_MAX: usize = 65_536;
@@ -28,7 +30,7 @@ pub const PORTS_MAX: usize = 65_536;
 pub const PREFIXES_MAX: usize = 8192;
 /// Maximum number of [`sources`](IngressSpec::sources).
 pub const SOURCES_MAX: usize = 65_536;
-/// Maximum number of [`networks`](IngressSpec::networks).
+/// Maximum number of [`networks`](IngressSpec::networks), and of [`shadowed`](IngressSpec::shadowed) subnets.
 pub const DEVICES_MAX: usize = 65_536;
 
 /// A port of a transport protocol.
@@ -66,6 +68,8 @@ pub struct IngressSpec {
     pub sources: BTreeMap<IpAddr, u32>,
     /// The host's devices in container networks. Containers cannot reach these networks through their legs.
     pub networks: BTreeSet<String>,
+    /// Subnets that the host routes to the gateway, the mesh and `networks`, and that outside clients may use too.
+    pub shadowed: BTreeSet<IpNet>,
 }
 
 /// Error in an [`IngressSpec`].
@@ -162,6 +166,7 @@ impl IngressSpec {
             ("allowed prefixes", prefixes, PREFIXES_MAX),
             ("own addresses", self.sources.len(), SOURCES_MAX),
             ("network devices", self.networks.len(), DEVICES_MAX),
+            ("subnets", self.shadowed.len(), DEVICES_MAX),
         ] {
             if count > max {
                 return Err(IngressSpecError::TooMany { items, count, max });

@@ -68,7 +68,9 @@ fn is_of_host(message: &RouteNetlinkMessage) -> bool {
             name.is_some_and(|name| is_own_link(&name.to_string_lossy()))
         }
         Told::NewRoute(route) | Told::DelRoute(route) => {
+            // Replies to some clients follow a copy of the host's default routes.
             HOST_PROTOCOLS.contains(&route.header.protocol.into())
+                || route.header.destination_prefix_length == 0
         }
         // Replies of published ports follow the host's source rules.
         Told::NewRule(rule) | Told::DelRule(rule) => is_own_rule(rule) || rule.header.src_len > 0,

@@ -45,6 +45,12 @@ pub const MARK_LEG: u32 = MARK_MESH;
 /// Marks of replies from host addresses that have their own routing rules.
 pub const MARK_SOURCES: std::ops::RangeInclusive<u32> = 0x0701..=0x077f;
 
+/// Mark of replies to outside clients whose addresses lie in a subnet of weft's own interfaces.
+pub const MARK_OUTSIDE: u32 = 0x0781;
+
+/// Routing table, in the host's namespace, for those clients.
+pub const OUTSIDE_TABLE: u32 = TABLE_BASE + NODE_MAX as u32 + 1;
+
 /// Routing table, in a container, for packets from its leg's address.
 pub const LEG_TABLE: u32 = 0x7767_0000;
 
@@ -86,6 +92,8 @@ pub const RULES_DIGIT2: u32 = RULES_DIGIT1 + 1;
 pub const RULES_NODES: u32 = RULES_DIGIT2 + 16;
 /// Priority of the rule at the end of the tree, which does nothing.
 pub const RULES_END: u32 = RULES_NODES + 256;
+/// Priority of the rules for [`OUTSIDE_TABLE`].
+pub const RULES_OUTSIDE: u32 = RULES_END + 1;
 /// Priority of the rule for clients to which the host has no route: after the host's own rules (the
 /// last is 32767).
 pub const RULES_LAST: u32 = 33_000;
@@ -169,15 +177,21 @@ mod tests {
 
     #[test]
     fn tables_and_marks_do_not_overlap() {
-        assert!(table(NODE_MAX) < LEG_TABLE);
+        assert!(table(NODE_MAX) < OUTSIDE_TABLE && OUTSIDE_TABLE < LEG_TABLE);
         assert_eq!(mark(NODE_MAX) & mark_mask(3), MARK_NODES);
         // Bits used by portmap, kube-proxy, Tailscale and Calico.
         const OTHERS: u32 = 0xffff_e000;
-        for ours in [MARK_NODES, mark(NODE_MAX), MARK_MESH, *MARK_SOURCES.end()] {
+        for ours in [
+            MARK_NODES,
+            mark(NODE_MAX),
+            MARK_MESH,
+            MARK_OUTSIDE,
+            *MARK_SOURCES.end(),
+        ] {
             assert_eq!(ours & OTHERS, 0, "{ours:#x}");
         }
         assert!(!MARK_SOURCES.contains(&MARK_MESH) && *MARK_SOURCES.end() < MARK_NODES);
         // The tree ends before the main table's rule.
-        const { assert!(RULES_END < 32_766) };
+        const { assert!(RULES_OUTSIDE < 32_766) };
     }
 }

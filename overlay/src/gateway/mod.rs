@@ -14,15 +14,17 @@
 //! regardless of its own routes: a routing rule sends packets from the leg's address back to the host.
 //! Packets that entered through another node carry that node's number in their mark ([`mark`]) and
 //! return through that node's mesh address. Legs exchange frames only with the host (isolated bridge
-//! ports): a direct reply from one leg to another would bypass the host's NAT.
+//! ports): a direct reply from one leg to another would bypass the host's NAT. They send from their own
+//! addresses only ([`sources`](crate::sources)). The bridge's entries are static, because it would also
+//! learn from frames that no filter sees: those to the reserved addresses of IEEE 802.1D.
 //!
 //! The bridge has its own namespace because the host's IP rules apply to bridged packets where
 //! `br_netfilter` is loaded, as it is with Docker. Packets translated to another leg would then never
 //! leave the bridge, and replies translated back to ::1 would never reach the host.
 //!
 //! The gateway's kernel objects have reserved names and protocol numbers ([`layout`]), so they are
-//! recognised after a restart and third-party objects are never touched. The gateway neither filters
-//! nor masquerades packets. It does not drop packets between two legs, from the mesh to any
+//! recognised after a restart and third-party objects are never touched. Apart from their sources, the
+//! gateway neither filters nor masquerades packets. It does not drop packets between two legs, from the mesh to any
 //! destination, or to 127.0.0.0/8 (see `plan::switches`), and packets leave the host with their private
 //! source addresses. Both are left to the packet rules of the component that sets marks and translates
 //! addresses.
@@ -46,13 +48,13 @@ use weft_netns::Netns;
 
 pub(crate) use forwarding::table as forwarding_table;
 pub use forwarding::{Forwarding, ForwardingReport, ForwardingWatch, restore_forwarding};
-pub use layout::{MARK_MESH, MARK_NODES, NODE_MAX, SUBNET6, mark};
+pub use layout::{MARK_MESH, MARK_NODES, MARK_OUTSIDE, NODE_MAX, SUBNET6, mark};
 pub use plan::switches::names as switches;
 pub use sources::{MarkedRule, SourceRoutes};
 pub use spec::{GatewaySpec, LegAddresses, MeshEntry, MeshSpec, PREFIXES, host_addresses};
 pub use subnet::{choose_subnet, observed_subnet};
 
-use self::kernel::Scope;
+use self::kernel::{Hub, Scope};
 use crate::{ApplyError, OpenError, blocking};
 
 /// Reconciles the gateway with its spec. Stateless: the observed state is read from the kernel every
@@ -61,6 +63,8 @@ use crate::{ApplyError, OpenError, blocking};
 pub struct Gateway {
     host: Arc<Netns>,
     hub: Arc<Path>,
+    /// Whether this kernel can filter bridged frames.
+    filters_sources: bool,
 }
 
 /// Result of a reconciliation.
@@ -84,19 +88,21 @@ pub struct GatewayReport {
 impl Gateway {
     /// Uses the current network namespace as the host's. `hub` is the file at which the hub's namespace
     /// is mounted. Its directory must exist and must not be the directory of the sandboxes.
+    /// `filters_sources` is whether the kernel has the feature [`SOURCE_FILTER`](crate::SOURCE_FILTER).
     ///
     /// # Errors
     /// When the namespace cannot be opened.
-    pub fn open(hub: PathBuf) -> Result<Self, OpenError> {
+    pub fn open(hub: PathBuf, filters_sources: bool) -> Result<Self, OpenError> {
         let host = Netns::current().map_err(|e| OpenError::Namespace(e.to_string()))?;
-        Ok(Self::open_in(host, hub))
+        Ok(Self::open_in(host, hub, filters_sources))
     }
 
     /// Like [`Gateway::open`], with an explicit host namespace.
-    pub fn open_in(host: Netns, hub: PathBuf) -> Self {
+    pub fn open_in(host: Netns, hub: PathBuf, filters_sources: bool) -> Self {
         Self {
             host: Arc::new(host),
             hub: Arc::from(hub),
+            filters_sources,
         }
     }
 
@@ -162,7 +168,14 @@ impl Gateway {
         limit: usize,
     ) -> (GatewayReport, bool) {
         let (host, hub) = (self.host.clone(), self.hub.clone());
-        let work = move || kernel::reconcile(&host, &hub, (spec.as_ref(), scope), limit);
+        let filters_sources = self.filters_sources;
+        let work = move || {
+            let hub = Hub {
+                path: &hub,
+                filters_sources,
+            };
+            kernel::reconcile(&host, hub, (spec.as_ref(), scope), limit)
+        };
         blocking(work).await.unwrap_or_else(|reason| {
             let report = GatewayReport {
                 error: Some(ApplyError::new("reconcile", reason)),

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
+use weft_netns::Family;
 
 use super::layout::{self, NODE_MAX};
 use super::sources::MarkedRule;
@@ -25,9 +26,9 @@ pub struct GatewaySpec {
     /// Legs that serve published ports: the containers reply through the leg to whatever arrived there,
     /// regardless of their own routes.
     pub published: BTreeSet<String>,
-    /// Legs that provide their container's default routes. A container that already has a default route
-    /// keeps it; see [`GatewayReport::own_way`](super::GatewayReport).
-    pub egress: BTreeSet<String>,
+    /// Legs that provide their container's default routes, with their address families. A container that
+    /// already has a default route keeps it; see [`GatewayReport::own_way`](super::GatewayReport).
+    pub egress: BTreeMap<String, BTreeSet<Family>>,
     /// Additional container addresses, besides the leg's, on which servers listen for these clients, by
     /// the keys of `legs`.
     pub listening: BTreeMap<String, BTreeSet<IpAddr>>,
@@ -43,6 +44,10 @@ pub struct GatewaySpec {
     pub host: BTreeSet<IpAddr>,
     /// Routing rules for replies from the host's own addresses.
     pub source_rules: BTreeSet<MarkedRule>,
+    /// Subnets of weft's interfaces on the host, which outside clients may use too. Packets to them follow the
+    /// host's other routes if they have the mark [`MARK_OUTSIDE`](layout::MARK_OUTSIDE), or if they come from the
+    /// gateway or the mesh without any mark.
+    pub shadowed: BTreeSet<IpNet>,
     /// Mesh to the other nodes; without it, no packets are returned through other nodes.
     pub mesh: Option<MeshSpec>,
 }
@@ -145,6 +150,7 @@ impl GatewaySpec {
             && self.access == other.access
             && self.host == other.host
             && self.source_rules == other.source_rules
+            && self.shadowed == other.shadowed
             && self.mesh == other.mesh;
         let leg = |spec: &Self, key: &String| {
             let ports = spec
@@ -152,7 +158,7 @@ impl GatewaySpec {
                 .get(key)
                 .filter(|ports| !ports.is_empty())
                 .cloned();
-            let is = [&spec.published, &spec.egress].map(|keys| keys.contains(key));
+            let is = (spec.published.contains(key), spec.egress.get(key).cloned());
             let listening = spec.listening.get(key).cloned();
             (spec.legs.get(key).cloned(), is, ports, listening)
         };
@@ -172,6 +178,7 @@ impl GatewaySpec {
     ) -> Option<BTreeSet<String>> {
         let mut before = Self {
             source_rules: self.source_rules.clone(),
+            shadowed: self.shadowed.clone(),
             mesh: self.mesh.clone(),
             ..self.part(keys)
         };
@@ -207,12 +214,13 @@ impl GatewaySpec {
         Self {
             legs: select(&self.legs, keys),
             published: &self.published & keys,
-            egress: &self.egress & keys,
+            egress: select(&self.egress, keys),
             listening: select(&self.listening, keys),
             udp_ports: select(&self.udp_ports, keys),
             access: select(&self.access, keys),
             host: self.host.clone(),
             source_rules: BTreeSet::new(),
+            shadowed: BTreeSet::new(),
             mesh: None,
             ..*self
         }
@@ -264,12 +272,13 @@ pub fn host_addresses(subnet4: Ipv4Net, subnet6: Ipv6Net) -> (Ipv4Addr, Ipv6Addr
         mtu: 0,
         legs: BTreeMap::new(),
         published: BTreeSet::new(),
-        egress: BTreeSet::new(),
+        egress: BTreeMap::new(),
         listening: BTreeMap::new(),
         udp_ports: BTreeMap::new(),
         access: BTreeMap::new(),
         host: BTreeSet::new(),
         source_rules: BTreeSet::new(),
+        shadowed: BTreeSet::new(),
         mesh: None,
     };
     (gateway.host4(), gateway.host6())
@@ -290,4 +299,9 @@ impl MeshSpec {
 pub(super) fn mac(address: Ipv4Addr) -> Mac {
     let [a, b, c, d] = address.octets();
     Mac([0x02, 0x42, a, b, c, d])
+}
+
+/// Reverses [`mac`].
+pub(super) fn address_of(Mac([_, _, a, b, c, d]): Mac) -> Ipv4Addr {
+    Ipv4Addr::new(a, b, c, d)
 }

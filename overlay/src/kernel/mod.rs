@@ -18,6 +18,7 @@ use weft_netns::{Netns, NetnsError};
 
 use self::network::Network;
 use crate::plan::{ObservedNetwork, names, network_fault};
+use crate::sources::FilterTable;
 use crate::spec::SandboxSpec;
 use crate::{ApplyError, ReconcileReport};
 
@@ -39,7 +40,7 @@ pub(crate) fn reconcile(
         spec,
         scope: Some(scope),
         observed: ObservedNetwork::default(),
-        filter: None,
+        filter: FilterTable::default(),
     };
     let fault = spec.and_then(|spec| network_fault(id, spec));
     let fault = fault.or_else(|| id_fault(id));

@@ -8,7 +8,6 @@ use netlink_packet_route::link::InfoKind;
 use weft_netns::engine::{
     ApplyError, Kind, LinkView, Objects, Place, Reconciler, Session, Step, Unavailable, is_settled,
 };
-use weft_netns::nft::OwnedTable;
 use weft_netns::{EntryState, Netns};
 
 use super::announce::announce;
@@ -16,8 +15,8 @@ use super::read::{self, Links};
 use super::tunnels::unprivileged_from;
 use crate::change::SandboxChange;
 use crate::handover::Handover;
-use crate::plan::{self, NetworkStep, ObservedNetwork, SourceFilter, names};
-use crate::sources::{self, Sources};
+use crate::plan::{self, NetworkStep, ObservedNetwork, names};
+use crate::sources::{self, FilterTable, SourceFilter};
 use crate::spec::{LocalEndpoint, SandboxSpec};
 use crate::tunnels::source_ports;
 
@@ -45,8 +44,8 @@ pub(super) struct Network<'a> {
     pub(super) scope: Option<Scope<'a>>,
     /// Result of the last attempt's reading.
     pub(super) observed: ObservedNetwork,
-    /// The sandbox's source filter, once opened.
-    pub(super) filter: Option<OwnedTable>,
+    /// The sandbox's source filter.
+    pub(super) filter: FilterTable,
 }
 
 /// Part of a network that may differ from its spec.
@@ -85,16 +84,8 @@ impl Reconciler for Network<'_> {
     }
 
     fn perform(&mut self, session: &mut Session, step: &NetworkStep) -> Result<(), String> {
-        let none = Sources::new();
         match step {
-            NetworkStep::CreateFilter(all) => sources::create(self.filter(session)?, all),
-            NetworkStep::Accept(new) => sources::change(self.filter(session)?, new, &none),
-            NetworkStep::Reject(old) => {
-                let changed = sources::change(self.filter(session)?, &none, old);
-                // Closing waits until the kernel has freed the elements. The socket owns no table.
-                weft_netns::close_later(self.filter.take());
-                changed
-            }
+            NetworkStep::Filter(step) => self.filter.perform(session, step),
             NetworkStep::Announce(addresses) => {
                 let bridge = session.index(&Place::Own, names::BRIDGE)?;
                 announce(&*session.netns(&Place::Own)?, bridge, addresses)
@@ -104,13 +95,6 @@ impl Reconciler for Network<'_> {
 }
 
 impl Network<'_> {
-    fn filter(&mut self, session: &mut Session) -> Result<&mut OwnedTable, String> {
-        Ok(match &mut self.filter {
-            Some(filter) => filter,
-            unopened => unopened.insert(sources::open(&*session.netns(&Place::Own)?)?),
-        })
-    }
-
     /// Starts a reading. Returns whether the sandbox exists.
     fn open(&mut self, session: &mut Session) -> Result<bool, String> {
         (self.observed, self.filter) = Default::default();
@@ -132,9 +116,7 @@ impl Network<'_> {
             session.entries(&mut own)?;
             *self.observed.state.at(Place::Own) = own;
             if self.context.filters_sources {
-                let accepted = sources::read(self.filter(session)?)?;
-                self.observed.filter =
-                    accepted.map_or(SourceFilter::Missing, SourceFilter::Accepts);
+                self.observed.filter = self.filter.read(session)?;
             }
         }
         self.observed.source_ports = source_ports(unprivileged_from(&self.context.host)?);
@@ -162,8 +144,7 @@ impl Network<'_> {
         *self.observed.state.at(Place::Own) = own;
         if self.context.filters_sources {
             let [before, after] = specs.map(sources::sources);
-            let accepted = sources::accepted(self.filter(session)?, &(&before | &after))?;
-            self.observed.filter = SourceFilter::Accepts(accepted);
+            self.observed.filter = self.filter.read_some(session, &(&before | &after))?;
         }
         self.read_containers(session, &change.after, &BTreeSet::new(), &links);
         Ok(())

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use weft_netns::engine::{self, Change, Kind, Op, Place, State, Step, Unavailable};
 
 use crate::change::SandboxChange;
-use crate::sources::{Sources, sources};
+use crate::sources::{FilterStep, SourceFilter, sources};
 use crate::spec::{Mac, SandboxSpec};
 
 pub(crate) use faults::{endpoint_faults, network_fault};
@@ -33,27 +33,11 @@ pub(crate) struct ObservedNetwork {
     pub(crate) source_ports: (u16, u16),
 }
 
-/// State of a sandbox's source filter.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum SourceFilter {
-    /// This kernel cannot filter bridged frames.
-    Unsupported,
-    /// There is none, or its rules differ from ours.
-    #[default]
-    Missing,
-    /// It accepts these sources.
-    Accepts(Sources),
-}
-
 /// Change of a network besides those of its links and tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NetworkStep {
-    /// Creates the source filter, or replaces it.
-    CreateFilter(Sources),
-    /// Adds sources to the filter.
-    Accept(Sources),
-    /// Removes sources from the filter.
-    Reject(Sources),
+    /// Changes the source filter.
+    Filter(FilterStep),
     /// Announces the MAC addresses of these IP addresses to the containers behind the bridge.
     Announce(BTreeMap<IpAddr, Mac>),
 }
@@ -84,7 +68,7 @@ pub(crate) fn plan_change(
             Change::DeleteLink { name } => names::is_port(name),
             _ => op.is_entry() || op.endpoint.is_some(),
         },
-        Step::Custom(step) => !matches!(step, NetworkStep::CreateFilter(_)),
+        Step::Custom(step) => !matches!(step, NetworkStep::Filter(FilterStep::Create(_))),
     };
     let steps = steps(id, &change.after, observed, change.has_others);
     steps.iter().all(concerns_endpoints).then_some(steps)
@@ -103,35 +87,11 @@ fn steps(
     // A sandbox without containers has no neighbour caches to update.
     let has_containers = has_others || links.any(|link| matches!(link.kind, Kind::Veth(_)));
     let announce = has_containers.then(|| announcement(spec, &ops)).flatten();
-    let (accept, reject) = filter_steps(spec, &observed.filter);
-    let created = ops
-        .iter()
-        .position(|op| op.change == Change::CreateNamespace);
     let mut steps: Vec<_> = ops.into_iter().map(Step::Engine).collect();
-    // The filter precedes the endpoints, so that none can send unfiltered.
-    if let Some(accept) = accept {
-        steps.insert(created.map_or(0, |at| at + 1), Step::Custom(accept));
-    }
-    // Packets that an interface sends until its removal are legitimate.
-    steps.extend(announce.into_iter().chain(reject).map(Step::Custom));
+    steps.extend(announce.map(Step::Custom));
+    let filter = &observed.filter;
+    filter.plan(sources(spec), &mut steps, NetworkStep::Filter);
     steps
-}
-
-/// Returns the steps that add the missing sources, and that remove the unwanted ones.
-fn filter_steps(
-    spec: &SandboxSpec,
-    filter: &SourceFilter,
-) -> (Option<NetworkStep>, Option<NetworkStep>) {
-    match filter {
-        SourceFilter::Unsupported => (None, None),
-        SourceFilter::Missing => (Some(NetworkStep::CreateFilter(sources(spec))), None),
-        SourceFilter::Accepts(present) => {
-            let wanted = sources(spec);
-            let some = |sources: Sources| (!sources.is_empty()).then_some(sources);
-            let accept = some(&wanted - present).map(NetworkStep::Accept);
-            (accept, some(present - &wanted).map(NetworkStep::Reject))
-        }
-    }
 }
 
 /// Announces MAC addresses that are new on the bridge, because containers may have cached an IP address with its
@@ -158,9 +118,7 @@ fn announcement(spec: &SandboxSpec, ops: &[Op]) -> Option<NetworkStep> {
 impl fmt::Display for NetworkStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::CreateFilter(_) => f.write_str("filter source addresses"),
-            Self::Accept(new) => write!(f, "add {} entries to the source filter", new.len()),
-            Self::Reject(old) => write!(f, "remove {} entries from the source filter", old.len()),
+            Self::Filter(step) => step.fmt(f),
             Self::Announce(new) => write!(f, "announce {} addresses to the containers", new.len()),
         }
     }

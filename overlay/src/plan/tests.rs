@@ -146,12 +146,7 @@ fn apply(kernel: &mut ObservedNetwork, step: &Step<NetworkStep>) {
             assert!(!is_port || *filter != SourceFilter::Missing, "unfiltered");
             kernel.state.apply(op);
         }
-        (Step::Custom(NetworkStep::CreateFilter(all)), filter) => {
-            assert_eq!(kernel.state.namespace, EntryState::Namespace);
-            *filter = SourceFilter::Accepts(all.clone());
-        }
-        (Step::Custom(NetworkStep::Accept(new)), SourceFilter::Accepts(all)) => *all = &*all | new,
-        (Step::Custom(NetworkStep::Reject(old)), SourceFilter::Accepts(all)) => *all = &*all - old,
+        (Step::Custom(NetworkStep::Filter(step)), filter) => filter.apply(step),
         (Step::Custom(step), _) => assert!(matches!(step, NetworkStep::Announce(_)), "{step}"),
     }
 }

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use weft_netns::engine::{Place, Session};
 use weft_netns::nft::{
     Counter, MapData, MapElement, NftBatch, OwnedFamily, OwnedTable, TableContent, TableError,
     device_name,
@@ -8,9 +9,10 @@ use weft_netns::nft::{
 use weft_netns::{EntryState, Netns};
 
 use super::layout::{self, FORGED};
-use super::{SourceSet, Sources, TABLE};
+use super::{FilterStep, SourceFilter, SourceSet, Sources, TABLE, interface_of};
+use crate::spec::Mac;
 
-/// Number of frames that a network's source filter has dropped since its creation.
+/// Number of frames that a source filter has dropped since its creation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForgedFrames {
     /// Frames by port name, see [`names::port`](crate::plan::names::port).
@@ -25,16 +27,22 @@ pub fn forged(netns_dir: &Path) -> BTreeMap<String, ForgedFrames> {
     let sandboxes = weft_netns::list(netns_dir).unwrap_or_default();
     let sandboxes = { sandboxes.into_iter() }.filter(|entry| entry.state == EntryState::Namespace);
     let counted = sandboxes.filter_map(|entry| {
-        let netns = Netns::open(&netns_dir.join(&entry.name)).ok()?;
-        let counted = count(&netns).inspect_err(|error| {
-            tracing::debug!(
-                network = entry.name, %error,
-                "cannot read the counters of the source filter"
-            )
-        });
-        Some((entry.name, counted.ok()??))
+        let counted = forged_in(&netns_dir.join(&entry.name))?;
+        Some((entry.name, counted))
     });
     counted.collect()
+}
+
+/// Reads the number of frames dropped by the source filter of one namespace. `None` if it has none, or is
+/// unreadable. Blocks.
+pub fn forged_in(path: &Path) -> Option<ForgedFrames> {
+    let counted = count(&Netns::open(path).ok()?).inspect_err(|error| {
+        tracing::debug!(
+            namespace = %path.display(), %error,
+            "cannot read the counters of the source filter"
+        )
+    });
+    counted.ok()?
 }
 
 fn count(netns: &Netns) -> Result<Option<ForgedFrames>, TableError> {
@@ -63,33 +71,80 @@ fn count(netns: &Netns) -> Result<Option<ForgedFrames>, TableError> {
     }))
 }
 
-/// Reads the sources that a sandbox's filter accepts. `None` if there is no filter or its rules differ.
-pub(crate) fn read(table: &mut OwnedTable) -> Result<Option<Sources>, String> {
-    let content = table.content().map_err(text)?;
-    let content = content.filter(|content| content.has_shape_of(&layout::content()));
-    Ok(content.map(|content| {
+/// The source filter in a component's own namespace, opened at its first use.
+#[derive(Debug, Default)]
+pub(crate) struct FilterTable(Option<OwnedTable>);
+
+impl FilterTable {
+    /// Reads the whole filter.
+    pub(crate) fn read(&mut self, session: &mut Session) -> Result<SourceFilter, String> {
+        let content = self.table(session)?.content().map_err(text)?;
+        let Some(content) = content.filter(|it| it.has_shape_of(&layout::content())) else {
+            return Ok(SourceFilter::Missing);
+        };
         let elements = |set: SourceSet| {
             let keys = content.elements.get(set.name()).into_iter().flatten();
             keys.map(move |(key, _)| (set, key.clone()))
         };
-        SourceSet::ALL.into_iter().flat_map(elements).collect()
-    }))
-}
+        let sources = SourceSet::ALL.into_iter().flat_map(elements);
+        Ok(SourceFilter::Accepts(sources.collect()))
+    }
 
-/// Returns those of the given sources that a sandbox's filter accepts.
-pub(crate) fn accepted(table: &mut OwnedTable, sources: &Sources) -> Result<Sources, String> {
-    let mut found = Sources::new();
-    for (set, key) in sources {
-        let has = table.socket().has_element(TABLE, set.name(), key);
-        if has.map_err(|error| error.to_string())? {
-            found.insert((*set, key.clone()));
+    /// Reads which of `sources` an existing filter accepts.
+    pub(crate) fn read_some(
+        &mut self,
+        session: &mut Session,
+        sources: &Sources,
+    ) -> Result<SourceFilter, String> {
+        let socket = self.table(session)?.socket();
+        let mut found = Sources::new();
+        for (set, key) in sources {
+            let has = socket.has_element(TABLE, set.name(), key);
+            if has.map_err(|error| error.to_string())? {
+                found.insert((*set, key.clone()));
+            }
+        }
+        Ok(SourceFilter::Accepts(found))
+    }
+
+    /// Reads the ports of an existing filter, with the MAC addresses that they may send from.
+    pub(crate) fn ports(&mut self, session: &mut Session) -> Result<Vec<(String, Mac)>, String> {
+        let socket = self.table(session)?.socket();
+        let elements = socket.map_elements(TABLE, SourceSet::Interfaces.name());
+        let elements = elements.map_err(|error| error.to_string())?;
+        let ports = elements.iter().filter_map(|it| interface_of(&it.key));
+        Ok(ports.collect())
+    }
+
+    /// Applies a step in one transaction.
+    pub(crate) fn perform(
+        &mut self,
+        session: &mut Session,
+        step: &FilterStep,
+    ) -> Result<(), String> {
+        let table = self.table(session)?;
+        match step {
+            FilterStep::Create(all) => create(table, all),
+            FilterStep::Accept(new) => change(table, new, NftBatch::add_map_elements),
+            FilterStep::Reject(old) => {
+                let changed = change(table, old, NftBatch::delete_map_elements);
+                // Closing waits until the kernel has freed the elements. The socket owns no table.
+                weft_netns::close_later(self.0.take());
+                changed
+            }
         }
     }
-    Ok(found)
+
+    fn table(&mut self, session: &mut Session) -> Result<&mut OwnedTable, String> {
+        Ok(match &mut self.0 {
+            Some(table) => table,
+            unopened => unopened.insert(open(&*session.netns(&Place::Own)?)?),
+        })
+    }
 }
 
 /// Creates the filter, or replaces it in one transaction.
-pub(crate) fn create(table: &mut OwnedTable, sources: &Sources) -> Result<(), String> {
+fn create(table: &mut OwnedTable, sources: &Sources) -> Result<(), String> {
     let mut content = layout::content();
     for (set, key) in sources {
         let elements = content.elements.entry(set.name().to_owned()).or_default();
@@ -99,37 +154,27 @@ pub(crate) fn create(table: &mut OwnedTable, sources: &Sources) -> Result<(), St
     Ok(())
 }
 
-/// Adds and removes sources in one transaction.
-pub(crate) fn change(
-    table: &mut OwnedTable,
-    add: &Sources,
-    remove: &Sources,
-) -> Result<(), String> {
-    let mut batch = table.batch();
-    each_set(&mut batch, remove, NftBatch::delete_map_elements);
-    each_set(&mut batch, add, NftBatch::add_map_elements);
-    table.commit(batch).map_err(text)
-}
-
 /// Returns the reason why this kernel cannot filter sources, if it cannot. Leaves a table in the namespace.
 pub(crate) fn probe(netns: &Netns) -> Option<String> {
     let created = open(netns).and_then(|mut table| create(&mut table, &Sources::new()));
     created.err()
 }
 
-fn each_set(
-    batch: &mut NftBatch,
+fn change(
+    table: &mut OwnedTable,
     sources: &Sources,
     apply: impl Fn(&mut NftBatch, &str, &str, &[MapElement]),
-) {
+) -> Result<(), String> {
+    let mut batch = table.batch();
     for set in SourceSet::ALL {
         let elements = { sources.iter() }.filter(|(of, _)| *of == set);
         let elements = elements.map(|(_, key)| MapElement {
             key: key.clone(),
             data: data(set),
         });
-        apply(batch, TABLE, set.name(), &elements.collect::<Vec<_>>());
+        apply(&mut batch, TABLE, set.name(), &elements.collect::<Vec<_>>());
     }
+    table.commit(batch).map_err(text)
 }
 
 fn data(set: SourceSet) -> MapData {
@@ -139,8 +184,8 @@ fn data(set: SourceSet) -> MapData {
     }
 }
 
-/// Opens the filter of a sandbox; changes nothing.
-pub(crate) fn open(netns: &Netns) -> Result<OwnedTable, String> {
+/// Opens the filter of a namespace; changes nothing.
+fn open(netns: &Netns) -> Result<OwnedTable, String> {
     open_table(netns).map_err(text)
 }
 

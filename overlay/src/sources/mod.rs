@@ -1,6 +1,6 @@
-//! Source filter of a sandbox: endpoints send from their own MAC and IP addresses only.
+//! Source filter of a bridge: containers send from their own MAC and IP addresses only.
 //!
-//! The filter is a table of family `bridge` in the network's namespace. It sees every frame of a local
+//! The filter is a table of family `bridge` in a network's sandbox, and in the gateway's hub. It sees every frame of a local
 //! endpoint before the bridge does, whether the destination is on this host or on another:
 //!
 //! ```text
@@ -47,18 +47,20 @@
 
 mod kernel;
 mod layout;
+mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use weft_netns::nft::device_key;
+use weft_netns::nft::{device_key, device_name};
 use weft_netns::octets;
 
 use crate::plan::names;
-use crate::spec::{LocalEndpoint, SandboxSpec};
+use crate::spec::{LocalEndpoint, Mac, SandboxSpec};
 
-pub use kernel::{ForgedFrames, forged};
-pub(crate) use kernel::{accepted, change, create, open, probe, read};
+pub(crate) use kernel::{FilterTable, probe};
+pub use kernel::{ForgedFrames, forged, forged_in};
+pub(crate) use plan::{FilterStep, SourceFilter};
 
 /// Name of the table.
 pub const TABLE: &str = "weft-sources";
@@ -100,23 +102,40 @@ pub(crate) fn sources(spec: &SandboxSpec) -> Sources {
         })
         .collect();
     for (id, local) in &spec.locals {
-        let port = device_key(&names::port(id));
-        let interface = [&port[..], &local.mac.0, &[0; 2]].concat();
-        let own = containers.get(&container(local)).into_iter().flatten();
+        let port = names::port(id);
         // A container with several interfaces on the network may respond through the first, regardless of the
         // destination address.
-        for address in own.copied().chain([local.mac.link_local().into()]) {
-            let set = match address {
-                IpAddr::V4(_) => SourceSet::Addresses4,
-                IpAddr::V6(_) => SourceSet::Addresses6,
-            };
-            sources.insert((set, [&interface[..], &octets(address)].concat()));
-        }
+        let own = containers.get(&container(local)).into_iter().flatten();
+        sources.extend(of_port(&port, local.mac, own.copied()));
         if local.any_source {
-            sources.insert((SourceSet::Routers, interface.clone()));
+            sources.insert((SourceSet::Routers, interface_key(&port, local.mac)));
         }
-        sources.insert((SourceSet::Interfaces, interface));
-        sources.insert((SourceSet::Senders, port));
     }
     sources
+}
+
+/// Returns the sources of the interface behind a port. They include the link-local address that derives from `mac`.
+pub(crate) fn of_port(port: &str, mac: Mac, addresses: impl Iterator<Item = IpAddr>) -> Sources {
+    let interface = interface_key(port, mac);
+    let addresses = addresses.chain([mac.link_local().into()]).map(|address| {
+        let set = match address {
+            IpAddr::V4(_) => SourceSet::Addresses4,
+            IpAddr::V6(_) => SourceSet::Addresses6,
+        };
+        (set, [&interface[..], &octets(address)].concat())
+    });
+    let mut sources: Sources = addresses.collect();
+    sources.insert((SourceSet::Interfaces, interface));
+    sources.insert((SourceSet::Senders, device_key(port)));
+    sources
+}
+
+fn interface_key(port: &str, mac: Mac) -> Vec<u8> {
+    [&device_key(port)[..], &mac.0, &[0; 2]].concat()
+}
+
+/// Reverses [`interface_key`].
+fn interface_of(key: &[u8]) -> Option<(String, Mac)> {
+    let (port, rest) = key.split_at_checked(libc::IFNAMSIZ)?;
+    Some((device_name(port), Mac(*rest.first_chunk()?)))
 }

@@ -82,7 +82,7 @@ impl ApiBackend for Daemon {
                 applied: &applied,
             };
             let mut status = self.control.with_view(|view| status::status(&known, view));
-            let forged = source_filter::forged(self.netns_dir.clone()).await;
+            let forged = source_filter::forged(self).await;
             let forged = ("forged_source".to_owned(), source_filter::total(&forged));
             status.drops.extend([forged]);
             Ok(status)

@@ -21,6 +21,7 @@ use crate::daemon::node::dataplane::DataplaneReport;
 use crate::daemon::node::encryption::EncryptionReport;
 use crate::daemon::node::kernel_state::KernelState;
 use crate::daemon::node::names::NamesReport;
+use crate::daemon::node::reconcile::GATEWAY_HUB;
 use crate::daemon::node::reconcile_stats::Passes;
 use crate::daemon::node::service_plane;
 use crate::daemon::node::tunnels::Tunnels;
@@ -48,6 +49,8 @@ pub(crate) struct Daemon {
     pub(super) gateway_subnet: Option<Ipv4Net>,
     /// Directory of the sandboxes' namespaces.
     pub(super) netns_dir: PathBuf,
+    /// File of the gateway's namespace.
+    pub(super) hub: PathBuf,
     /// Counters of reconciliations.
     pub(super) passes: Arc<Passes>,
     /// Counters of health probes.
@@ -100,6 +103,7 @@ impl Daemon {
             node_name: config.node_name.clone(),
             gateway_subnet: config.gateway_subnet,
             netns_dir: config.netns_dir(),
+            hub: config.run_dir.join(GATEWAY_HUB),
             passes: parts.passes,
             probes: parts.probes,
             former: FormerAddresses::open(&config.data_dir),

@@ -36,7 +36,7 @@ pub(crate) async fn page(daemon: Daemon) -> String {
     let numbers = daemon.own_numbers(None).await;
     let drops = tokio::task::spawn_blocking(Drops::read).await;
     let drops = drops.unwrap_or_default();
-    let forged = source_filter::forged(daemon.netns_dir.clone()).await;
+    let forged = source_filter::forged(&daemon).await;
     let control = daemon.control.status();
     let kernel = daemon.kernel.borrow().clone();
     let mut page = MetricsPage::default();

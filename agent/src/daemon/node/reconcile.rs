@@ -33,7 +33,7 @@ use weft_raft::watch::{Subscription, WatchItem};
 
 pub(crate) use self::guard::GUARD_TABLE;
 use self::guard::GuardKeeper;
-pub(crate) use self::parts::ReconcilerParts;
+pub(crate) use self::parts::{GATEWAY_HUB, ReconcilerParts};
 use super::applied_revision::Marker;
 use super::drift::Drift;
 use super::encryption::Encryptor;

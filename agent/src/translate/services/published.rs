@@ -38,6 +38,7 @@ const MESH6: Ipv6Net =
 const _: () = assert!(
     weft_lb::ingress::MARK_NODES == weft_overlay::gateway::MARK_NODES
         && weft_lb::ingress::MARK_MESH == weft_overlay::gateway::MARK_MESH
+        && weft_lb::ingress::MARK_OUTSIDE == weft_overlay::gateway::MARK_OUTSIDE
         && weft_lb::ingress::NODE_MAX == NODE_MAX
 );
 
@@ -93,8 +94,8 @@ pub(crate) struct GatewayContainer {
     pub(crate) netns: BTreeSet<NetnsRef>,
     /// Whether published ports lead to it.
     pub(crate) published: bool,
-    /// Whether it has egress.
-    pub(crate) egress: bool,
+    /// Address families for which it has egress.
+    pub(crate) egress: BTreeSet<Family>,
     /// Its addresses on networks where only the gateway interface connects it to the host.
     pub(crate) access: BTreeSet<IpAddr>,
     /// Its addresses on the networks of services with published ports.
@@ -103,17 +104,25 @@ pub(crate) struct GatewayContainer {
     pub(crate) udp_ports: BTreeSet<u16>,
 }
 
-/// Whether an endpoint gives its container egress.
-pub(crate) fn has_egress(view: &View, row: &Endpoint) -> bool {
-    // Docker sets the default route itself, and would fail if there was one.
-    if matches!(row.kind, EndpointKind::Docker { .. }) {
-        return false;
-    }
+/// Returns the address families for which an endpoint gives its container egress.
+pub(crate) fn egress(view: &View, row: &Endpoint) -> &'static [Family] {
     let network = view.networks.get(&row.network);
     // Shared networks have external routers.
-    network.is_some_and(|network| {
+    let is_open = network.is_some_and(|network| {
         !network.settings.internal && !network.ingress && !network.driver.is_shared()
-    })
+    });
+    match row.kind {
+        _ if !is_open => &[],
+        // Docker sets the default route for IPv4 itself, and would fail if there was one. Its gateway has no IPv6.
+        EndpointKind::Docker { .. } if row.ipv6.is_some() => &[Family::V6],
+        EndpointKind::Docker { .. } => &[],
+        _ => &Family::ALL,
+    }
+}
+
+/// Returns the key of a container's leg.
+pub(crate) fn leg_key(place: NamespaceIdentity) -> String {
+    format!("{:x}-{:x}", place.device, place.inode)
 }
 
 /// Containers of these local endpoints that need a gateway interface: for published ports, egress or host access.
@@ -136,11 +145,11 @@ pub(crate) fn targets<'a>(
         }
         let network = view.networks.get(&row.network);
         let access = network.is_some_and(|network| network.driver.host_access());
-        let egress = has_egress(view, row);
-        if place != here.host && (egress || access) {
+        let egress = egress(view, row);
+        if place != here.host && (!egress.is_empty() || access) {
             let target = targets.entry(place).or_default();
             target.netns.insert(netns(&row.attachment));
-            target.egress |= egress;
+            target.egress.extend(egress);
             target.access.extend(row.addresses().filter(|_| access));
         }
     }
@@ -151,6 +160,24 @@ pub(crate) fn targets<'a>(
 fn own_devices(index: &ServiceIndex, here: LocalNode<'_>) -> BTreeSet<String> {
     let own = index.endpoints_at((here.node, here.host));
     own.map(|row| row.ifname.clone()).collect()
+}
+
+/// Subnets that this host routes to weft's interfaces. Outside clients may use them too.
+pub(crate) fn shadowed(
+    view: &View,
+    index: &ServiceIndex,
+    here: LocalNode<'_>,
+    gateway4: Ipv4Net,
+) -> BTreeSet<IpNet> {
+    let own = index.endpoints_at((here.node, here.host));
+    let networks = own.filter_map(|row| view.networks.get(&row.network).map(AsRef::as_ref));
+    // The subnet of a shared network is a real one of the outside.
+    let networks = networks.filter(|network| !network.driver.is_shared());
+    let networks = networks.chain(ingress_network(view));
+    let subnets = networks.flat_map(|network| &network.subnets);
+    let subnets = subnets.map(|subnet| subnet.cidr);
+    let own = [gateway4.into(), SUBNET6.into(), MESH6.into()];
+    subnets.chain(own).collect()
 }
 
 /// Return routes to the entry nodes.
@@ -231,6 +258,7 @@ pub(crate) fn published(
     let mut balance = Spec::new();
     let mut rules = rules(view, local, gateway4);
     rules.networks = own_devices(index, here);
+    rules.shadowed = shadowed(view, index, here, gateway4);
     let mut relay = RelaySpec::new();
     let mut yielding = BTreeSet::new();
     for service in view.services.values() {
@@ -500,6 +528,9 @@ fn rules(view: &View, local: NodeId, gateway4: Ipv4Net) -> IngressSpec {
             };
             rules.peers.insert(known, peer);
         }
+        // An outside client may have the node's ingress address, which that node would reject as its own.
+        let mesh = Family::ALL.map(|family| on_mesh(address, family));
+        rules.peers.extend(mesh.map(|own| (own, own)));
     }
     // Addresses that this node has too, such as that of a bridge present on every host, do not identify
     // another node: connections from them are local.

@@ -4,8 +4,8 @@ use weft_netns::nft::condition::{ROUTE_LOCAL, is_device, is_family, state};
 use weft_netns::nft::{CtDirection, CtKey, Expr, MetaKey, PayloadBase, Register};
 
 use super::{
-    ChainRule, DropReason, FROM_GATEWAY, FROM_MESH, LIMITS, OUTPUT, PREROUTING, R, REPLIES, ZONES,
-    goto,
+    ChainRule, DropReason, FROM_GATEWAY, FROM_MESH, FROM_OUTSIDE, LIMITS, OUTPUT, PREROUTING, R,
+    REPLIES, ZONES, goto, outside,
 };
 use crate::ingress::layout::IngressSet;
 use crate::ingress::spec::{IngressSpec, MARK_MESH};
@@ -24,9 +24,10 @@ pub(super) fn rules(spec: &IngressSpec) -> Vec<ChainRule> {
         (ZONES, zone_of_entry(&spec.mesh_if)),
         (PREROUTING, from(&spec.mesh_if, FROM_MESH)),
         (PREROUTING, from(&spec.gateway_if, FROM_GATEWAY)),
-        (PREROUTING, judge_new()),
+        (PREROUTING, if_new(FROM_OUTSIDE)),
         (OUTPUT, if_reply()),
-        (OUTPUT, judge_new()),
+        (OUTPUT, if_new(LIMITS)),
+        (REPLIES, outside::mark_reply()),
         (REPLIES, mark_of_entry()),
     ];
     rules.extend(Family::ALL.map(|family| (REPLIES, mark_of_source(family))));
@@ -37,7 +38,7 @@ pub(super) fn rules(spec: &IngressSpec) -> Vec<ChainRule> {
         (FROM_MESH, if_reply()),
         (FROM_MESH, mark_from_mesh()),
         (FROM_GATEWAY, if_reply()),
-        (FROM_GATEWAY, judge_new()),
+        (FROM_GATEWAY, if_new(LIMITS)),
     ]);
     rules
 }
@@ -63,9 +64,9 @@ pub(super) fn limit(family: Family) -> Vec<Expr> {
 }
 
 /// `ct state new goto limits`
-fn judge_new() -> Vec<Expr> {
+fn if_new(chain: &str) -> Vec<Expr> {
     let is_new = [R.ct(CtKey::STATE), R.is(&state::NEW.to_ne_bytes())];
-    goto(is_new, LIMITS)
+    goto(is_new, chain)
 }
 
 /// `iifname "wf-ingress" meta iiftype ether ct original zone set ether saddr map @zones`

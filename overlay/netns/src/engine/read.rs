@@ -102,7 +102,7 @@ impl Session {
     }
 
     /// Replaces indices with names. Omits a route whose link has just disappeared.
-    fn with_names(
+    pub fn with_names(
         &mut self,
         place: &Place,
         routes: Vec<Route<u32>>,

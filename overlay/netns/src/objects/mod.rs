@@ -10,4 +10,4 @@ pub use address::{interface_address, is_link_local};
 pub use entry::{Entry, Forward};
 pub use mac::Mac;
 pub use route::{MAIN_TABLE, Route, RouteKind, route_address};
-pub use rule::{RoutingRule, RuleAction, RuleSelector};
+pub use rule::{DeviceName, RoutingRule, RuleAction, RuleSelector};

@@ -9,6 +9,7 @@ use netlink_packet_route::rule::{
 };
 
 use crate::Family;
+use crate::nft::{device_key, device_name};
 use crate::rtnl::{Rtnl, RtnlError};
 
 /// Policy routing rule (ip-rule(8)).
@@ -61,6 +62,25 @@ pub enum RuleSelector {
     },
     /// UDP datagrams of the host itself to this port.
     LocalTo(u16),
+    /// Packets from this interface that have no mark.
+    Unmarked(DeviceName),
+}
+
+/// Name of an interface in a rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DeviceName([u8; libc::IFNAMSIZ]);
+
+impl DeviceName {
+    /// Converts a valid name.
+    pub fn new(name: &str) -> Self {
+        Self(device_key(name).try_into().unwrap_or_default())
+    }
+}
+
+impl fmt::Display for DeviceName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&device_name(&self.0))
+    }
 }
 
 /// Action of a rule.
@@ -123,6 +143,7 @@ impl RoutingRule {
                 }
                 RuleAttribute::Source(address) => seen.from = Some((*address, header.src_len)),
                 RuleAttribute::Iifname(name) if name == LOOPBACK => seen.local = true,
+                RuleAttribute::Iifname(name) => seen.input = Some(DeviceName::new(name)),
                 RuleAttribute::IpProtocol(IpProtocol::Udp) => seen.udp = true,
                 RuleAttribute::SourcePortRange(range) => {
                     seen.ports = Some((range.start, range.end));
@@ -209,6 +230,11 @@ impl RoutingRule {
                     attributes.push(RuleAttribute::Source(NO_SOURCE.0));
                 }
             }
+            RuleSelector::Unmarked(device) => attributes.extend([
+                RuleAttribute::Iifname(device.to_string()),
+                RuleAttribute::FwMark(0),
+                RuleAttribute::FwMask(u32::MAX),
+            ]),
             RuleSelector::LocalTo(port) => attributes.extend([
                 RuleAttribute::Iifname(LOOPBACK.to_owned()),
                 udp,
@@ -238,6 +264,8 @@ struct Selectors {
     from: Option<(IpAddr, u8)>,
     /// Only packets of the host itself.
     local: bool,
+    /// Any other input interface.
+    input: Option<DeviceName>,
     udp: bool,
     /// First and last source port.
     ports: Option<(u16, u16)>,
@@ -252,6 +280,11 @@ impl Selectors {
             let others = (self.from, self.udp, self.ports, self.to) != (None, false, None, None);
             let (value, mask, to) = (self.mark, self.mask, self.destination);
             return (self.local && !others).then_some(RuleSelector::LocalMark { value, mask, to });
+        }
+        if let Some(device) = self.input {
+            let others = (self.from, self.udp, self.ports, self.to) != (None, false, None, None);
+            let is_unmarked = (self.mark, self.mask) == (0, u32::MAX);
+            return (is_unmarked && !others).then_some(RuleSelector::Unmarked(device));
         }
         if self.local || self.to.is_some() {
             let others = (self.mask, self.from, self.ports) != (0, None, None);
@@ -287,6 +320,7 @@ impl fmt::Display for RoutingRule {
             }
             RuleSelector::From(address) => write!(f, " from {address}")?,
             RuleSelector::Answers { first, last } => write!(f, " from UDP ports {first}-{last}")?,
+            RuleSelector::Unmarked(device) => write!(f, " from {device} without a mark")?,
             RuleSelector::LocalTo(port) => write!(f, " to UDP port {port}")?,
         }
         match self.action {

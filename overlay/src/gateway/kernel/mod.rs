@@ -13,10 +13,20 @@ use weft_netns::Netns;
 use weft_netns::engine::{Place, Reconciler, Session, Step};
 
 pub(super) use self::sources::source_routes;
-use super::plan::{self, Assigned, EnableForwarding};
+use super::plan::{self, Assigned, GatewayStep};
 use super::spec::GatewaySpec;
 use super::{GatewayReport, forwarding};
+use crate::sources::FilterTable;
 use crate::{ApplyError, kernel};
+
+/// Namespace of the gateway's bridge.
+#[derive(Clone, Copy)]
+pub(super) struct Hub<'a> {
+    /// File at which it is mounted.
+    pub(super) path: &'a Path,
+    /// Whether this kernel can filter bridged frames.
+    pub(super) filters_sources: bool,
+}
 
 /// Part of the gateway that a reconciliation changes.
 pub(super) enum Scope {
@@ -31,16 +41,17 @@ pub(super) enum Scope {
     },
 }
 
-/// Reconciles the gateway with the spec, or removes it, with at most `limit` steps. `hub` is the hub's namespace
-/// file. Returns the report, and whether steps remain. Blocks.
+/// Reconciles the gateway with the spec, or removes it, with at most `limit` steps. Returns the report, and
+/// whether steps remain. Blocks.
 pub(super) fn reconcile(
     host: &Arc<Netns>,
-    hub: &Path,
+    hub: Hub<'_>,
     (spec, scope): (Option<&GatewaySpec>, Scope),
     limit: usize,
 ) -> (GatewayReport, bool) {
     let mut gateway = Gateway {
         hub,
+        filter: FilterTable::default(),
         spec,
         scope,
         assigned: Assigned::default(),
@@ -65,7 +76,8 @@ pub(super) fn reconcile(
 
 /// Reconciliation of the gateway.
 struct Gateway<'a> {
-    hub: &'a Path,
+    hub: Hub<'a>,
+    filter: FilterTable,
     spec: Option<&'a GatewaySpec>,
     scope: Scope,
     /// Legs of the last attempt.
@@ -75,7 +87,7 @@ struct Gateway<'a> {
 }
 
 impl Reconciler for Gateway<'_> {
-    type Custom = EnableForwarding;
+    type Custom = GatewayStep;
 
     fn plan(&mut self, session: &mut Session) -> Result<Vec<Step<Self::Custom>>, ApplyError> {
         let none = BTreeSet::new();
@@ -83,7 +95,8 @@ impl Reconciler for Gateway<'_> {
             Scope::Legs { keys, taken } => (Some(keys), taken),
             Scope::All | Scope::Preparation => (None, &none),
         };
-        let observed = observe::observe(session, self.hub, self.spec, keys);
+        self.filter = FilterTable::default();
+        let observed = observe::observe(session, (self.hub, &mut self.filter), self.spec, keys);
         let observed = observed.map_err(|reason| ApplyError::new("read the gateway", reason))?;
         let Some(spec) = self.spec else {
             return Ok(plan::removal(&observed));
@@ -102,7 +115,12 @@ impl Reconciler for Gateway<'_> {
         Ok(steps)
     }
 
-    fn perform(&mut self, session: &mut Session, step: &EnableForwarding) -> Result<(), String> {
-        forwarding::enable(&*session.netns(&Place::Host)?, step.0)
+    fn perform(&mut self, session: &mut Session, step: &GatewayStep) -> Result<(), String> {
+        match step {
+            GatewayStep::EnableForwarding(family) => {
+                forwarding::enable(&*session.netns(&Place::Host)?, *family)
+            }
+            GatewayStep::Filter(step) => self.filter.perform(session, step),
+        }
     }
 }

@@ -12,18 +12,20 @@ use weft_netns::engine::{
 use weft_netns::objects::is_link_local;
 use weft_netns::{EntryState, Family};
 
-use super::view;
+use super::{Hub, view};
 use crate::gateway::layout::{self, HOST_END, LEG, LEG_PROTOCOL, PROTOCOL, UPLINK};
 use crate::gateway::plan::{self, ObservedGateway, switches};
 use crate::gateway::record::Record;
-use crate::gateway::spec::GatewaySpec;
+use crate::gateway::spec::{GatewaySpec, address_of, mac};
+use crate::host::is_own_link;
 use crate::kernel::read::{self, Links};
 use crate::plan::names;
+use crate::sources::{FilterTable, SourceFilter};
 
 /// Reads the gateway. With `keys`, reads only those legs of an existing one.
 pub(super) fn observe(
     session: &mut Session,
-    hub: &Path,
+    (hub, filter): (Hub<'_>, &mut FilterTable),
     spec: Option<&GatewaySpec>,
     keys: Option<&BTreeSet<String>>,
 ) -> Result<ObservedGateway, String> {
@@ -32,7 +34,12 @@ pub(super) fn observe(
         observed: ObservedGateway::default(),
         session,
     };
-    reader.hub(hub, keys)?;
+    reader.hub(hub.path, keys)?;
+    if !hub.filters_sources {
+        reader.observed.filter = SourceFilter::Unsupported;
+    } else if let Some(spec) = spec {
+        reader.filter(filter, spec, keys)?;
+    }
     let mesh = spec.and_then(|spec| spec.mesh.as_ref());
     match keys {
         None => reader.host(mesh.map(|mesh| mesh.ifname.as_str()))?,
@@ -41,6 +48,9 @@ pub(super) fn observe(
             let forwarding = host.sysctl(switches::FORWARD6);
             reader.observed.ipv6 = forwarding.is_ok_and(|value| value.is_some());
         }
+    }
+    if let Some(spec) = spec.filter(|spec| keys.is_none() && !spec.shadowed.is_empty()) {
+        reader.outside_routes(&spec.shadowed)?;
     }
     reader.detached(spec)?;
     if let Some(spec) = spec {
@@ -75,8 +85,55 @@ impl Reader<'_> {
         });
         if keys.is_none() {
             read::sysctls(self.session, &mut hub)?;
+            self.session.entries(&mut hub)?;
+        } else {
+            let aliases = self.links.values().filter_map(|view| view.link.alias());
+            let records = aliases.filter_map(Record::from_alias);
+            let macs = records.map(|record| mac(record.address)).collect();
+            self.session.entries_of(&mut hub, &macs, &BTreeSet::new())?;
         }
         *self.observed.state.at(Place::Own) = hub;
+        Ok(())
+    }
+
+    /// Reads the source filter, or its part for some legs. That part outlives their ports, so the filter itself
+    /// provides their former addresses.
+    fn filter(
+        &mut self,
+        table: &mut FilterTable,
+        spec: &GatewaySpec,
+        keys: Option<&BTreeSet<String>>,
+    ) -> Result<(), String> {
+        let Some(keys) = keys else {
+            if self.observed.state.namespace == EntryState::Namespace {
+                self.observed.filter = table.read(self.session)?;
+            }
+            return Ok(());
+        };
+        let keys: BTreeMap<_, _> = keys.iter().map(|key| (layout::port(key), key)).collect();
+        let ports = table.ports(self.session)?.into_iter();
+        let legs = ports.filter_map(|(port, mac)| Some((keys.get(&port)?, address_of(mac))));
+        let sources = legs.flat_map(|(key, v4)| plan::leg_sources(spec, key, v4));
+        self.observed.filter = table.read_some(self.session, &sources.collect())?;
+        Ok(())
+    }
+
+    /// Reads the host's own routes to addresses in these subnets.
+    fn outside_routes(&mut self, subnets: &BTreeSet<IpNet>) -> Result<(), String> {
+        let mut query = RouteMessage::default();
+        query.header.table = RouteHeader::RT_TABLE_MAIN;
+        let messages = self
+            .session
+            .rtnl(&Place::Host)?
+            .routes(&Family::ALL, &query);
+        let messages = messages.map_err(|e| e.to_string())?;
+        let routes = messages.iter().filter_map(view::host_route);
+        let routes = routes.filter(|route| {
+            { subnets.iter() }.any(|subnet| plan::overlap(*subnet, route.destination).is_some())
+        });
+        let mut routes = self.session.with_names(&Place::Host, routes.collect())?;
+        routes.retain(|route| route.device.as_deref().is_some_and(|it| !is_own_link(it)));
+        self.observed.outside_routes = routes;
         Ok(())
     }
 
@@ -151,7 +208,7 @@ impl Reader<'_> {
         for (key, netns) in &spec.legs {
             let place = Place::Container(key.clone());
             let read = read::open(self.session, &place, netns, faults.get(key.as_str()))
-                .and_then(|()| Ok(self.leg(key, &place, spec.egress.contains(key))?));
+                .and_then(|()| Ok(self.leg(key, &place, spec.egress.get(key))?));
             let wanted = kept
                 .get(key)
                 .map(|v4| plan::leg(spec, &self.observed, key, *v4));
@@ -163,7 +220,12 @@ impl Reader<'_> {
         }
     }
 
-    fn leg(&mut self, key: &str, place: &Place, has_egress: bool) -> Result<Objects, String> {
+    fn leg(
+        &mut self,
+        key: &str,
+        place: &Place,
+        egress: Option<&BTreeSet<Family>>,
+    ) -> Result<Objects, String> {
         let host = self.session.netns(&Place::Host)?.identity();
         if self.session.netns(place)?.identity() == host {
             let why = "it is the host's own namespace, which needs no gateway interface";
@@ -173,13 +235,14 @@ impl Reader<'_> {
         if read::rival(self.session, place, LEG, ours.as_ref())?.is_some() {
             return Err(read::taken(LEG));
         }
-        if has_egress {
+        if let Some(families) = egress {
             let mut query = RouteMessage::default();
             query.header.table = RouteHeader::RT_TABLE_MAIN;
             let routes = self.session.rtnl(place)?.routes(&Family::ALL, &query);
             let routes = routes.map_err(|e| e.to_string())?;
             let foreign =
                 { routes.iter() }.filter_map(|it| view::foreign_default(it, LEG_PROTOCOL));
+            let foreign = foreign.filter(|family| families.contains(family));
             self.observed.own_way.insert(key.into(), foreign.collect());
         }
         self.objects(place, LEG_PROTOCOL, ours)

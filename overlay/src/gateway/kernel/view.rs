@@ -1,12 +1,14 @@
 //! Recognises third-party rules and routes that concern the gateway.
 
 use ipnet::IpNet;
-use netlink_packet_route::route::{RouteHeader, RouteMessage};
+use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteType};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
+use weft_netns::objects::{MAIN_TABLE, Route};
 
 use crate::drift::HOST_PROTOCOLS;
 use crate::gateway::Family;
 use crate::gateway::sources::{Lookup, SourceRule};
+use crate::router;
 
 /// Converts a third-party rule that selects a table by the source address alone.
 pub(super) fn source_rule(message: &RuleMessage) -> Option<SourceRule> {
@@ -56,4 +58,23 @@ pub(super) fn foreign_default(message: &RouteMessage, protocol: u8) -> Option<Fa
     let main = header.table == RouteHeader::RT_TABLE_MAIN;
     let default = header.destination_prefix_length == 0 && header.protocol != protocol.into();
     Family::from_rtnl(header.address_family).filter(|_| main && default)
+}
+
+/// Converts a unicast route of the main table, except those to endpoints. Of several next hops, it keeps the first.
+pub(super) fn host_route(message: &RouteMessage) -> Option<Route<u32>> {
+    let header = &message.header;
+    let is_plain = header.kind == RouteType::Unicast
+        && (header.tos, header.source_prefix_length) == (0, 0)
+        && header.protocol != router::PROTOCOL.into();
+    let route = Route::parse(message).filter(|route| is_plain && route.table == MAIN_TABLE)?;
+    let hop = message.attributes.iter().find_map(|found| match found {
+        RouteAttribute::MultiPath(hops) => hops.first(),
+        _ => None,
+    });
+    let Some(hop) = hop else {
+        return Some(route);
+    };
+    let mut single = message.clone();
+    single.attributes.extend(hop.attributes.iter().cloned());
+    Some(Route::parse(&single)?.through(Some(hop.interface_index)))
 }

@@ -16,6 +16,8 @@ pub(in crate::gateway) struct Assigned {
     pub(in crate::gateway) legs: BTreeMap<String, LegAddresses>,
     /// Interfaces that cannot be attached, with the reason.
     pub(in crate::gateway) failed: BTreeMap<String, String>,
+    /// Addresses that the ports of failed interfaces keep.
+    pub(in crate::gateway) kept: BTreeMap<String, Ipv4Addr>,
     /// Interfaces whose container is gone.
     pub(in crate::gateway) gone: BTreeSet<String>,
     /// IP versions for which an interface with egress is not the default route, because the container has
@@ -54,6 +56,12 @@ pub(in crate::gateway) fn assign(
         }
     }
     let kept: BTreeMap<&String, Ipv4Addr> = held.iter().map(|(a, key)| (key, *a)).collect();
+    for key in assigned.failed.keys() {
+        let port = observed.state.link(&Place::Own, &layout::port(key));
+        let stays = port.is_some_and(|port| matches!(port.kind, Kind::Veth(_)));
+        let address = kept.get(key).filter(|_| stays);
+        assigned.kept.extend(address.map(|v4| (key.clone(), *v4)));
+    }
     let mut free = (1..=spec.hosts())
         .map(|number| spec.address4(number))
         .filter(|address| spec.is_for_legs(*address))

@@ -36,7 +36,10 @@ impl Gateway<'_> {
                 objects.routes.insert(default_route(LEG_TABLE, via));
             }
             objects.routes.extend(self.to_host(key, via));
-            if self.spec.egress.contains(key) && own_way.is_none_or(|own| !own.contains(&family)) {
+            let egress = self.spec.egress.get(key);
+            if egress.is_some_and(|families| families.contains(&family))
+                && own_way.is_none_or(|own| !own.contains(&family))
+            {
                 objects.routes.insert(Route {
                     metric: EGRESS_METRIC,
                     ..default_route(MAIN_TABLE, via)

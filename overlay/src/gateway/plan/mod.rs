@@ -3,6 +3,7 @@
 
 mod assign;
 mod legs;
+mod outside;
 mod routing;
 pub(crate) mod switches;
 #[cfg(test)]
@@ -10,19 +11,22 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use weft_netns::engine::{
     self, Change, Kind, Link, Objects, Op, Place, RouteMode, Setting, State, Step, Unavailable,
 };
+use weft_netns::objects::{Route, RuleSelector};
 use weft_netns::{EntryState, Family};
 
 use super::layout::{self, HOST_END, LEG, UPLINK};
 use super::record::Record;
 use super::spec::{GatewaySpec, LegAddresses, mac};
 use crate::plan::{names, sandbox};
+use crate::sources::{self, FilterStep, SourceFilter, Sources};
 
 pub(super) use assign::{Assigned, assign};
+pub(super) use outside::overlap;
 
 /// Observed state of the gateway.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,19 +38,31 @@ pub(super) struct ObservedGateway {
     pub(super) unavailable: BTreeMap<String, Unavailable>,
     /// For legs with egress, the address families with a default route that weft did not create.
     pub(super) own_way: BTreeMap<String, BTreeSet<Family>>,
+    /// The hub's source filter; only the part for the legs that were read.
+    pub(super) filter: SourceFilter,
+    /// Third-party routes of the host that overlap with [`GatewaySpec::shadowed`].
+    pub(super) outside_routes: BTreeSet<Route<String>>,
     /// Whether the kernel supports IPv6.
     pub(super) ipv6: bool,
     /// Whether the mesh interface exists and is up.
     pub(super) mesh: bool,
 }
 
-/// Enables forwarding on the host, restricted to the traffic that needs it (see `forwarding`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct EnableForwarding(pub(super) Family);
+/// Change of the gateway besides those of its links, routes and rules.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum GatewayStep {
+    /// Enables forwarding on the host, restricted to the traffic that needs it (see `forwarding`).
+    EnableForwarding(Family),
+    /// Changes the hub's source filter.
+    Filter(FilterStep),
+}
 
-impl fmt::Display for EnableForwarding {
+impl fmt::Display for GatewayStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "enable forwarding of {}", self.0)
+        match self {
+            Self::EnableForwarding(family) => write!(f, "enable forwarding of {family}"),
+            Self::Filter(step) => step.fmt(f),
+        }
     }
 }
 
@@ -55,7 +71,7 @@ pub(super) fn plan(
     spec: &GatewaySpec,
     observed: &ObservedGateway,
     assigned: &Assigned,
-) -> Vec<Step<EnableForwarding>> {
+) -> Vec<Step<GatewayStep>> {
     let gateway = Gateway {
         spec,
         observed,
@@ -66,9 +82,25 @@ pub(super) fn plan(
     let is_sysctls =
         |op: &mut Op| op.place == Place::Host && matches!(op.change, Change::SetSysctls(_));
     let sysctls = ops.pop_if(is_sysctls).map(Step::Engine);
-    let forwarding = gateway.forwarding().map(EnableForwarding).map(Step::Custom);
+    let forwarding = gateway.forwarding().map(GatewayStep::EnableForwarding);
     let steps = ops.into_iter().map(Step::Engine);
-    steps.chain(forwarding).chain(sysctls).collect()
+    let mut steps = steps
+        .chain(forwarding.map(Step::Custom))
+        .chain(sysctls)
+        .collect();
+    let sources = gateway
+        .held()
+        .flat_map(|(key, v4)| leg_sources(spec, key, v4));
+    let filter = &observed.filter;
+    filter.plan(sources.collect(), &mut steps, GatewayStep::Filter);
+    steps
+}
+
+/// Returns the sources that a leg with this address may use.
+pub(super) fn leg_sources(spec: &GatewaySpec, key: &str, v4: Ipv4Addr) -> Sources {
+    let own: [IpAddr; 2] = [v4.into(), spec.address6(v4).into()];
+    let access = spec.access.get(key).into_iter().flatten().copied();
+    sources::of_port(&layout::port(key), mac(v4), own.into_iter().chain(access))
 }
 
 /// Returns the objects in the container of a leg with this address.
@@ -88,22 +120,23 @@ pub(super) fn leg(
 }
 
 /// Returns the steps that remove the gateway. Its sysctls stay, because other programs may rely on them.
-pub(super) fn removal(observed: &ObservedGateway) -> Vec<Step<EnableForwarding>> {
+pub(super) fn removal(observed: &ObservedGateway) -> Vec<Step<GatewayStep>> {
     let ops = engine::plan(&observed.state.emptied(), &observed.state);
     ops.into_iter().map(Step::Engine).collect()
 }
 
 /// Reduces a plan to the host's missing routes and rules that can be added before the rest: none that needs
 /// `weft-gw` before this interface exists.
-pub(super) fn preparation(mut steps: Vec<Step<EnableForwarding>>) -> Vec<Step<EnableForwarding>> {
-    let creates_interface = |step: &Step<EnableForwarding>| match step {
+pub(super) fn preparation(mut steps: Vec<Step<GatewayStep>>) -> Vec<Step<GatewayStep>> {
+    let creates_interface = |step: &Step<GatewayStep>| match step {
         Step::Engine(op) => matches!(&op.change, Change::CreateLink { name, .. } if name == UPLINK),
         Step::Custom(_) => false,
     };
     let is_absent = steps.iter().any(creates_interface);
     steps.retain(|step| match step {
         Step::Engine(op) if op.place == Place::Host => match &op.change {
-            Change::AddRule(_) => true,
+            // These rules rely on the packet marks of this version.
+            Change::AddRule(rule) => !matches!(rule.select, RuleSelector::Unmarked(_)),
             Change::AddRoute { route, mode } => {
                 let lacks_device = is_absent && route.device.as_deref() == Some(HOST_END);
                 *mode == RouteMode::Keep && !lacks_device
@@ -144,7 +177,8 @@ impl Gateway<'_> {
             };
             let place = Place::Container(key.clone());
             let mut port = self.port((place.clone(), LEG), record.to_alias());
-            port.settings.insert(Setting::Isolated);
+            port.settings
+                .extend([Setting::Isolated, Setting::NoLearning]);
             hub.links.insert(layout::port(key), port);
             if self.observed.state.places.contains_key(&place) {
                 *state.at(place) = self.leg(key, *addresses);
@@ -157,14 +191,26 @@ impl Gateway<'_> {
                 hub.links.entry(name).or_insert(port.unchanged());
             }
         }
+        let stations = self.held().map(|(key, v4)| (mac(v4), layout::port(key)));
+        hub.stations.extend(stations);
         *state.at(Place::Own) = hub;
         state
     }
 
+    /// Returns the address of each leg that has a port afterwards.
+    fn held(&self) -> impl Iterator<Item = (&String, Ipv4Addr)> {
+        let legs = self.assigned.legs.iter().map(|(key, leg)| (key, leg.v4));
+        legs.chain(self.assigned.kept.iter().map(|(key, v4)| (key, *v4)))
+    }
+
     /// Returns the objects in a leg's container.
     fn leg(&self, key: &str, addresses: LegAddresses) -> Objects {
+        let mut end = self.end(addresses.v4);
+        // The source filter drops ARP and neighbour discovery with other addresses of the container.
+        end.settings
+            .extend([Setting::OwnArp, Setting::PlainLinkLocal]);
         Objects {
-            links: [(LEG.to_owned(), self.end(addresses.v4))].into(),
+            links: [(LEG.to_owned(), end)].into(),
             ..self.leg_routing(key, addresses)
         }
     }

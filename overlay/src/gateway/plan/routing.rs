@@ -14,7 +14,7 @@ use crate::gateway::layout::{
 };
 
 /// Default metric of an IPv6 route (`IP6_RT_PRIO_USER`).
-const METRIC6: u32 = 1024;
+pub(super) const METRIC6: u32 = 1024;
 
 impl Gateway<'_> {
     /// Returns the rules and routes that return marked packets through the node by which they entered.
@@ -54,6 +54,7 @@ impl Gateway<'_> {
                 rules.extend(tree(Family::of(via), *node));
             }
         }
+        self.outside_routing(&mut routes, &mut rules);
         Objects {
             routes,
             rules,

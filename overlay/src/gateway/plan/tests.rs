@@ -51,7 +51,8 @@ prop_compose! {
     // At most four legs: a /29 has addresses for all of them, a /30 for one.
     fn any_spec()(prefix in prop_oneof![4 => Just(29u8), 1 => Just(30)], mtu in any_mtu(),
                   legs in btree_map(any_key(), 1u64..8, 0..5),
-                  published in btree_set(any_key(), 0..6), egress in btree_set(any_key(), 0..6),
+                  published in btree_set(any_key(), 0..6),
+                  egress in btree_map(any_key(), btree_set(prop_oneof![Just(Family::V4), Just(Family::V6)], 1..3), 0..6),
                   udp_ports in btree_map(any_key(), btree_set(52u16..56, 0..3), 0..3),
                   mesh in option::weighted(0.7, any_mesh())) -> GatewaySpec {
         GatewaySpec {
@@ -66,6 +67,7 @@ prop_compose! {
             access: BTreeMap::new(),
             host: BTreeSet::new(),
             source_rules: BTreeSet::new(),
+            shadowed: BTreeSet::new(),
             mesh,
         }
     }
@@ -114,7 +116,7 @@ fn assigned(spec: &GatewaySpec, kernel: &ObservedGateway) -> Assigned {
     assign(spec, kernel, &BTreeSet::new())
 }
 
-fn planned(spec: &GatewaySpec, kernel: &mut ObservedGateway) -> Vec<Step<EnableForwarding>> {
+fn planned(spec: &GatewaySpec, kernel: &mut ObservedGateway) -> Vec<Step<GatewayStep>> {
     for key in spec.legs.keys() {
         kernel.state.at(Place::Container(key.clone()));
     }
@@ -122,7 +124,7 @@ fn planned(spec: &GatewaySpec, kernel: &mut ObservedGateway) -> Vec<Step<EnableF
 }
 
 /// Returns the engine's operations.
-fn apply(kernel: &mut ObservedGateway, steps: Vec<Step<EnableForwarding>>) -> Vec<Op> {
+fn apply(kernel: &mut ObservedGateway, steps: Vec<Step<GatewayStep>>) -> Vec<Op> {
     let mut ops = Vec::new();
     for step in steps {
         match step {
@@ -131,10 +133,14 @@ fn apply(kernel: &mut ObservedGateway, steps: Vec<Step<EnableForwarding>>) -> Ve
                     let device = route.device.as_deref().unwrap();
                     assert!(device == MESH || kernel.state.link(&op.place, device).is_some());
                 }
+                if let Change::CreateLink { name, .. } = &op.change {
+                    assert_ne!(kernel.filter, SourceFilter::Missing, "{name} is unfiltered");
+                }
                 kernel.state.apply(&op);
                 ops.push(op);
             }
-            Step::Custom(EnableForwarding(family)) => {
+            Step::Custom(GatewayStep::Filter(step)) => kernel.filter.apply(&step),
+            Step::Custom(GatewayStep::EnableForwarding(family)) => {
                 let path = if family == Family::V4 {
                     FORWARD4
                 } else {
@@ -236,12 +242,13 @@ fn empty() -> GatewaySpec {
         mtu: 1450,
         legs: BTreeMap::new(),
         published: BTreeSet::new(),
-        egress: BTreeSet::new(),
+        egress: BTreeMap::new(),
         udp_ports: BTreeMap::new(),
         listening: BTreeMap::new(),
         access: BTreeMap::new(),
         host: BTreeSet::new(),
         source_rules: BTreeSet::new(),
+        shadowed: BTreeSet::new(),
         mesh: None,
     }
 }
@@ -316,6 +323,10 @@ fn check(spec: &GatewaySpec, kernel: &ObservedGateway) {
 fn check_leg(spec: &GatewaySpec, kernel: &ObservedGateway, key: &str, addresses: LegAddresses) {
     let port = kernel.state.link(&Place::Own, &layout::port(key)).unwrap();
     assert!(port.has(&Setting::Up) && port.has(&Setting::Isolated));
+    let station = kernel.state.places[&Place::Own]
+        .stations
+        .get(&mac(addresses.v4));
+    assert!(port.has(&Setting::NoLearning) && station == Some(&layout::port(key)));
     let record = port.alias().and_then(Record::from_alias);
     assert_eq!(record.unwrap().address, addresses.v4);
     let Objects {
@@ -329,8 +340,8 @@ fn check_leg(spec: &GatewaySpec, kernel: &ObservedGateway, key: &str, addresses:
     assert!(end.addresses.iter().any(|net| net.addr() == addresses.v4));
     let own_way = kernel.own_way.get(key).cloned().unwrap_or_default();
     let families = Family::ALL.into_iter().take(wanted);
-    let out = families.filter(|family| !own_way.contains(family)).count();
-    let out = if spec.egress.contains(key) { out } else { 0 };
+    let egress = &spec.egress.get(key).cloned().unwrap_or_default() - &own_way;
+    let out = families.filter(|family| egress.contains(family)).count();
     let by_main = routes.iter().filter(|route| route.table == 254).count();
     assert_eq!(by_main, out, "{routes:?}");
     let published = spec.published.contains(key);
@@ -468,6 +479,16 @@ fn unreadable_container_keeps_its_address() {
 }
 
 #[test]
+fn filter_forgets_former_holder_of_address() {
+    let (mut spec, mut kernel) = with_legs(1);
+    spec.legs = [("new".to_owned(), netns(50))].into();
+    settle(&spec, &mut kernel);
+    let own = ["192.168.240.2", "fd77:6566:7400::2"].map(|ip| ip.parse().unwrap());
+    let sources = sources::of_port(&layout::port("new"), mac(v4(2)), own.into_iter());
+    assert_eq!(kernel.filter, SourceFilter::Accepts(sources));
+}
+
+#[test]
 fn node_address_changes_in_place() {
     let entry = |n| MeshEntry {
         via4: Some(v4(n)),
@@ -555,7 +576,9 @@ fn partial_change_keeps_other_interfaces() {
     // One leg is removed, one is added, and one becomes the default route.
     spec.legs.remove("leg0001");
     spec.legs.insert("new".to_owned(), netns(99));
-    spec.egress = ["leg0002", "new"].map(str::to_owned).into();
+    spec.egress = ["leg0002", "new"]
+        .map(|key| (key.to_owned(), Family::ALL.into()))
+        .into();
     let keys = before.differing_legs(&spec).unwrap();
     assert_eq!(
         keys,

@@ -17,13 +17,18 @@ fn defaults(netns: &Path) -> [String; 2] {
     ["-4", "-6"].map(|family| sh(netns, &format!("ip {family} route show default")))
 }
 
+fn use_for_egress(spec: &mut GatewaySpec) {
+    let keys = std::mem::take(&mut spec.published).into_iter();
+    spec.egress = keys.map(|key| (key, Family::ALL.into())).collect();
+}
+
 fn way_out() {
     run(async {
         let lab = Lab::new();
         let host = lab.host("h1");
         let container = lab.namespace("c1");
         let mut wanted = spec(&[("leg-a", &container)]);
-        (wanted.egress, wanted.published) = (wanted.published, BTreeSet::new());
+        use_for_egress(&mut wanted);
         let report = settle(&host, Some(&wanted)).await;
         let by = [
             "default via 192.168.240.1 dev wfgw",
@@ -64,8 +69,15 @@ fn way_out() {
             assert!(settle(&host, Some(&wanted)).await.own_way.is_empty());
             assert!(defaults(&container)[0].starts_with(by[0]));
         }
+        // Egress for one address family.
+        wanted
+            .egress
+            .insert("leg-a".to_owned(), [Family::V6].into());
+        settle(&host, Some(&wanted)).await;
+        let [four, six] = defaults(&container);
+        assert!(four.is_empty() && six.starts_with(by[1]), "{four}{six}");
         // Published ports without egress.
-        (wanted.published, wanted.egress) = (wanted.egress, BTreeSet::new());
+        wanted.published = std::mem::take(&mut wanted.egress).into_keys().collect();
         settle(&host, Some(&wanted)).await;
         assert_eq!(defaults(&container), ["", ""]);
     });
@@ -84,7 +96,7 @@ fn one_by_one() {
         let all: Vec<(&str, &PathBuf)> = keys.iter().map(String::as_str).zip(&containers).collect();
         let with = |count: usize| {
             let mut spec = spec(&all[..count]);
-            (spec.egress, spec.published) = (spec.published, BTreeSet::new());
+            use_for_egress(&mut spec);
             spec
         };
         let mut legs = gateway.reconcile(Some(&with(1))).await.legs;

@@ -4,6 +4,7 @@ mod drift;
 mod egress;
 mod life;
 mod scale;
+mod sources;
 mod switches;
 mod ways;
 
@@ -24,11 +25,12 @@ use crate::lab::*;
 /// Name and function of a test case.
 type Case = (&'static str, fn());
 
-pub(crate) const CASES: [&[Case]; 6] = [
+pub(crate) const CASES: [&[Case]; 7] = [
     drift::CASES,
     egress::CASES,
     life::CASES,
     scale::CASES,
+    sources::CASES,
     switches::CASES,
     ways::CASES,
 ];
@@ -51,13 +53,14 @@ fn spec(legs: &[(&str, &PathBuf)]) -> GatewaySpec {
         subnet6: SUBNET6,
         mtu: 1450,
         published: legs.clone().map(|(key, _)| key).collect(),
-        egress: BTreeSet::new(),
+        egress: BTreeMap::new(),
         legs: legs.collect(),
         udp_ports: BTreeMap::new(),
         listening: BTreeMap::new(),
         access: BTreeMap::new(),
         host: BTreeSet::new(),
         source_rules: BTreeSet::new(),
+        shadowed: BTreeSet::new(),
         mesh: None,
     }
 }
@@ -74,7 +77,7 @@ fn mesh(entries: &[(u16, &str, &str)]) -> Option<MeshSpec> {
 }
 
 fn gateway(host: &Host) -> Gateway {
-    Gateway::open_in(Netns::open(&host.netns).unwrap(), hub(host))
+    Gateway::open_in(Netns::open(&host.netns).unwrap(), hub(host), true)
 }
 
 /// Returns the path of the hub's namespace.

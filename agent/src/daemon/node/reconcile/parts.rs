@@ -33,7 +33,7 @@ use crate::daemon::node::service_plane::ServicePlane;
 use crate::translate::{Dirty, EndpointIndex};
 
 /// File in the run directory that holds the namespace connecting the containers' gateway interfaces.
-const GATEWAY_HUB: &str = "gateway";
+pub(crate) const GATEWAY_HUB: &str = "gateway";
 
 /// Dependencies and configuration of a [`Reconciler`].
 pub(crate) struct ReconcilerParts {
@@ -83,6 +83,7 @@ impl Reconciler {
             services: ServicePlane::new(
                 parts.control.clone(),
                 parts.run_dir.join(GATEWAY_HUB),
+                parts.overlay.features().has(weft_overlay::SOURCE_FILTER),
                 parts.gateway_subnet,
                 parts.dataplane,
             ),

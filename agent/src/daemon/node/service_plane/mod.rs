@@ -71,6 +71,7 @@ impl ServicePlane {
     pub(super) fn new(
         control: ControlPlane,
         hub: PathBuf,
+        filters_sources: bool,
         gateway_subnet: Option<Ipv4Net>,
         dataplane: Dataplane,
     ) -> Self {
@@ -80,7 +81,7 @@ impl ServicePlane {
             containers: Containers::default(),
             counting: Counting::default(),
             has_caught_up: false,
-            ports: PublishedPorts::new(hub, gateway_subnet, dataplane),
+            ports: PublishedPorts::new(hub, filters_sources, gateway_subnet, dataplane),
             ports_dirty: true,
             egress_dirty: true,
             ports_load_dirty: false,
@@ -288,7 +289,7 @@ impl ServicePlane {
                 named.join(" and ")
             );
             let rows = self.index.endpoints_at((here.node, *place));
-            let leading = rows.filter(|row| services::published::has_egress(view, row));
+            let leading = rows.filter(|row| !services::published::egress(view, row).is_empty());
             notices.extend(leading.map(|row| (row.id.to_string(), notice.clone())));
         }
         notices

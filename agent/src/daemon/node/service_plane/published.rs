@@ -40,6 +40,8 @@ pub(super) struct PublishedPorts {
     relayed: Option<RelaySpec>,
     /// File that holds the gateway's namespace.
     hub: PathBuf,
+    /// Whether this kernel can filter the sources of bridged frames.
+    filters_sources: bool,
     /// `None` before the first reconciliation, and after a read error.
     gateway: Option<Gateway>,
     tables: Option<PortTables>,
@@ -67,11 +69,17 @@ pub(super) struct PublishedPorts {
 impl PublishedPorts {
     /// Starts without knowledge of the kernel. `hub` is the file that holds the gateway's namespace,
     /// `wanted4` the gateway's configured subnet.
-    pub(super) fn new(hub: PathBuf, wanted4: Option<Ipv4Net>, dataplane: Dataplane) -> Self {
+    pub(super) fn new(
+        hub: PathBuf,
+        filters_sources: bool,
+        wanted4: Option<Ipv4Net>,
+        dataplane: Dataplane,
+    ) -> Self {
         Self {
             dataplane,
             relayed: None,
             hub,
+            filters_sources,
             gateway: None,
             tables: None,
             made: None,
@@ -118,7 +126,7 @@ impl PublishedPorts {
         wanted: TableInputs<'_>,
         load: Option<&BackendLoad>,
         full: bool,
-        ports: bool,
+        mut ports: bool,
     ) -> usize {
         let TableInputs {
             view, index, here, ..
@@ -136,8 +144,12 @@ impl PublishedPorts {
         if full || self.made.is_none() {
             self.read_sources().await;
         }
-        match self.gateway_spec(view, targets, here).await {
+        match self.gateway_spec(wanted, targets).await {
             Ok(spec) => {
+                // The routes to these subnets rely on the tables' marks.
+                ports |= self
+                    .said()
+                    .is_some_and(|said| said.rules.shadowed != spec.shadowed);
                 if self.made.is_none() {
                     self.prepare_gateway(&spec).await;
                     let made = self.published(view, index, here, spec.subnet4);

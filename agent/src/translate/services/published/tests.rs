@@ -362,7 +362,7 @@ fn host_mode_relay_listens_on_node_address() {
 }
 
 #[test]
-fn docker_container_gets_no_default_route() {
+fn docker_container_gets_only_ipv6_egress() {
     let of_docker = |row| Endpoint {
         kind: EndpointKind::Docker {
             endpoint: "585e92c6".to_owned(),
@@ -374,13 +374,27 @@ fn docker_container_gets_no_default_route() {
         client(2, 1, 1),
         of_docker(client(3, 1, 1)),
         of_docker(member(4, 1, 1, 1)),
+        Endpoint {
+            ipv6: "fd00::5".parse().ok(),
+            ..of_docker(client(5, 1, 1))
+        },
     ];
     let known = known(&service, &rows);
     let targets = targets(&known.view, known.index.endpoints_on(HERE.node), HERE);
-    let found = { targets.iter() }.map(|(place, one)| (place.inode, one.egress, one.published));
+    let found = { targets.iter() }.map(|(place, one)| {
+        (
+            place.inode,
+            Vec::from_iter(one.egress.clone()),
+            one.published,
+        )
+    });
     // Published ports still need a gateway interface.
     assert_eq!(
         found.collect::<Vec<_>>(),
-        [(2, true, false), (4, false, true)]
+        [
+            (2, Family::ALL.into(), false),
+            (4, vec![], true),
+            (5, vec![Family::V6], false)
+        ]
     );
 }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
 
-cases![forged_sources_are_dropped];
+cases![forged_sources_are_dropped, all_bridges_filter_sources];
 
 /// Pings once from one of the container's addresses; returns whether a reply arrived.
 fn ping(cluster: &Cluster, from: &str, source: &str, to: &str) -> Result<bool> {
@@ -87,4 +87,36 @@ fn forged_sources_are_dropped() -> Result<()> {
     let dropped = cluster.json(1, "status")?["drops"]["forged_source"].as_u64();
     ensure!(dropped >= Some(2), "{dropped:?}");
     Ok(())
+}
+
+/// On each bridge, a container sends to its neighbour or host from the address of another container.
+fn all_bridges_filter_sources() -> Result<()> {
+    let cluster = Cluster::up(1)?;
+    let forged = || -> Result<u64> {
+        let status = cluster.json(1, "status")?;
+        status["drops"]["forged_source"]
+            .as_u64()
+            .context("no counter")
+    };
+    let attack = |intruder: &str, foreign: &str, to: &str| -> Result<()> {
+        cluster.weft(1, &format!("exec {intruder} -- ping -c 1 -w 20 {to}"))?;
+        let add = format!("exec {intruder} -- ip address add {foreign}/32 dev lo");
+        cluster.weft(1, &add)?;
+        let before = forged()?;
+        ping(&cluster, intruder, foreign, to)?;
+        ensure!(forged()? > before, "{intruder} sends from {foreign}");
+        Ok(())
+    };
+    for (network, options) in [
+        ("local", "--driver bridge"),
+        ("routed", "--driver host-gw"),
+        ("hosted", "--opt host-access=true"),
+    ] {
+        cluster.weft(1, &format!("network create {network} {options}"))?;
+        let start = |name| cluster.container(1, network, &format!("{network}-{name}"));
+        let (victim, target, _) = (start("victim")?, start("target")?, start("intruder")?);
+        attack(&format!("{network}-intruder"), &victim, &target)?;
+    }
+    // The first gateway address belongs to a container of another network.
+    attack("routed-intruder", "192.168.240.2", "192.168.240.1")
 }

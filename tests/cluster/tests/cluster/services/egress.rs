@@ -285,10 +285,8 @@ fn egress_keeps_networks_apart() -> Result<()> {
         red.is_blocked(OUTSIDE4, PORT),
         "{address} reaches the outside"
     );
-    ensure!(
-        dropped(&cluster, 1, "drop-foreign")? > 0,
-        "nothing was dropped"
-    );
+    let forged = cluster.json(1, "status")?["drops"]["forged_source"].as_u64();
+    ensure!(forged > Some(0), "nothing was dropped");
     Ok(())
 }
 

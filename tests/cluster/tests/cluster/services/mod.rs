@@ -1,5 +1,6 @@
 //! Services: virtual IPs, published ports, health checks and egress.
 
+mod client_subnets;
 mod egress;
 mod endpoint_update;
 mod firewalls;
@@ -21,6 +22,7 @@ pub(crate) mod vip;
 
 /// Test cases of this folder.
 pub(crate) const CASES: &[&[crate::Case]] = &[
+    client_subnets::CASES,
     egress::CASES,
     endpoint_update::CASES,
     firewalls::CASES,

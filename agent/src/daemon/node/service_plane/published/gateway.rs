@@ -6,13 +6,12 @@ use tracing::warn;
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
 use weft_overlay::gateway::{Gateway, GatewayReport, GatewaySpec, SUBNET6};
-use weft_raft::model::View;
 
 use super::PublishedPorts;
 use crate::daemon::node::service_plane::plan::TableInputs;
 use crate::daemon::node::service_plane::range;
-use crate::translate::services::published::{self, GatewayContainer};
-use crate::translate::services::{ContainerKey, LocalNode};
+use crate::translate::services::ContainerKey;
+use crate::translate::services::published::{self, GatewayContainer, leg_key};
 
 /// Smallest MTU of legs, in bytes: IPv6's (RFC 8200 section 5). A mesh with a smaller MTU reports it by ICMP.
 const LEG_MTU_MIN: u32 = 1280;
@@ -31,31 +30,33 @@ impl PublishedPorts {
 
     pub(super) async fn gateway_spec(
         &self,
-        view: &View,
+        wanted: TableInputs<'_>,
         targets: BTreeMap<NamespaceIdentity, GatewayContainer>,
-        here: LocalNode<'_>,
     ) -> Result<GatewaySpec, String> {
+        let TableInputs {
+            view, index, here, ..
+        } = wanted;
+        let subnet4 = range::choose(view, self.wanted4, self.subnet4).await?;
         let mut spec = GatewaySpec {
-            subnet4: range::choose(view, self.wanted4, self.subnet4).await?,
+            subnet4,
             subnet6: SUBNET6,
             mtu: published::mesh_mtu(view).max(LEG_MTU_MIN),
             legs: BTreeMap::new(),
             published: BTreeSet::new(),
-            egress: BTreeSet::new(),
+            egress: BTreeMap::new(),
             udp_ports: BTreeMap::new(),
             listening: BTreeMap::new(),
             access: BTreeMap::new(),
             host: BTreeSet::new(),
             source_rules: self.sources.rules.clone(),
+            shadowed: published::shadowed(view, index, here, subnet4),
             mesh: published::mesh(view, here.node),
         };
         for (place, target) in targets {
-            let key = key(place);
-            for (is, keys) in [
-                (target.published, &mut spec.published),
-                (target.egress, &mut spec.egress),
-            ] {
-                keys.extend(is.then(|| key.clone()));
+            let key = leg_key(place);
+            spec.published.extend(target.published.then(|| key.clone()));
+            if !target.egress.is_empty() {
+                spec.egress.insert(key.clone(), target.egress);
             }
             if !target.listening.is_empty() {
                 spec.listening.insert(key.clone(), target.listening);
@@ -92,7 +93,7 @@ impl PublishedPorts {
             view, index, here, ..
         } = wanted;
         let local = || places.iter().filter(|(node, _)| *node == here.node);
-        let keys: BTreeSet<String> = local().map(|(_, place)| key(*place)).collect();
+        let keys: BTreeSet<String> = local().map(|(_, place)| leg_key(*place)).collect();
         // The gateway may end with its last leg.
         let stays = self.made.as_ref()?.legs.len() > keys.len();
         if !stays || self.error.is_some() || self.said().is_none() {
@@ -100,7 +101,7 @@ impl PublishedPorts {
         }
         let rows = local().flat_map(|place| index.endpoints_at(*place));
         let targets = published::targets(view, rows, here);
-        let part = self.gateway_spec(view, targets, here).await.ok()?;
+        let part = self.gateway_spec(wanted, targets).await.ok()?;
         let differing = self.made.as_mut()?.replace_legs(&keys, part)?;
         let spec = self.made.take()?;
         Some(self.apply_gateway(spec, Some(differing)).await)
@@ -171,7 +172,8 @@ impl PublishedPorts {
     pub(super) fn open_gateway(&mut self) -> Result<Gateway, String> {
         match self.gateway.take() {
             Some(gateway) => Ok(gateway),
-            None => Gateway::open(self.hub.clone()).map_err(|error| error.to_string()),
+            None => Gateway::open(self.hub.clone(), self.filters_sources)
+                .map_err(|error| error.to_string()),
         }
     }
 }
@@ -184,11 +186,6 @@ fn valid_netns(ways: BTreeSet<NetnsRef>) -> Option<NetnsRef> {
         _ => ways.iter().find(|netns| !netns.is_gone()).cloned(),
     };
     open.or_else(|| ways.into_iter().next())
-}
-
-/// Returns the name of a container's leg.
-fn key(place: NamespaceIdentity) -> String {
-    format!("{:x}-{:x}", place.device, place.inode)
 }
 
 /// Returns the container of the leg with this name.
