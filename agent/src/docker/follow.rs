@@ -79,7 +79,7 @@ impl Followers {
             known: None,
             seen: Vec::new(),
         };
-        let task = crate::task::spawn(follower.run());
+        let task = crate::task::spawn(crate::task::essential("Docker container", follower.run()));
         tasks.insert(id.to_owned(), (sender, task.abort_handle()));
     }
 
