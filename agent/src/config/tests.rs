@@ -105,6 +105,7 @@ fn every_key_is_read() {
         metrics = "[::1]:9100"
         protocol = 7
         gateway-subnet = "10.200.0.0/20"
+        manage-firewall = false
         [timing]
         heartbeat = "100ms"
         election-min = "300ms"
@@ -132,6 +133,7 @@ fn every_key_is_read() {
         metrics: Some("[::1]:9100".parse().unwrap()),
         protocol: Some(7),
         gateway_subnet: Some("10.200.0.0/20".parse().unwrap()),
+        manage_firewall: false,
         timing: Timing {
             heartbeat: millis(100),
             election_min: millis(300),

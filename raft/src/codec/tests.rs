@@ -269,6 +269,7 @@ fn commands() -> Vec<Command> {
                 service: Some(Some(service_id(1))),
                 attachment: Some(endpoint_spec(1, 1, "").attachment),
                 check_only: true,
+                hold: None,
             }),
         },
     ]

@@ -541,6 +541,7 @@ fn any_endpoint_change() -> impl Strategy<Value = EndpointChange> {
                 service,
                 attachment,
                 check_only: check,
+                hold: None,
             }
         },
     );
