@@ -197,7 +197,7 @@ fn conflicting_values_are_rejected() {
         refusal.contains("`user`") && refusal.contains("userspace-port"),
         "{refusal}"
     );
-    assert!(refused("[docker]\nnetworks = ['My_App']").contains("docker.networks: `My_App`"));
+    assert!(refused("[docker]\nnetworks = ['my.app']").contains("docker.networks: `my.app`"));
     for (range, reason) in [
         ("10.200.0.0/12", "/16 to /30"),
         ("10.200.0.9/20", "write 10.200.0.0/20"),

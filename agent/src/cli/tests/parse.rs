@@ -297,7 +297,7 @@ fn invalid_command_line_points_to_help() {
         ("wait --service a --endpoint a", "cannot be used with"),
         ("service create front", "--network <NETWORK>"),
         (
-            "service create Front --network web",
+            "service create a.b --network web",
             "is not a service name",
         ),
         (
