@@ -1,4 +1,4 @@
-//! Compares the interfaces of release 0.1.0 with the code: what they offered must keep working.
+//! Compares the interfaces of the releases with the code: what they offered must keep working.
 
 use std::collections::BTreeSet;
 
@@ -13,17 +13,22 @@ use crate::cli::args::Cli;
 use crate::config::{Config, Overrides};
 use crate::manual::metrics;
 
-const COMMANDS: &str = include_str!("../testdata/0.1.0/commands.txt");
-const METRICS: &str = include_str!("../testdata/0.1.0/metrics.txt");
-const CONFIGURATION: &str = include_str!("../testdata/0.1.0/weft.toml");
-const OPENAPI: &str = include_str!("../testdata/0.1.0/openapi.json");
+/// Includes a file of each release.
+macro_rules! samples {
+    ($name:literal) => {
+        [
+            include_str!(concat!("../testdata/0.1.0/", $name)),
+            include_str!(concat!("../testdata/0.2.0/", $name)),
+        ]
+    };
+}
 
 #[test]
 fn commands_and_options_exist() {
     let mut root = Cli::command();
     root.build();
     let mut command = &root;
-    for line in COMMANDS.lines() {
+    for line in samples!("commands.txt").into_iter().flat_map(str::lines) {
         let Some(detail) = line.strip_prefix("    ") else {
             let verbs = line.split(' ').skip(1);
             command = verbs.fold(&root, |command, verb| {
@@ -60,15 +65,20 @@ fn commands_and_options_exist() {
 
 #[test]
 fn metrics_exist() {
-    let names = { METRICS.lines() }.filter_map(|line| line.split(' ').nth(2));
+    let names = { samples!("metrics.txt").into_iter().flat_map(str::lines) }
+        .filter_map(|line| line.split(' ').nth(2));
     let names: BTreeSet<String> = names.map(str::to_owned).collect();
     assert_eq!(names.difference(&metrics()).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]
 fn configuration_is_accepted() {
+    samples!("weft.toml").into_iter().for_each(is_accepted);
+}
+
+fn is_accepted(configuration: &str) {
     // Keys without a default are comments.
-    let lines = CONFIGURATION.lines().map(|line| {
+    let lines = configuration.lines().map(|line| {
         let setting = line.strip_prefix("# ").filter(|text| {
             let key = text.split(" = ").next().unwrap_or_default();
             key != *text && !key.contains(' ')
@@ -91,21 +101,21 @@ fn configuration_is_accepted() {
 
 #[test]
 fn answers_are_understood() {
-    understood::<Vec<Endpoint>>(include_str!("../testdata/0.1.0/answers/endpoint-ls.json"));
-    understood::<Endpoint>(include_str!(
-        "../testdata/0.1.0/answers/endpoint-inspect-b1.json"
-    ));
-    understood::<Vec<Network>>(include_str!("../testdata/0.1.0/answers/network-ls.json"));
-    understood::<Vec<Node>>(include_str!("../testdata/0.1.0/answers/node-ls.json"));
-    understood::<Vec<Service>>(include_str!("../testdata/0.1.0/answers/service-ls.json"));
-    understood::<Status>(include_str!("../testdata/0.1.0/answers/status.json"));
+    understood::<Vec<Endpoint>>(samples!("answers/endpoint-ls.json"));
+    understood::<Endpoint>(samples!("answers/endpoint-inspect-b1.json"));
+    understood::<Vec<Network>>(samples!("answers/network-ls.json"));
+    understood::<Vec<Node>>(samples!("answers/node-ls.json"));
+    understood::<Vec<Service>>(samples!("answers/service-ls.json"));
+    understood::<Status>(samples!("answers/status.json"));
 }
 
 /// Checks that the type reads an answer, as during an upgrade, and writes all its fields.
-fn understood<T: DeserializeOwned + Serialize>(answer: &str) {
-    let before: Value = serde_json::from_str(answer).unwrap();
-    let read: T = serde_json::from_str(answer).unwrap();
-    contains(&serde_json::to_value(read).unwrap(), &before, "");
+fn understood<T: DeserializeOwned + Serialize>(answers: [&str; 2]) {
+    for answer in answers {
+        let before: Value = serde_json::from_str(answer).unwrap();
+        let read: T = serde_json::from_str(answer).unwrap();
+        contains(&serde_json::to_value(read).unwrap(), &before, "");
+    }
 }
 
 fn contains(now: &Value, before: &Value, place: &str) {
@@ -129,7 +139,11 @@ fn contains(now: &Value, before: &Value, place: &str) {
 
 #[test]
 fn api_operations_and_fields_exist() {
-    let before = Interface::of(&serde_json::from_str(OPENAPI).unwrap());
+    samples!("openapi.json").into_iter().for_each(is_offered);
+}
+
+fn is_offered(openapi: &str) {
+    let before = Interface::of(&serde_json::from_str(openapi).unwrap());
     let now = Interface::of(&serde_json::to_value(document()).unwrap());
     assert!(before.offered.len() > 500, "{}", before.offered.len());
     let lost: Vec<&String> = before.offered.difference(&now.offered).collect();

@@ -177,3 +177,17 @@ fn protocol_8_backup_is_read_completely() {
     assert_eq!(backup.last.index, view.revision);
     assert!(backup.write().unwrap() == file, "it is written differently");
 }
+
+#[test]
+fn protocol_11_backup_is_read_completely() {
+    let file = include_bytes!("../../../testdata/protocol-11/cluster.backup");
+    let backup = backup::Backup::read(file).unwrap();
+    let view = backup.state.view();
+    let rows = [
+        view.networks.len(),
+        view.services.len(),
+        view.endpoints.len(),
+    ];
+    assert_eq!(rows, [7, 2, 4]);
+    assert!(backup.write().unwrap() == file, "it is written differently");
+}

@@ -8,13 +8,23 @@ use super::*;
 use crate::model::Role;
 use crate::state::State;
 
+/// Ids and networks of the samples' clusters.
+const PROTOCOL_8: (&str, &[&str]) = (
+    "zh5jlbrjwohshpxo",
+    &["app", "ingress", "local", "mc", "priv", "secret"],
+);
+const PROTOCOL_11: (&str, &[&str]) = (
+    "2opcqcs4uy4klvgh",
+    &["app", "ingress", "local", "mc", "priv", "routed", "secret"],
+);
+
 /// Opens a manager's files and applies all entries.
-async fn check(node: &str, database: &[u8], key: &[u8]) {
+async fn check((cluster, made): (&str, &[&str]), node: &str, database: &[u8], key: &[u8]) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join(Store::FILE), database).unwrap();
     std::fs::write(dir.path().join(Sealer::FILE), key).unwrap();
     let node = NodeId(node.parse().unwrap());
-    let cluster = ClusterId("zh5jlbrjwohshpxo".parse().unwrap());
+    let cluster = ClusterId(cluster.parse().unwrap());
     let store = Store::open(dir.path(), node, cluster, claim(dir.path()), None).unwrap();
 
     let (mut state, mut members) = match store.snapshots().load().await.unwrap() {
@@ -39,8 +49,7 @@ async fn check(node: &str, database: &[u8], key: &[u8]) {
     let view = state.view();
     let networks = view.networks.values().map(|network| network.name.as_str());
     let networks: BTreeSet<_> = networks.collect();
-    let made = ["app", "ingress", "local", "mc", "priv", "secret"];
-    assert_eq!(networks, BTreeSet::from(made));
+    assert_eq!(Vec::from_iter(networks), made);
     assert_eq!(view.services.len(), 2);
     let managers = view.nodes.values();
     let managers = managers.filter(|node| node.role == Role::Manager);
@@ -54,19 +63,34 @@ async fn check(node: &str, database: &[u8], key: &[u8]) {
 
 macro_rules! sample {
     ($name:literal) => {
-        include_bytes!(concat!("../../../testdata/protocol-8/", $name))
+        include_bytes!(concat!("../../../testdata/", $name))
     };
 }
 
 #[tokio::test]
 async fn protocol_8_log_opens_completely() {
-    let files = (sample!("log/raft.redb"), sample!("log/seal.key"));
-    check("gzu7wnb5dba57vrc", files.0, files.1).await;
+    let files = (
+        sample!("protocol-8/log/raft.redb"),
+        sample!("protocol-8/log/seal.key"),
+    );
+    check(PROTOCOL_8, "gzu7wnb5dba57vrc", files.0, files.1).await;
 }
 
 /// The store of a manager that restored a backup.
 #[tokio::test]
 async fn protocol_8_snapshot_opens_completely() {
-    let files = (sample!("snapshot/raft.redb"), sample!("snapshot/seal.key"));
-    check("lwm53ygzcdszqeoe", files.0, files.1).await;
+    let files = (
+        sample!("protocol-8/snapshot/raft.redb"),
+        sample!("protocol-8/snapshot/seal.key"),
+    );
+    check(PROTOCOL_8, "lwm53ygzcdszqeoe", files.0, files.1).await;
+}
+
+#[tokio::test]
+async fn protocol_11_log_opens_completely() {
+    let files = (
+        sample!("protocol-11/log/raft.redb"),
+        sample!("protocol-11/log/seal.key"),
+    );
+    check(PROTOCOL_11, "kte5rk6iiz3jahd3", files.0, files.1).await;
 }
