@@ -19,7 +19,7 @@ use weft_raft::model::{Endpoint, EndpointKind, Network, View};
 
 use super::call::{Call, CreateEndpoint, CreateNetwork, Interface, NETWORK};
 use super::engine::{DURING_CALL, Engine};
-use super::joining::Joining;
+use super::joining::{Joining, PREFIX, prefix};
 use super::known::KnownNetworks;
 use super::naming::is_refusal;
 use super::server::Handler;
@@ -197,6 +197,8 @@ impl Driver {
             ip: request.ip,
             ip6: request.ip6,
             mac: request.mac.filter(|_| former.is_none()),
+            // Docker may give these names to other interfaces.
+            ifname: { request.ifname.clone() }.filter(|name| prefix(name) != PREFIX),
             ..AttachRequest::new(network.id.to_string())
         };
         let kind = EndpointKind::Docker {

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, warn};
+use weft_netns::IFNAME_MAX;
 use weft_overlay::handover::{self, Interface};
 use weft_overlay::plan::names;
 use weft_raft::model::{Endpoint, Hold, Labels, NetworkId};
@@ -33,6 +34,8 @@ use crate::container;
 use crate::daemon::api::attach::programmed;
 use crate::daemon::api::reserve::complete;
 
+/// Start of the names that Docker gives interfaces.
+pub(super) const PREFIX: &str = "eth";
 /// Time for the container's namespace to appear after `Join`.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval of looking for the namespace. The container's program starts shortly after it appears.
@@ -112,10 +115,12 @@ impl Driver {
             this.expected
                 .send_if_modified(|rows| rows.remove(&id).is_some());
         });
+        // Docker 28 ignores a plugin's `DstName`, and appends the first free number to the prefix.
+        let ifname = joining.ifname.as_deref();
         Ok(json!({"InterfaceName": {
             "SrcName": names::offer(&id.to_string()),
-            "DstPrefix": "eth",
-            "DstName": joining.ifname.as_deref().unwrap_or_default(),
+            "DstPrefix": ifname.map_or(PREFIX, prefix),
+            "DstName": ifname.unwrap_or_default(),
         }}))
     }
 
@@ -237,6 +242,15 @@ impl Driver {
             self.correct_hosts(dir.join(container).join("hosts")).await;
         }
     }
+}
+
+/// Returns the start of an interface's name, to which Docker can append a digit.
+pub(super) fn prefix(ifname: &str) -> &str {
+    let prefix = ifname.trim_end_matches(|c: char| c.is_ascii_digit());
+    let fitting = prefix.get(..prefix.len().min(IFNAME_MAX - 1));
+    fitting
+        .filter(|prefix| !prefix.is_empty())
+        .unwrap_or(PREFIX)
 }
 
 async fn wait_until_up(netns: &Path, interface: Interface) -> Result<(), String> {

@@ -68,6 +68,10 @@ fn overlay_is_eth0() -> Result<()> {
     docker(&cluster, 2, "network connect back web")?;
     has_interface(&cluster, 2, "web.back", ["eth2", "weft1"])?;
     docker(&cluster, 2, "network disconnect back web")?;
+    let named = "--driver-opt com.docker.network.endpoint.ifname=lan7";
+    docker(&cluster, 2, &format!("network connect {named} back web"))?;
+    has_interface(&cluster, 2, "web.back", ["lan0", "lan7"])?;
+    docker(&cluster, 2, "network disconnect back web")?;
     endpoints(&cluster, &["shop_DB.app", "web.app"])?;
 
     // The copy gets another address while the original runs, and its address afterwards.
