@@ -116,7 +116,10 @@ impl Synchroniser {
                 if concerns_networks(&item) {
                     networks.notify_one();
                 }
-                followers.cluster_changed();
+                // A follower's refused request advances the revision too, and must not cause the next one.
+                if !matches!(&item, WatchItem::Changes { changes, .. } if changes.is_empty()) {
+                    followers.cluster_changed();
+                }
             }
             // The agent is stopping.
             std::future::pending().await
