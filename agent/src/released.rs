@@ -85,7 +85,10 @@ fn is_accepted(configuration: &str) {
         });
         format!("{}\n", setting.unwrap_or(line))
     });
-    let text: String = lines.collect();
+    // Every host has this group.
+    let text = lines
+        .collect::<String>()
+        .replace("group = \"weft\"", "group = \"root\"");
     assert!(text.contains("\nprotocol = 8\n"), "{text}");
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("weft.toml");

@@ -147,6 +147,7 @@ impl Drop for DnsPrecedence {
 }
 
 /// Whether the current thread's network namespace uses the table `nat` of legacy iptables.
+#[expect(clippy::disallowed_methods, reason = "only procfs lists the tables")]
 pub fn has_legacy_nat() -> bool {
     let tables = fs::read_to_string("/proc/thread-self/net/ip_tables_names");
     tables.is_ok_and(|tables| tables.lines().any(|name| name == "nat"))

@@ -296,10 +296,7 @@ fn invalid_command_line_points_to_help() {
         ),
         ("wait --service a --endpoint a", "cannot be used with"),
         ("service create front", "--network <NETWORK>"),
-        (
-            "service create a.b --network web",
-            "is not a service name",
-        ),
+        ("service create a.b --network web", "is not a service name"),
         (
             "service create front --network web --publish 8080:80/sctp",
             "unknown protocol `sctp`; use tcp or udp",
