@@ -14,6 +14,8 @@ from hosts import Failure, Host, eventually
 PACKAGES = "docker.io,iptables,busybox-static,curl"
 # The operator's machine, which is outside the cluster.
 CLIENT = "192.168.77.254"
+# The first container on Docker's default bridge.
+UNPUBLISHED = "172.17.0.2"
 ROLES = {"h1": "manager", "h2": "manager", "h3": "worker"}
 # Containers of the README, by host.
 CONTAINERS = {"h1": "db", "h2": "shell", "h3": "site"}
@@ -43,6 +45,9 @@ def docker(weft: Path) -> None:
     fresh.desk.write("/root/.curlrc", "silent\nshow-error\nmax-time = 5\n")
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda host: host.sh(IMAGES), fresh.hosts))
+        for host in fresh.hosts:
+            host.require("iptables --list-rules FORWARD", "-P FORWARD DROP")
+        fresh.hosts[0].sh("docker run --detach --restart always redis")
         type_readme(fresh)
         require_working(fresh, "the README works")
         list(pool.map(Host.shut_down, fresh.hosts))
@@ -80,7 +85,8 @@ def require_working(fresh: Fresh, step: str) -> None:
     for host in fresh.hosts:
         eventually(f"{step}: the port answers on {host.name}", lambda host=host: require_port(fresh, host))
     for host in fresh.hosts:
-        eventually(f"{step}: no problem is reported", lambda host=host: require_healthy(host))
+        eventually(f"{step}: no problem is reported", host.require_no_problems)
+    require_isolated(fresh, h1)
     fresh.report(step)
 
 
@@ -93,10 +99,12 @@ def require_port(fresh: Fresh, host: Host) -> None:
     fresh.desk.require(f"curl http://{host.name}:8080", f"RemoteAddr: {CLIENT}:")
 
 
-def require_healthy(host: Host) -> None:
-    """weft reports no problem, and Docker still drops all other forwarded packets."""
-    host.require("iptables --list-rules FORWARD", "-P FORWARD DROP")
-    host.require_no_problems()
+def require_isolated(fresh: Fresh, host: Host) -> None:
+    """Only its host reaches a container on Docker's own bridge. Docker sets no policy if weft starts first."""
+    ping = f"ping -q -c 1 -W 2 {UNPUBLISHED}"
+    eventually("the host reaches its container", lambda: host.sh(ping))
+    fresh.desk.sh(f"ip route replace {UNPUBLISHED} via {host.address}")
+    fresh.desk.refused(ping, "0 received")
 
 
 ALL = {"docker": docker}
