@@ -78,7 +78,7 @@ impl DeviceRule {
         let matters = |step: &RuleStep| !matches!(step, RuleStep::Native(Expr::Counter(_)));
         let own = self.exprs().into_iter().map(RuleStep::Native);
         own.filter(matters)
-            .eq(steps.iter().cloned().filter(matters))
+            .eq(steps.iter().filter(|step| matters(step)).cloned())
     }
 }
 
