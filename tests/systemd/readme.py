@@ -53,6 +53,14 @@ def docker(weft: Path) -> None:
         list(pool.map(Host.shut_down, fresh.hosts))
         list(pool.map(Host.power_on, fresh.hosts))
     require_working(fresh, "all hosts rebooted")
+    require_docker_stays_stopped(fresh.hosts[2])
+
+
+def require_docker_stays_stopped(host: Host) -> None:
+    """docker.socket remains active, and would start Docker for any request of the agent."""
+    host.sh("systemctl stop docker.service")
+    # The agent looks for Docker every second.
+    host.require("sleep 3; systemctl show --property ActiveState docker.service", "ActiveState=inactive")
 
 
 def type_readme(fresh: Fresh) -> None:

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use weft_raft::model::{Endpoint, EndpointId, Network, Node, NodeId, Service, ServiceId, View};
 
 use super::types::ApiError;
+use crate::name::to_label;
 
 /// Minimum length of an id prefix: shorter ones match by chance.
 pub const MIN_PREFIX: usize = 4;
@@ -61,11 +62,7 @@ pub fn network<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Network>, Api
 
 /// Finds a service.
 pub fn service<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Service>, ApiError> {
-    let found = view
-        .services
-        .values()
-        .find(|service| service.name.eq_ignore_ascii_case(wanted));
-    if let Some(service) = found {
+    if let [service] = named(view.services.values(), |service| &service.name, wanted)[..] {
         return Ok(service);
     }
     let rows = view.services.values();
@@ -91,22 +88,13 @@ pub fn endpoint<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Endpoint>, A
     let full_name =
         |endpoint: &Endpoint| format!("{}.{}", endpoint.name, network_of(view, endpoint));
     let absent = || missing("endpoint", wanted, "weft endpoint ls");
-    if let Some((name, network)) = wanted.split_once('.') {
-        return view
-            .endpoints
-            .values()
-            .find(|endpoint| {
-                endpoint.name.eq_ignore_ascii_case(name)
-                    && network_of(view, endpoint).eq_ignore_ascii_case(network)
-            })
-            .ok_or_else(absent);
-    }
-    let named: Vec<_> = view
-        .endpoints
-        .values()
-        .filter(|endpoint| endpoint.name.eq_ignore_ascii_case(wanted))
-        .collect();
-    match named.as_slice() {
+    let (name, network) = wanted
+        .split_once('.')
+        .map_or((wanted, None), |(name, network)| (name, Some(network)));
+    let rows = view.endpoints.values().filter(|endpoint| {
+        network.is_none_or(|network| network_of(view, endpoint).eq_ignore_ascii_case(network))
+    });
+    match named(rows, |endpoint| &endpoint.name, name).as_slice() {
         [] => by_prefix(
             view.endpoints.values(),
             wanted,
@@ -117,6 +105,23 @@ pub fn endpoint<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Endpoint>, A
         [one] => Ok(one),
         several => Err(ambiguous(wanted, several.iter().map(|e| full_name(e)))),
     }
+}
+
+/// Returns the rows with a name. Without any, returns those to which version 0.2.0 gave it: `shop-db` for `shop_db`.
+fn named<'a, T>(
+    rows: impl Iterator<Item = &'a Arc<T>> + Clone,
+    name_of: fn(&T) -> &String,
+    wanted: &str,
+) -> Vec<&'a Arc<T>> {
+    let exact = rows
+        .clone()
+        .filter(|row| name_of(row).eq_ignore_ascii_case(wanted));
+    let exact: Vec<_> = exact.collect();
+    if !exact.is_empty() {
+        return exact;
+    }
+    rows.filter(|row| to_label(name_of(row)).is_some_and(|name| name == wanted))
+        .collect()
 }
 
 /// Returns the endpoints of a service. Searches all endpoints.

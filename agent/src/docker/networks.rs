@@ -36,7 +36,7 @@ pub(super) fn offers(view: &View, this: NodeId, wanted: Option<&BTreeSet<String>
     let networks = view.networks.values();
     networks
         .filter(|row| !row.ingress && (row.settings.attachable || is_manager))
-        .filter(|row| wanted.is_none_or(|names| names.contains(&row.name)))
+        .filter(|row| wanted.is_none_or(|names| contains(names, &row.name)))
         .map(|row| Offer {
             name: row.name.clone(),
             internal: row.settings.internal,
@@ -51,15 +51,20 @@ pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network
         let Some(target) = network.target() else {
             continue;
         };
-        let offer = offers.iter().find(|offer| offer.name == target);
+        let offer = offers
+            .iter()
+            .find(|offer| offer.name.eq_ignore_ascii_case(target));
         let fits = offer.is_some_and(|offer| offer.internal == network.internal);
         let managed = network.options.contains_key(MANAGED);
-        if !known.contains(target) || (managed && !fits) {
+        if !contains(known, target) || (managed && !fits) {
             plan.remove.push(network.clone());
         }
     }
     for offer in offers {
-        let reachable = docker.iter().any(|one| one.target() == Some(&offer.name));
+        let reachable = docker.iter().any(|one| {
+            one.target()
+                .is_some_and(|name| name.eq_ignore_ascii_case(&offer.name))
+        });
         match docker.iter().find(|one| one.name == offer.name) {
             _ if reachable => {}
             None => plan.create.push(offer.clone()),
@@ -70,6 +75,10 @@ pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network
         }
     }
     plan
+}
+
+fn contains(names: &BTreeSet<String>, wanted: &str) -> bool {
+    names.contains(wanted) || names.iter().any(|name| name.eq_ignore_ascii_case(wanted))
 }
 
 fn conflict(name: &str, driver: &str) -> String {
@@ -126,6 +135,15 @@ mod tests {
         assert_eq!(planned.create, [offer("app")]);
         assert_eq!(planned.remove, []);
         assert_eq!(planned.conflicts, BTreeMap::new());
+    }
+
+    #[test]
+    fn option_names_a_network_in_any_case() {
+        let docker = [ours("mine", "my_net", false)];
+        assert_eq!(
+            planned(&[offer("My_Net")], &["My_Net"], &docker),
+            Plan::default()
+        );
     }
 
     #[test]

@@ -19,6 +19,7 @@ use weft_raft::state::limits::DYNAMIC_PORTS;
 
 use super::identity::{ServiceWish, Spelling};
 use super::naming::{new_labels, spelling};
+use crate::api::lookup;
 use crate::api::types::Port;
 use crate::publish;
 
@@ -61,6 +62,12 @@ impl<'a> Planner<'a> {
             { names.filter_map(|name| find(name.as_ref())) }.find(|row| self.is_own(row))
         {
             return Choice::Existing(own.clone());
+        }
+        if wish.ports.is_empty()
+            && let Ok(named) = lookup::service(self.view, &wish.name)
+            && Spelling::Converted.name(&named.name).as_ref() == Some(&wish.name)
+        {
+            return Choice::Existing(named.clone());
         }
         let name = match (find(short.as_ref()), long) {
             (Some(taken), Some(long))

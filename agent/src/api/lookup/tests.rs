@@ -51,6 +51,21 @@ fn names_are_found_without_case() {
 }
 
 #[test]
+fn converted_name_is_the_last_choice() {
+    let mut view = view();
+    let row = a_service(32, "My_web");
+    view.services.insert(row.id, Arc::new(row));
+    assert_eq!(service(&view, "my-web").unwrap().name, "My_web");
+    for (byte, name) in [(23, "shop_db"), (24, "shop-db")] {
+        let row = an_endpoint(byte, name, 10);
+        view.endpoints.insert(row.id, Arc::new(row));
+        for wanted in ["shop-db", "shop-db.web"] {
+            assert_eq!(endpoint(&view, wanted).unwrap().name, name);
+        }
+    }
+}
+
+#[test]
 fn service_members_are_its_endpoints() {
     let mut view = view();
     let front = service(&view, "front").unwrap().id;

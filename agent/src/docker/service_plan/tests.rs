@@ -109,6 +109,11 @@ fn service_with_converted_name_is_found() {
     let old = [made(1, "my-web", None, "8080:80")];
     assert_eq!(chosen(&old, &wish(None, "my_web", "8080:80")), "my-web");
     assert_eq!(chosen(&old, &wish(None, "my_web", "8081:80")), "new my_web");
+    let label = ServiceWish {
+        name: "my-web".to_owned(),
+        ..ServiceWish::default()
+    };
+    assert_eq!(chosen(&[made(1, "my_web", None, "80")], &label), "my_web");
 }
 
 #[test]
