@@ -235,7 +235,7 @@ fn invalid_requests_change_nothing() -> Result<()> {
         (
             "POST",
             "/v1/services",
-            "{\"name\":\"S\",\"networks\":[\"web\"]}",
+            "{\"name\":\"s.t\",\"networks\":[\"web\"]}",
             400,
         ),
         (
