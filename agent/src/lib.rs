@@ -23,6 +23,7 @@ pub mod log;
 #[cfg(test)]
 mod manual;
 pub mod metrics;
+mod mutex;
 pub mod name;
 mod netavark;
 mod private;

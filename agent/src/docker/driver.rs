@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -27,6 +27,7 @@ use crate::api::types::{ApiError, AttachRequest, ErrorCode, NetworkCreateRequest
 use crate::api::{ApiBackend, lookup};
 use crate::daemon::api::daemon::Daemon;
 use crate::daemon::api::reserve::reserve;
+use crate::mutex::lock;
 use crate::translate::{self, dns::ExpectedEndpoints};
 
 /// Time until Docker lists a network that a user creates.
@@ -277,9 +278,4 @@ fn interface(network: &Network, row: &Endpoint, mac_was_set: bool) -> Interface 
         interface.mac_address = row.mac.to_string();
     }
     interface
-}
-
-/// Locks a mutex whose value stays valid after a panic.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

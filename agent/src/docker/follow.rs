@@ -15,7 +15,7 @@ use weft_raft::command::EndpointChange;
 use weft_raft::model::{Endpoint, Hold, NetworkId, Revision};
 use weft_raft::state::REPLICAS;
 
-use super::driver::{Driver, lock};
+use super::driver::Driver;
 use super::engine::{EngineError, REQUESTS, TIMEOUT};
 use super::identity::{Identity, Settings, identity};
 use super::membership::Applicant;
@@ -27,6 +27,7 @@ use super::service_plan::{Choice, Planner};
 use super::state::{check_addresses, hold};
 use crate::api::types::ApiError;
 use crate::daemon::api::reserve::complete;
+use crate::mutex::lock;
 
 /// First and longest pause before another attempt, if nothing changes meanwhile. Each attempt writes to the log.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));

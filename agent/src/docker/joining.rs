@@ -22,7 +22,7 @@ use weft_overlay::plan::names;
 use weft_raft::model::{Endpoint, Hold, Labels, NetworkId};
 
 use super::call::Join;
-use super::driver::{Driver, lock};
+use super::driver::Driver;
 use super::engine::{DURING_CALL, EngineError};
 use super::identity::{Identity, Settings, identity, needs_image};
 use super::membership::Applicant;
@@ -33,6 +33,7 @@ use crate::api::types::ApiError;
 use crate::container;
 use crate::daemon::api::attach::programmed;
 use crate::daemon::api::reserve::complete;
+use crate::mutex::lock;
 
 /// Start of the names that Docker gives interfaces.
 pub(super) const PREFIX: &str = "eth";

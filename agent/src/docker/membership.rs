@@ -38,7 +38,7 @@ pub(super) struct Applicant<'a> {
 }
 
 impl Applicant<'_> {
-    /// Creates or updates the service, and joins it. Returns what the container lacks if it can run nevertheless.
+    /// Creates or updates the service, and joins it. Returns a problem that does not prevent the start.
     pub(super) async fn join(self) -> Result<Option<String>, ApiError> {
         let is_new = !self.driver.row(self.endpoint)?.labels.contains_key(JOINED);
         let mut attempts = 1;

@@ -2,7 +2,7 @@
 //! networks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::task::{AbortHandle, block_in_place};
@@ -13,6 +13,7 @@ use weft_netns::Netns;
 use weft_netns::nft::notifications::Ipv4TableMonitor;
 
 use super::server::DnsServer;
+use crate::mutex::lock;
 
 /// Minimum pause between checks, because changes come in bursts.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -216,9 +217,4 @@ async fn follow(monitor: Ipv4TableMonitor, state: Arc<Mutex<PrecedenceState>>) {
         block_in_place(|| lock(&state).update());
         sleep(PAUSE.max(started.elapsed() * PAUSE_FACTOR)).await;
     }
-}
-
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every change leaves the state consistent, so a poisoned lock is usable.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, UdpSocket as StdUdpSocket};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
@@ -18,6 +18,7 @@ use weft_netns::Family;
 
 use super::other_server::OtherServer;
 use super::private_links::{ContainerLinks, HostChanges};
+use crate::mutex::lock;
 
 /// Maximum number of cached names per container.
 const NAMES_MAX: usize = 1024;
@@ -200,9 +201,4 @@ async fn ask(
     }
     result.send_replace(Some(found));
     Ok(())
-}
-
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every change leaves the state consistent, so a poisoned lock is usable.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

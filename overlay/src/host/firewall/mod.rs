@@ -3,7 +3,7 @@
 //! A packet has to pass every base chain of its hook: an accept in weft's tables cannot override another table's
 //! drop. [`HostFirewall`] therefore permits weft's forwarded packets in iptables and firewalld.
 //!
-//! [`obstacles`] finds what remains. It reads the `forward` and `input` chains of other programs and evaluates
+//! [`obstacles`] finds other rules. It reads the `forward` and `input` chains of other programs and evaluates
 //! them for the few kinds of packets that matter, based on device, protocol and connection tracking state.
 
 mod chain;
