@@ -233,6 +233,15 @@ impl Config {
         Ok(config)
     }
 
+    /// Like [`Self::load`], but takes only the valid paths from an invalid file, so that weft can be examined and
+    /// removed in spite of it.
+    pub(crate) fn salvage(overrides: Overrides) -> Result<Self, ConfigError> {
+        Self::load(overrides.clone()).or_else(|_| {
+            let file = File::paths(overrides.file.as_deref());
+            Self::combine(overrides, file)
+        })
+    }
+
     /// Returns the directory of the sandboxes' namespaces.
     pub fn netns_dir(&self) -> PathBuf {
         self.run_dir.join("netns")

@@ -208,6 +208,7 @@ def debs(weft):
     desk.refused(command, "the previous version runs again")
     require_program(fresh.hosts, len(program))
     for host in fresh.hosts:
+        host.require("dpkg-query --control-list weft", "postinst")
         host.sh(f"rm {OBSTACLE}")
     fresh.report("a broken package is reverted")
     file.write_bytes(program + b"next")

@@ -5,8 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import base
 import bootstrap
+import failures
 import package
 import readme
+import unusual
 from cluster import Cluster
 from hosts import Failure, Host, eventually
 
@@ -155,7 +157,7 @@ def restrictions(cluster):
 
 IN_CLUSTER = {case.__name__: case for case in (reboot, address, roles, clone, restart, remove, restrictions)}
 # Cases that install their hosts themselves.
-OWN_HOSTS = {**readme.ALL, **package.ALL, **bootstrap.ALL}
+OWN_HOSTS = {**readme.ALL, **package.ALL, **bootstrap.ALL, **failures.ALL, **unusual.ALL}
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
 
 

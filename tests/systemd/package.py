@@ -84,8 +84,9 @@ def package(weft):
     host.require("weft install --revert", "Restored")
     require_program(host, "/root/earlier")
     steps.done("upgraded and reverted")
-    host.sh("DEBIAN_FRONTEND=noninteractive dpkg --install /root/weft.deb", login=True)
+    said = host.sh("DEBIAN_FRONTEND=noninteractive dpkg --install /root/weft.deb 2>&1", login=True)
     require_program(host, "/usr/bin/weft")
+    host.sh("cmp /usr/local/bin/weft /root/earlier; " + re.search(r"replace it with '(.*)'", said)[1])
     host.require("cat /etc/weft/weft.toml", "# by hand")
     host.require("readlink /usr/local/bin/weft", "/usr/bin/weft")
     host.sh("DEBIAN_FRONTEND=noninteractive dpkg --install /root/weft.deb", login=True)
@@ -95,6 +96,7 @@ def package(weft):
     said = host.sh("dpkg --purge weft 2>&1", login=True)
     if "cannot" in said:
         raise Failure(said)
+    host.sh(f"rm /usr/local/bin/weft {require_backup(host, said)}")
     if EARLIER in os.environ:
         # Release 0.1.0 has not recorded that it enabled forwarding, so it stays until a reboot.
         host.sh("sysctl --quiet net.ipv4.ip_forward=0 net.ipv6.conf.all.forwarding=0")
@@ -103,7 +105,7 @@ def package(weft):
 
     host.sh("/root/weft install; weft init; weft network create web", login=True)
     host.sh("weft run --network web --name a --detach -- sleep infinity", login=True)
-    host.sh("weft uninstall")
+    host.sh(f"rm {require_backup(host, host.sh('weft uninstall'))}")
     before.require(host, "uninstalled")
     steps.done("installed and uninstalled")
 
@@ -152,6 +154,15 @@ def require_program(host, program):
     """Checks which program the agent runs."""
     running = "/proc/$(systemctl show --value --property MainPID weft)/exe"
     host.sh(f"systemctl is-active --quiet weft; cmp {running} {program}")
+
+
+def require_backup(host, said):
+    """Returns the backup that a removal has named."""
+    found = re.search(r"in (/var/backups/\S+\.backup);", said)
+    if not found:
+        raise Failure(f"no backup: {said}")
+    host.require(f"stat -c %a {found[1]}", "600")
+    return found[1]
 
 
 def refused(host, command, text):

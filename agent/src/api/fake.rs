@@ -411,6 +411,7 @@ fn a_service_answer() -> ServiceAnswer {
 
 pub(crate) fn a_status() -> Status {
     Status {
+        data_path_port: Some(4789),
         node: Some("aaaaaaaaaaaaaaaa".into()),
         name: Some("h1".into()),
         cluster: Some("dddddddddddddddd".into()),

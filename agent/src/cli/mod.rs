@@ -37,11 +37,16 @@ impl CliContext {
 
     /// Runs a request to the agent on this thread, without creating others.
     pub fn block_on<F: Future>(&self, future: F) -> Result<F::Output, CliError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        Ok(runtime.block_on(future))
+        block_on(future)
     }
+}
+
+/// Runs a future on this thread, without creating others.
+pub(crate) fn block_on<F: Future>(future: F) -> Result<F::Output, CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    Ok(runtime.block_on(future))
 }
 
 /// Runs the command line. The process has one thread until a subcommand creates more.
@@ -89,13 +94,18 @@ fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         Verb::Cni => crate::cni::run(&context(cli.socket)),
         Verb::Netavark(command) => crate::netavark::run(&context(cli.socket), &command),
         Verb::Internal(InternalCommand::Host) => {
-            let context = context(cli.socket);
-            let client = context.client();
-            context.block_on(crate::doctor::report(&client, &mut io::stdout()))??;
+            block_on(crate::doctor::report(&mut io::stdout()))??;
             Ok(ExitCode::SUCCESS)
         }
         Verb::Internal(InternalCommand::Container { args }) => crate::container::internal(args),
         Verb::Internal(InternalCommand::Lab { args }) => crate::lab::internal(args),
+        Verb::Internal(InternalCommand::Serve { mark, dir, ssh }) => {
+            crate::fleet::serve(&mark, &dir, &ssh)
+        }
+        Verb::Internal(InternalCommand::Ssh { destination }) => {
+            crate::fleet::exec_ssh(&destination)
+        }
+        Verb::Internal(InternalCommand::PreparePurge) => install::prepare_purge(),
         Verb::Internal(InternalCommand::RemoveState) => install::remove_state(),
         Verb::Internal(InternalCommand::ReplaceInstallation) => install::replace_installation(),
         Verb::Install(args) => install::install(args),

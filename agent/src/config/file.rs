@@ -188,6 +188,23 @@ impl FileTiming {
 }
 
 impl File {
+    /// Reads the absolute paths on the valid lines before the first table.
+    pub(super) fn paths(named: Option<&Path>) -> Self {
+        let text = std::fs::read(named.unwrap_or(Path::new(DEFAULT_FILE))).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let top = text
+            .lines()
+            .take_while(|line| !line.trim_start().starts_with('['));
+        let absolute = |path: Option<PathBuf>| path.filter(|path| path.is_absolute());
+        let lines = top.filter_map(|line| toml::from_str::<Self>(line).ok());
+        lines.fold(Self::default(), |found, line| Self {
+            data_dir: found.data_dir.or(absolute(line.data_dir)),
+            run_dir: found.run_dir.or(absolute(line.run_dir)),
+            socket: found.socket.or(absolute(line.socket)),
+            ..Self::default()
+        })
+    }
+
     pub(super) fn read(named: Option<&Path>) -> Result<Self, ConfigError> {
         let path = named.unwrap_or(Path::new(DEFAULT_FILE));
         let failed = |source| ConfigError::Read {

@@ -81,7 +81,7 @@ impl Directory {
     pub(super) fn remove_keeping_log(self, name: &str) {
         let kept = self.containers.join(name).with_extension("log");
         if fs::rename(self.log(), kept).is_ok() {
-            let _ = prune_logs(&self.containers);
+            let _ = prune_logs(&self.containers, KEPT_LOGS);
         }
     }
 }
@@ -121,6 +121,17 @@ fn lock(file: File, how: FlockArg) -> io::Result<Flock<File>> {
 pub(super) fn sweep_run_dir(run_dir: &Path) -> io::Result<()> {
     let _sweeping = lock_containers(run_dir, FlockArg::LockExclusive)?;
     remove_stale(&directory_in(run_dir))
+}
+
+/// Removes the logs of ended containers, and their directory if it is empty.
+pub(crate) fn remove_files(run_dir: &Path) -> io::Result<()> {
+    let containers = directory_in(run_dir);
+    if containers.is_dir() {
+        prune_logs(&containers, 0)?;
+        // It has files of another program.
+        let _ = fs::remove_dir(containers);
+    }
+    crate::install::remove_file(&run_dir.join(CONTAINERS_LOCK)).map(drop)
 }
 
 /// Returns the number of running containers.
@@ -211,7 +222,7 @@ fn remove_stale(containers: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn prune_logs(containers: &Path) -> io::Result<()> {
+fn prune_logs(containers: &Path, kept: usize) -> io::Result<()> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(containers)? {
         let entry = entry?;
@@ -221,7 +232,7 @@ fn prune_logs(containers: &Path) -> io::Result<()> {
         }
     }
     logs.sort();
-    let surplus = logs.len().saturating_sub(KEPT_LOGS);
+    let surplus = logs.len().saturating_sub(kept);
     for (_, path) in logs.into_iter().take(surplus) {
         let _ = fs::remove_file(path);
     }

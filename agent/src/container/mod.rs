@@ -38,6 +38,7 @@ mod namespace;
 mod output;
 mod program;
 mod run;
+mod session;
 mod shim;
 mod signals;
 mod supervision;
@@ -50,7 +51,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 pub(crate) use check::check_command;
-pub(crate) use directory::{directory_in, running, supervisors};
+pub(crate) use directory::{directory_in, remove_files, running, supervisors};
 pub use error::{Failure, RunError};
 pub use namespace::{NamespaceError, NetnsIdentity, boot_id, identify, open_verified};
 pub use program::ProgramError;

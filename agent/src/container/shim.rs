@@ -139,6 +139,12 @@ fn become_supervisor(starter: Option<Pid>) -> io::Result<Signals> {
         None => {
             close_inherited()?;
             setsid()?;
+            if let Err(error) = super::session::leave() {
+                crate::cli::warn(&format!(
+                    "the container may end with this login session, whose control group it cannot leave \
+                     ({error}); start it from a systemd unit instead"
+                ));
+            }
         }
     }
     set_child_subreaper(true)?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod api;
 mod events;
+mod files;
 mod health_reasons;
 mod node;
 mod problem_events;
@@ -24,9 +25,15 @@ use weft_overlay::segment::SegmentReconciler;
 use weft_overlay::{Overlay, OverlayConfig, host};
 use weft_raft::codec;
 use weft_raft::control::{self, ControlConfig, ControlPlane};
+use weft_raft::model::Role;
 
 pub(crate) use self::api::diagnosis::disk;
+pub(crate) use self::api::member::CONTROL_PORT;
 pub(crate) use self::api::status::features;
+pub(crate) use self::files::{data_files, remove_run_files};
+pub(crate) use self::node::host_info::other_overlay::{
+    DATA_PATH_PORT, OTHER_PORTS, first_taken_vni,
+};
 pub(crate) use self::node::host_ports::programs;
 
 use self::api::daemon::{Daemon, DaemonParts};
@@ -109,9 +116,20 @@ pub(crate) fn remove(config: Config) -> Result<(), anyhow::Error> {
     result
 }
 
+/// Returns a backup of a stopped manager; `None` if it may lack changes, because other managers are needed.
+pub(crate) async fn backup(data_dir: &Path) -> Option<Vec<u8>> {
+    let config = ControlConfig::new(data_dir, env!("CARGO_PKG_VERSION"));
+    let control = ControlPlane::open(config).await.ok()?;
+    // Only a leader answers this.
+    let is_led = control.token(Role::Worker).await.is_ok();
+    let backup = control.backup().await.ok().filter(|_| is_led);
+    control.shutdown().await;
+    backup.filter(|file| file.complete).map(|file| file.bytes)
+}
+
 /// Raises the soft descriptor limit. Reconciling a network takes two descriptors per local endpoint, and the
 /// usual limit of 1024 exists only for programs that use `select`.
-fn raise_descriptor_limit() {
+pub(crate) fn raise_descriptor_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 /// Name of the lock file in a run directory.
-const FILE: &str = "agent.lock";
+pub(super) const FILE: &str = "agent.lock";
 /// Longer than any process ID.
 const MAX_PID_LEN: u64 = 16;
 

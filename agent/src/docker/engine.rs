@@ -190,7 +190,7 @@ impl Engine {
         Ok(Events(Lines::new(response.into_body(), MAX_EVENT_BYTES)))
     }
 
-    async fn get<T: DeserializeOwned>(
+    pub(super) async fn get<T: DeserializeOwned>(
         &self,
         path: &str,
         limit: Duration,

@@ -12,7 +12,7 @@ use tracing::warn;
 use crate::private;
 
 /// File in the data directory, with a line for each network: Docker's id, name of the weft network.
-const FILE: &str = "docker-networks";
+pub(crate) const FILE: &str = "docker-networks";
 
 /// Names of weft networks by Docker's network ids.
 #[derive(Debug)]

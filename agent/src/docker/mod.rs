@@ -26,6 +26,7 @@ mod report;
 mod server;
 mod service_plan;
 mod state;
+mod swarm;
 mod sync;
 
 use std::collections::BTreeSet;
@@ -42,9 +43,11 @@ use tracing::{info, warn};
 
 use self::driver::Driver;
 use self::engine::{Engine, TIMEOUT};
+pub(crate) use self::known::FILE as KNOWN_NETWORKS;
 use self::known::KnownNetworks;
 use self::networks::DRIVER;
 pub(crate) use self::report::DockerReport;
+pub(crate) use self::swarm::Swarm;
 use self::sync::Synchroniser;
 use crate::api::socket::{ApiSocket, SocketError};
 use crate::config::Config;

@@ -8,6 +8,7 @@ mod paths;
 #[cfg(test)]
 mod tests;
 
+pub(super) use self::installation::invalid_config;
 use super::Facts;
 use super::finding::Finding;
 
@@ -24,6 +25,8 @@ pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
         }
         Err(why) => findings.extend(installation::examine(&facts.installation, why)),
     }
+    let start = &facts.installation.next_start;
+    findings.extend(installation::next_start(start, facts.status.is_ok()));
     findings.sort();
     findings.dedup();
     findings

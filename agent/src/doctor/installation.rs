@@ -1,27 +1,28 @@
-//! Reads whether a host meets weft's requirements.
+//! Reads whether a host meets weft's requirements, and why its agent does not respond.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use nix::unistd::geteuid;
+use tokio::net::UnixStream;
+use weft_encrypt::datapath::ESP_PORT;
 use weft_netns::listeners::{self, IPPROTO_UDP};
-use weft_overlay::host::taken_vni;
+use weft_raft::control::DataDir;
 
+use super::next_start::NextStart;
 use crate::api::types::Feature;
-use crate::daemon;
-use crate::install::{PACKAGED_UNIT, UNIT};
+use crate::config::Config;
+use crate::daemon::{self, CONTROL_PORT};
+use crate::install::layout;
 
-/// Ports that the agent and the kernel's tunnels use by default, in UDP.
-const CONTROL_PORT: u16 = 2377;
-const DATA_PATH_PORT: u16 = 4789;
-pub(super) const ESP_PORT: u16 = 4500;
-/// VNIs of the ingress network and of the first user network.
-const FIRST_VNIS: [u32; 2] = [4096, 4097];
-
-/// Facts about a host whose agent does not run.
+/// Facts about a host's installation. While the agent responds, only `next_start` is set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Installation {
+    pub(super) agent: Silence,
+    /// Whether the doctor runs as an ordinary user.
+    pub(super) is_unprivileged: bool,
     /// Whether a systemd unit for the agent exists.
     pub(super) has_unit: bool,
     /// Whether systemd manages the host.
@@ -32,52 +33,83 @@ pub(super) struct Installation {
     pub(super) port_users: BTreeMap<u16, String>,
     /// VNI of weft's first networks that another overlay uses.
     pub(super) taken_vni: Option<u32>,
+    pub(super) next_start: NextStart,
 }
 
-/// Reads the facts. `vtep` is the address that the host would advertise.
-pub(super) async fn read(vtep: Option<IpAddr>) -> Installation {
+/// Why the agent does not respond.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Silence {
+    #[default]
+    Stopped,
+    /// Its process, if known, listens but does not answer.
+    Stalled(Option<i32>),
+    /// This user may not use its socket.
+    Denied,
+}
+
+impl Silence {
+    /// Examines the socket after a request that has failed, or that has timed out.
+    pub(super) async fn of(socket: &Path, timed_out: bool) -> Self {
+        match UnixStream::connect(socket).await {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Self::Denied,
+            // Its queue of connections is full.
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Self::Stalled(None),
+            Ok(stream) if timed_out => {
+                Self::Stalled(stream.peer_cred().ok().and_then(|peer| peer.pid()))
+            }
+            _ => Self::Stopped,
+        }
+    }
+}
+
+/// Reads a host whose agent does not respond. `tunnels` is the address and port at which it would have tunnels.
+pub(super) async fn read(
+    config: &Config,
+    agent: Silence,
+    tunnels: Option<(Option<IpAddr>, u16)>,
+) -> Installation {
     let mut found = Installation {
-        has_unit: has_unit(),
+        agent,
+        is_unprivileged: !geteuid().is_root(),
+        has_unit: layout::unit().is_some(),
         has_systemd: sd_notify::booted().unwrap_or(false),
-        port_users: port_users(),
         ..Installation::default()
     };
-    if geteuid().is_root() {
+    if agent != Silence::Stopped {
+        return found;
+    }
+    // A member's tunnels continue without its agent, and its cluster may use another port.
+    let is_new = !found.is_unprivileged && !DataDir(&config.data_dir).is_member();
+    found.port_users = port_users(&[CONTROL_PORT, ESP_PORT], is_new);
+    if !found.is_unprivileged {
         let features = weft_overlay::probe().await;
         found.features = features.map_or_else(|_| Vec::new(), |list| daemon::features(&list));
-        let vtep = vtep.unwrap_or(Ipv4Addr::LOCALHOST.into());
-        found.taken_vni = taken_vni(vtep, DATA_PATH_PORT, FIRST_VNIS.to_vec()).await;
+    }
+    if let Some((vtep, port)) = tunnels.filter(|_| is_new) {
+        found.port_users.extend(port_users(&[port], false));
+        found.taken_vni = taken_vni(vtep, port).await;
     }
     found
 }
 
-/// Whether a systemd unit for the agent exists.
-pub(super) fn has_unit() -> bool {
-    [UNIT, PACKAGED_UNIT]
-        .map(Path::new)
-        .iter()
-        .any(|unit| unit.exists())
+/// Returns a VNI of weft's first networks that another overlay uses on this port.
+pub(super) async fn taken_vni(vtep: Option<IpAddr>, port: u16) -> Option<u32> {
+    daemon::first_taken_vni(vtep.unwrap_or(Ipv4Addr::LOCALHOST.into()), port).await
 }
 
-fn port_users() -> BTreeMap<u16, String> {
+/// Returns the other programs that use these UDP ports. `with_unknown` includes sockets without a visible process,
+/// such as those of the kernel's tunnels, of which several can share a port.
+pub(super) fn port_users(ports: &[u16], with_unknown: bool) -> BTreeMap<u16, String> {
     let sockets = listeners::listeners(IPPROTO_UDP).unwrap_or_default();
-    // Sockets of the kernel's tunnels have no inode. Several overlays can share a port.
-    let used = sockets.iter().filter(|socket| {
-        let port = socket.address.port();
-        socket.inode != 0 && [CONTROL_PORT, DATA_PATH_PORT, ESP_PORT].contains(&port)
-    });
-    let used: BTreeMap<u16, u64> = used
-        .map(|socket| (socket.address.port(), socket.inode.into()))
-        .collect();
+    let used = sockets
+        .iter()
+        .map(|socket| (socket.address.port(), socket.inode.into()));
+    let used: BTreeMap<u16, u64> = used.filter(|(port, _)| ports.contains(port)).collect();
     let programs = daemon::programs(&used.values().copied().collect::<BTreeSet<u64>>());
-    let named = used.into_iter().map(|(port, inode)| {
-        let program = programs.get(&inode).cloned();
-        (
-            port,
-            program.unwrap_or_else(|| "another program".to_owned()),
-        )
+    let named = used.into_iter().filter_map(|(port, inode)| {
+        let unknown = with_unknown.then(|| "another program".to_owned());
+        Some((port, programs.get(&inode).cloned().or(unknown)?))
     });
-    // An agent that does not respond.
     named
         .filter(|(_, program)| !program.starts_with("weft"))
         .collect()

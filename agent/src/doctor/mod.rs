@@ -9,9 +9,11 @@ mod checks;
 mod finding;
 mod installation;
 mod neighbours;
+mod next_start;
 mod read;
 mod report;
 mod saved;
+mod survey;
 
 use std::io::{self, Write};
 
@@ -20,6 +22,7 @@ use weft_overlay::host::HostFacts;
 pub(crate) use self::checks::SYNCHRONISE;
 pub(crate) use self::finding::{Finding, Severity};
 pub(crate) use self::report::{HostReport, now_ms, report};
+pub(crate) use self::survey::{PortSurvey, Survey};
 
 use self::installation::Installation;
 use self::neighbours::FullTable;
@@ -27,7 +30,9 @@ use self::saved::SavedTables;
 use crate::api::client::Client;
 use crate::api::types::{Diagnosis, Network, Node, Service, Status};
 use crate::cli::args::Format;
+use crate::daemon::DATA_PATH_PORT;
 use crate::exit::CliError;
+use crate::install::settings;
 use crate::terminal;
 
 /// Input of all checks.
@@ -45,7 +50,7 @@ struct Facts {
     saved: Vec<SavedTables>,
     /// Neighbour tables of the kernel that were full.
     neighbours: Vec<FullTable>,
-    /// Facts that matter before the agent runs; empty while it runs.
+    /// Facts that matter before the agent starts.
     installation: Installation,
     /// Seconds since the Unix epoch.
     now_s: u64,
@@ -57,7 +62,7 @@ pub(crate) async fn run(
     format: Format,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let findings = checks::examine(&read::facts(client).await);
+    let findings = checks::examine(&read::facts(client, Some(DATA_PATH_PORT)).await);
     match format {
         Format::Json => {
             let text = serde_json::to_string_pretty(&findings)
@@ -67,6 +72,12 @@ pub(crate) async fn run(
         Format::Table => page(&findings, out)?,
     }
     Ok(())
+}
+
+/// Returns why an agent that is installed now would reject its configuration.
+pub(crate) fn invalid_config() -> Option<Finding> {
+    let why = next_start::config_error(settings::overrides(None), true)?;
+    Some(checks::invalid_config(&why))
 }
 
 fn page(findings: &[Finding], out: &mut dyn Write) -> io::Result<()> {

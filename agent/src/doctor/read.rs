@@ -1,47 +1,58 @@
 //! Collects the facts. Unreadable ones are omitted, so that one failure does not hide other problems.
 
-use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::timeout;
 use weft_overlay::host;
 
-use super::installation::Installation;
-use super::{Facts, installation, neighbours, saved};
+use super::installation::{Installation, Silence};
+use super::{Facts, installation, neighbours, next_start, saved};
 use crate::api::client::Client;
+use crate::config::Config;
 use crate::daemon;
 use crate::exit::CliError;
+use crate::install::{layout, settings};
 
 /// Timeout of each request to the agent.
 const LIMIT: Duration = Duration::from_secs(4);
-/// Parent of the agent's state directory, which may not exist yet.
-const STATE: &str = "/var/lib";
 
-pub(super) async fn facts(client: &Client) -> Facts {
+/// `port` is the data-path port to examine on a host outside a cluster.
+pub(super) async fn facts(client: &Client, port: Option<u16>) -> Facts {
     let (status, diagnosis, nodes, networks, services, host) = tokio::join!(
-        limited(client.status()),
-        limited(client.diagnosis()),
-        limited(client.nodes()),
-        limited(client.networks()),
-        limited(client.services()),
+        timeout(LIMIT, client.status()),
+        optional(client.diagnosis()),
+        optional(client.nodes()),
+        optional(client.networks()),
+        optional(client.services()),
         host::facts(),
     );
-    let host = host.unwrap_or_default();
-    let mut diagnosis = diagnosis.unwrap_or_default();
-    let installation = match &status {
-        Ok(_) => Installation::default(),
-        Err(_) => {
-            diagnosis.disk = daemon::disk(Path::new(STATE));
-            installation::read(host.pick_advertise(None).ok()).await
+    let (host, mut diagnosis) = (host.unwrap_or_default(), diagnosis);
+    let timed_out = status.is_err();
+    let status = status.map_or_else(
+        |_| Err(format!("the agent did not respond within {LIMIT:?}")),
+        |status| status.map_err(|error| error.to_string()),
+    );
+    let overrides = settings::overrides(status.as_ref().ok().map(|status| status.pid));
+    let mut installation = Installation::default();
+    if let Ok(config) = Config::salvage(overrides.clone()) {
+        if status.is_err() {
+            diagnosis.disk = daemon::disk(layout::nearest(&config.data_dir));
+            let silence = Silence::of(client.socket(), timed_out).await;
+            let tunnels = port.map(|port| (host.pick_advertise(None).ok(), port));
+            installation = installation::read(&config, silence, tunnels).await;
         }
-    };
+        // Another socket belongs to another agent.
+        if config.socket == client.socket() {
+            installation.next_start = next_start::read(&config, overrides, status.as_ref().ok());
+        }
+    }
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     Facts {
-        status: status.map_err(|error| error.to_string()),
+        status,
         diagnosis,
-        nodes: nodes.unwrap_or_default(),
-        networks: networks.unwrap_or_default(),
-        services: services.unwrap_or_default(),
+        nodes,
+        networks,
+        services,
         host,
         saved: saved::find(),
         neighbours: neighbours::full(),
@@ -50,11 +61,7 @@ pub(super) async fn facts(client: &Client) -> Facts {
     }
 }
 
-async fn limited<T>(answer: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    let answer = timeout(LIMIT, answer).await;
-    answer.unwrap_or_else(|_| {
-        Err(CliError::failed(format!(
-            "the agent did not respond within {LIMIT:?}"
-        )))
-    })
+async fn optional<T: Default>(answer: impl Future<Output = Result<T, CliError>>) -> T {
+    let answer = timeout(LIMIT, answer).await.ok();
+    answer.and_then(Result::ok).unwrap_or_default()
 }

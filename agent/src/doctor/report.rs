@@ -1,28 +1,29 @@
 //! A host as seen by the operator's machine, which examines it over `ssh`.
 
-use std::fs::File;
 use std::io::Write;
-use std::path::Path;
+use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use weft_raft::codec;
+use weft_overlay::host::is_own_link;
 
-use super::finding::Finding;
-use super::installation::has_unit;
-use super::{checks, read};
+use super::finding::{Finding, Severity};
+use super::installation::Silence;
+use super::{Facts, checks, read};
 use crate::api::client::Client;
 use crate::api::types::{Node, Role, Status};
+use crate::config::Config;
+use crate::daemon::DATA_PATH_PORT;
 use crate::exit::CliError;
-use crate::install::{self, PACKAGED_UNIT};
+use crate::install::{self, Installed, Program, layout, settings};
 
-/// Output of `weft internal host`. Both ends run the same program.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// A host, in relation to the program that is to be installed. Release 0.2.0 reads the fields up to `findings`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HostReport {
-    /// Version of the program that examined the host.
+    /// Version of that program.
     pub(crate) version: String,
-    /// Newest protocol of that program.
+    /// Its newest protocol.
     pub(crate) protocol: u16,
     /// Whether the agent runs exactly that program.
     pub(crate) is_current: bool,
@@ -32,23 +33,72 @@ pub(crate) struct HostReport {
     pub(crate) is_packaged: bool,
     /// The host's clock, in milliseconds since the Unix epoch.
     pub(crate) now_ms: i64,
-    /// Addresses that the host can advertise, with their networks.
+    /// Addresses that the host advertises by default, with their networks.
     pub(crate) addresses: Vec<IpNet>,
     /// The agent's status; `None` if no agent responds.
     pub(crate) status: Option<Status>,
     /// Nodes of its cluster.
     pub(crate) nodes: Vec<Node>,
-    /// Findings of `weft doctor`, except that no agent responds.
+    /// Findings of `weft doctor`, except that a host outside a cluster has no agent.
     pub(crate) findings: Vec<Finding>,
+    /// Why the program cannot be installed.
+    pub(crate) obstacles: Vec<Finding>,
+    pub(crate) installed: Installed,
+    /// All addresses that the host can advertise on request, with their interfaces.
+    pub(crate) interfaces: Vec<(String, IpNet)>,
+    /// Destinations of its routes, except the default one.
+    pub(crate) routes: Vec<IpNet>,
+    /// The address at which `ssh` has reached it.
+    pub(crate) ssh_address: Option<IpAddr>,
+    /// The data-path port of its cluster. Agents before 0.3.0 tell it only if they have a peer.
+    pub(crate) data_path_port: Option<u16>,
 }
 
 impl HostReport {
-    /// Returns the id of the host's cluster, if it is in one.
+    /// Examines this host. `port` is the data-path port to examine if it is in no cluster.
+    pub(crate) async fn read(config: &Config, program: &Program, port: Option<u16>) -> Self {
+        let facts = read::facts(&Client::new(&config.socket), port).await;
+        let status = facts.status.as_ref().ok();
+        let agent = status.map(|status| status.pid);
+        let installed = Installed::read(config, agent);
+        let tested = facts.diagnosis.tunnels.first().map(|tunnel| tunnel.port);
+        let usable = facts.host.addresses.iter();
+        let usable =
+            usable.filter(|found| found.global && found.stable && !is_own_link(&found.ifname));
+        Self {
+            version: program.version.clone(),
+            protocol: program.protocol,
+            is_current: agent.is_some_and(|pid| program.is_run_by(pid)),
+            is_installed: layout::unit().is_some(),
+            is_packaged: layout::is_packaged(),
+            addresses: facts
+                .host
+                .candidates()
+                .into_iter()
+                .map(|found| found.address)
+                .collect(),
+            status: status.cloned(),
+            nodes: facts.nodes.clone(),
+            findings: findings(&facts, installed.is_member),
+            obstacles: install::obstacles(program, config),
+            installed,
+            interfaces: usable
+                .map(|found| (found.ifname.clone(), found.address))
+                .collect(),
+            routes: facts.host.routes.clone(),
+            ssh_address: None,
+            data_path_port: status.and_then(|status| status.data_path_port).or(tested),
+            // Last, because the reader compares it with its own clock on arrival.
+            now_ms: now_ms(),
+        }
+    }
+
+    /// Returns the id of the host's cluster, if its agent takes part in one.
     pub(crate) fn cluster(&self) -> Option<&str> {
         self.status.as_ref()?.cluster.as_deref()
     }
 
-    /// Returns the id of the host's node, if it is in a cluster.
+    /// Returns the id of the host's node, if its agent takes part in a cluster.
     pub(crate) fn node(&self) -> Option<&str> {
         self.status.as_ref()?.node.as_deref()
     }
@@ -59,30 +109,29 @@ impl HostReport {
     }
 }
 
-/// Examines this host and prints the report as JSON.
-pub(crate) async fn report(client: &Client, out: &mut dyn Write) -> Result<(), CliError> {
-    let facts = read::facts(client).await;
-    let mut findings = checks::examine(&facts);
-    if facts.status.is_err() {
-        findings.retain(|finding| finding.check != "agent");
+fn findings(facts: &Facts, is_member: bool) -> Vec<Finding> {
+    let mut findings = checks::examine(facts);
+    if facts.status.is_ok() || facts.installation.agent != Silence::Stopped {
+        return findings;
     }
-    let status = facts.status.ok();
-    let is_current = { status.as_ref() }.is_some_and(|status| runs_this_program(status.pid));
-    let addresses = facts.host.candidates();
-    let mut report = HostReport {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        protocol: codec::newest_version(),
-        is_current,
-        is_installed: has_unit(),
-        is_packaged: Path::new(PACKAGED_UNIT).exists(),
-        now_ms: 0,
-        addresses: addresses.iter().map(|found| found.address).collect(),
-        status,
-        nodes: facts.nodes,
-        findings,
-    };
-    // Last, because the reader compares it with its own clock on arrival.
-    report.now_ms = now_ms();
+    findings.retain(|finding| finding.check != "agent");
+    // As an error, this also keeps `weft bootstrap` of 0.2.0 from taking the host for a new one.
+    findings.extend(is_member.then(|| {
+        let remedy = if facts.installation.has_unit {
+            "run 'systemctl enable --now weft' on this host"
+        } else {
+            "copy weft to this host and run './weft install'; the host then returns to its cluster"
+        };
+        let message = "this host is in a cluster, but its agent does not run";
+        Finding::new(Severity::Error, "agent", message, remedy)
+    }));
+    findings
+}
+
+/// Prints the report as JSON, for `weft bootstrap` and `weft upgrade` of release 0.2.0.
+pub(crate) async fn report(out: &mut dyn Write) -> Result<(), CliError> {
+    let (config, program) = (settings::config()?, Program::this()?);
+    let report = HostReport::read(&config, &program, Some(DATA_PATH_PORT)).await;
     let text = serde_json::to_string(&report);
     let text = text.map_err(|error| CliError::failed(error.to_string()))?;
     Ok(writeln!(out, "{text}")?)
@@ -92,13 +141,4 @@ pub(crate) async fn report(client: &Client, out: &mut dyn Write) -> Result<(), C
 pub(crate) fn now_ms() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.map_or(0, |now| i64::try_from(now.as_millis()).unwrap_or(i64::MAX))
-}
-
-/// Whether a process runs a program with the same content as this one.
-fn runs_this_program(pid: u32) -> bool {
-    let programs = ["/proc/self/exe".to_owned(), format!("/proc/{pid}/exe")];
-    match programs.map(File::open) {
-        [Ok(own), Ok(other)] => install::is_same(&own, &other).unwrap_or(false),
-        _ => false,
-    }
 }

@@ -1,269 +1,188 @@
 //! `weft bootstrap`: installs weft on several hosts and makes them one cluster.
 
 use std::collections::BTreeSet;
-use std::io::Write;
+use std::io::{self, Write};
+use std::net::IpAddr;
 
 use futures_util::future::join_all;
 
-use super::host::{self, Host};
+use super::enrol::{Task, enrol};
+use super::host::{Host, State};
+use super::network::{self, Network};
 use super::package::Package;
-use super::plan::{self, Action, Candidate, Request};
-use super::verify::Expected;
-use super::{finish, prepare, problems, progress, refuse, settle};
-use crate::api::types::{Node, Role};
+use super::plan::{self, Candidate};
+use super::request::Request;
+use super::signals::Signals;
+use super::ssh::Ssh;
+use super::step::Step;
+use super::verify::{self, Expected};
+use super::{Work, addresses, problems};
+use crate::api::types::Node;
 use crate::cli::args::BootstrapArgs;
 use crate::cli::table::Table;
 use crate::doctor::{Finding, HostReport};
 use crate::exit::CliError;
-
-/// Managers that a new host tries to reach.
-const REMOTES_MAX: usize = 3;
+use crate::terminal;
 
 /// Runs `weft bootstrap`.
 pub(crate) async fn bootstrap(args: BootstrapArgs, out: &mut dyn Write) -> Result<(), CliError> {
+    let mut signals = Signals::new()?;
     let package = Package::read(args.package.as_deref())?;
     let destinations: Vec<String> = args.join.iter().chain(&args.hosts).cloned().collect();
-    let hosts = prepare(&destinations, &package, out).await?;
+    let program = std::env::args_os().next().unwrap_or_default();
     let request = Request {
-        joins: args.join.is_some(),
-        managers: args.managers.map(usize::from),
+        program: program.to_string_lossy().into_owned(),
+        args,
         is_deb: package.is_deb,
     };
-    drop(package);
-    let work = async {
-        let candidates: Vec<Candidate<'_>> = hosts.iter().map(candidate).collect();
-        let actions = match plan::plan(&candidates, request) {
-            Ok(actions) => actions,
-            Err(problems) => return Err(refuse(&problems, out)?),
-        };
-        if args.dry_run {
-            return Ok(print_plan(&hosts, &actions, out)?);
-        }
-        let steps: Vec<Step<'_>> = hosts.iter().zip(actions).collect();
-        perform(&steps, out).await
-    };
-    finish(&hosts, work).await
+    let interrupted = async || signals.next().await;
+    super::run(
+        &request,
+        &Ssh::new(package),
+        &destinations,
+        interrupted,
+        out,
+    )
+    .await
 }
 
-/// A host and its action.
-type Step<'a> = (&'a Host, Action);
+impl Work for Request {
+    const NEW: &'static str = "in the cluster";
+    const EARLIER: &'static str = "in the previous state again";
 
-fn candidate(host: &Host) -> Candidate<'_> {
-    Candidate {
-        name: &host.name,
-        clock_ahead_ms: host.clock_ahead_ms,
-        report: &host.before,
+    async fn perform(&self, hosts: &[Host<'_>], out: &mut dyn Write) -> Result<(), CliError> {
+        let planned = make_plan(self, hosts).await;
+        let (tasks, network, public) = planned.map_err(|found| problems::refuse(&found, out))?;
+        for note in &network.notes {
+            writeln!(out, "{}\n", terminal::line(note))?;
+        }
+        problems::write("WARNING", public.as_slice(), out)?;
+        if self.args.dry_run {
+            let mut warnings = network.warnings;
+            warnings.extend(
+                hosts
+                    .iter()
+                    .flat_map(|host| verify::warnings(&host.name, &host.before)),
+            );
+            problems::write("WARNING", &warnings, out)?;
+            return Ok(print_plan(&tasks, out)?);
+        }
+        out.flush()?;
+        let mut failed = enrol(&tasks, &network).await;
+        let is_member = |host: &&Host<'_>| host.is(&State::New) || host.before.node().is_some();
+        let members: Vec<&Host<'_>> = hosts.iter().filter(is_member).collect();
+        let (nodes, unsettled) = settle(&members).await;
+        failed.extend(unsettled);
+        if !failed.is_empty() {
+            // A firewall is the likely cause.
+            failed.extend(network.warnings);
+            problems::write("PROBLEM", &failed, out)?;
+            return Err(CliError::failed(
+                "not all hosts are in a working cluster; repeat the command to continue",
+            ));
+        }
+        // The tunnels work, and the agents report what remains of their firewalls.
+        let warnings = network
+            .warnings
+            .into_iter()
+            .filter(|found| found.check != "firewall");
+        let warnings: Vec<Finding> = warnings
+            .chain(hosts.iter().flat_map(|host| host.warnings.take()))
+            .collect();
+        Ok(print_result(&members, &nodes, &warnings, out)?)
     }
 }
 
-fn print_plan(hosts: &[Host], actions: &[Action], out: &mut dyn Write) -> std::io::Result<()> {
+/// Returns the tasks, the cluster's settings and a warning about public addresses, or all problems.
+async fn make_plan<'a>(
+    request: &Request,
+    hosts: &'a [Host<'a>],
+) -> Result<(Vec<Task<'a>>, Network, Option<Finding>), Vec<Finding>> {
+    let candidates = hosts.iter().map(|host| Candidate {
+        name: &host.name,
+        destination: host.destination,
+        clock_ahead_ms: host.clock_ahead_ms,
+        report: &host.before,
+    });
+    let candidates: Vec<Candidate<'_>> = candidates.collect();
+    let mut problems = Vec::new();
+    let actions = plan::plan(&candidates, request).map_err(|found| problems.extend(found));
+    let addresses = addresses::select(&candidates, request).map_err(|found| problems.extend(found));
+    let addresses: Vec<Option<IpAddr>> = addresses.unwrap_or_else(|()| vec![None; hosts.len()]);
+    let member = plan::informant(&candidates);
+    let ports = network::ports(member, request);
+    let new = hosts.iter().zip(&candidates).zip(&addresses);
+    let surveys = new.filter(|((_, candidate), _)| candidate.is_new()).map(
+        async |((host, candidate), address)| {
+            let (address, ports) = (*address, ports.clone());
+            let survey = host.perform(&Step::Survey { address, ports }).await;
+            let survey = survey.map_err(|reason| host.problem("ssh", reason, "check the host"));
+            survey.map(|survey| (candidate, survey))
+        },
+    );
+    let surveys = join_all(surveys).await.into_iter();
+    let surveys: Vec<_> = surveys
+        .filter_map(|one| one.map_err(|found| problems.push(found)).ok())
+        .collect();
+    let network =
+        network::select(member, &surveys, request).map_err(|found| problems.extend(found));
+    let (Ok(actions), Ok(network), true) = (actions, network, problems.is_empty()) else {
+        return Err(problems);
+    };
+    let public = addresses::warning(&candidates, &addresses);
+    let tasks = hosts.iter().zip(actions).zip(addresses);
+    let tasks = tasks.map(|((host, action), address)| Task {
+        host,
+        action,
+        address,
+    });
+    Ok((tasks.collect(), network, public))
+}
+
+fn print_plan(tasks: &[Task<'_>], out: &mut dyn Write) -> io::Result<()> {
     let mut table = Table::new(&["HOST", "CHANGE"]);
-    for (host, action) in hosts.iter().zip(actions) {
-        table.row(vec![host.name.clone(), action.to_string()]);
+    for task in tasks {
+        let place = task.address.map(|address| format!(" at {address}"));
+        let change = format!("{}{}", task.action, place.unwrap_or_default());
+        table.row(vec![task.host.name.clone(), change]);
     }
     table.write(out)
 }
 
-async fn perform(steps: &[Step<'_>], out: &mut dyn Write) -> Result<(), CliError> {
-    let mut failed = install(steps).await;
-    let works = |host: &Host, failed: &[Finding]| {
-        let mut names = failed.iter().filter_map(|problem| problem.node.as_deref());
-        !names.any(|name| name == host.name)
-    };
-    let manager = match create(steps, &failed).await {
-        Ok(manager) => manager,
-        Err(problem) => {
-            failed.extend(problem);
-            // Without a cluster, the other hosts have nothing to join.
-            let installed = steps.iter().filter(|(host, _)| works(host, &failed));
-            join_all(installed.map(|(host, action)| undo(host, *action))).await;
-            return Err(fail(&failed, out)?);
-        }
-    };
-    let left = steps.iter().filter(|(host, _)| works(host, &failed));
-    let left: Vec<Step<'_>> = left.copied().collect();
-    failed.extend(join(manager, &left).await?);
-    let left: Vec<&Host> = { left.iter() }
-        .filter(|(host, _)| works(host, &failed))
-        .map(|(host, _)| *host)
-        .collect();
-    let nodes = verify(&left, &mut failed).await?;
-    if !failed.is_empty() {
-        return Err(fail(&failed, out)?);
-    }
-    Ok(print_result(&left, &nodes, out)?)
-}
-
-fn fail(problems: &[Finding], out: &mut dyn Write) -> std::io::Result<CliError> {
-    problems::write(problems, out)?;
-    writeln!(out)?;
-    Ok(CliError::failed(
-        "not all hosts are in a working cluster; repeat the command to continue",
-    ))
-}
-
-/// Installs weft on the new hosts at once, and reverts failed installations.
-async fn install(steps: &[Step<'_>]) -> Vec<Finding> {
-    let new = steps.iter().filter(|(_, action)| is_new(*action));
-    let installed = new.map(|(host, action)| async {
-        match host.install().await {
-            Ok(()) => {
-                progress(&host.name, "installed");
-                None
-            }
-            Err(reason) => Some(give_up(host, *action, "cannot install weft", reason).await),
-        }
-    });
-    join_all(installed).await.into_iter().flatten().collect()
-}
-
-fn is_new(action: Action) -> bool {
-    matches!(action, Action::Create(_) | Action::Join(_))
-}
-
-/// Restores a new host's previous state.
-async fn undo(host: &Host, action: Action) -> Result<(), String> {
-    if !is_new(action) {
-        return Ok(());
-    }
-    // Fails if the host has not joined.
-    let _ = host.weft("leave --force", "").await;
-    match host.before.is_current {
-        true => Ok(()),
-        false => host.revert().await,
-    }
-}
-
-/// Reverts a failed host and describes the failure.
-async fn give_up(host: &Host, action: Action, what: &str, reason: String) -> Finding {
-    let (message, remedy) = match undo(host, action).await {
-        Ok(()) => {
-            let message = format!("{what}: {reason}; the host is in its previous state again");
-            (
-                message,
-                "solve the problem, then repeat the command".to_owned(),
-            )
-        }
-        Err(error) => {
-            let message =
-                format!("{what}: {reason}; its previous state cannot be restored: {error}");
-            (
-                message,
-                "run 'weft uninstall --force' on the host".to_owned(),
-            )
-        }
-    };
-    progress(&host.name, "failed");
-    host::problem("install", message, remedy).of(&host.name)
-}
-
-/// Creates the cluster unless it exists. Returns a manager. The error is `None` if `failed` contains the reason.
-async fn create<'a>(steps: &[Step<'a>], failed: &[Finding]) -> Result<&'a Host, Option<Finding>> {
-    let first = steps.iter().find_map(|(host, action)| match action {
-        Action::Create(address) => Some((*host, *action, *address)),
-        _ => None,
-    });
-    let Some((host, action, address)) = first else {
-        let manager = steps.iter().find(|(host, _)| host.before.is_manager());
-        return manager.map(|(host, _)| *host).ok_or(None);
-    };
-    if failed
-        .iter()
-        .any(|one| one.node.as_ref() == Some(&host.name))
-    {
-        return Err(None);
-    }
-    let address = address.map_or_else(String::new, |ip| format!("--advertise-addr {ip}"));
-    match host.weft(&format!("init {address}"), "").await {
-        Ok(_) => {
-            progress(&host.name, "created the cluster");
-            Ok(host)
-        }
-        Err(reason) => {
-            let problem = give_up(host, action, "cannot create the cluster", reason).await;
-            Err(Some(problem))
-        }
-    }
-}
-
-/// Lets all other hosts join at once, and promotes workers. Returns the failures.
-async fn join(manager: &Host, steps: &[Step<'_>]) -> Result<Vec<Finding>, CliError> {
-    let on_manager = |error| CliError::failed(format!("{}: {error}", manager.name));
-    let mut tokens = Vec::new();
-    for role in [Role::Manager, Role::Worker] {
-        if steps
-            .iter()
-            .any(|(_, action)| *action == Action::Join(role))
-        {
-            let token = manager.weft(&format!("token {role} -q"), "").await;
-            tokens.push((role, token.map_err(on_manager)?));
-        }
-    }
-    let nodes = manager.report().await.map_err(on_manager)?.nodes;
-    let managers = nodes.iter().filter(|node| node.role == Role::Manager);
-    let remotes: Vec<String> = managers
-        .take(REMOTES_MAX)
-        .map(|node| node.addr.to_string())
-        .collect();
-    let call = format!("join --token - {}", remotes.join(" "));
-    let joined = steps.iter().map(|(host, action)| async {
-        let (done, what) = match action {
-            Action::Join(role) => {
-                let token = tokens.iter().find(|(granted, _)| granted == role);
-                let token = token.map_or("", |(_, token)| token);
-                (host.weft(&call, token).await, "joined")
-            }
-            Action::Promote => {
-                let node = host.before.node().unwrap_or("self");
-                let promote = format!("node promote {node}");
-                (manager.weft(&promote, "").await, "promoted")
-            }
-            Action::Create(_) | Action::Keep => return None,
-        };
-        match done {
-            Ok(_) => {
-                progress(&host.name, what);
-                None
-            }
-            Err(reason) => Some(give_up(host, *action, "cannot join", reason).await),
-        }
-    });
-    Ok(join_all(joined).await.into_iter().flatten().collect())
-}
-
-/// Waits until all nodes are ready and the tunnels between them work. Returns the cluster's nodes.
-async fn verify(hosts: &[&Host], failed: &mut Vec<Finding>) -> Result<Vec<Node>, CliError> {
+/// Waits until all nodes are ready and the tunnels between them work. Returns their nodes, and the problems.
+async fn settle(hosts: &[&Host<'_>]) -> (Vec<Node>, Vec<Finding>) {
     let reports = join_all(hosts.iter().map(|host| host.report())).await;
-    let reports: Vec<HostReport> = reports.into_iter().flatten().collect();
-    let members = reports.iter().filter_map(HostReport::node);
+    let members = reports.iter().flatten().filter_map(HostReport::node);
     let members: BTreeSet<String> = members.map(str::to_owned).collect();
-    let settled = hosts.iter().map(|host| async {
-        let expected = Expected {
-            members: &members,
-            before: None,
-            is_current: false,
-        };
-        let problems = settle(host, expected, None).await;
-        if problems.is_empty() {
-            progress(&host.name, "reaches all hosts");
-        }
-        problems
-    });
-    failed.extend(join_all(settled).await.into_iter().flatten());
-    let Some(first) = hosts.first() else {
-        return Ok(Vec::new());
+    let expected = Expected {
+        members: &members,
+        before: None,
+        is_current: false,
     };
-    let report = first.report().await;
-    let nodes = report
-        .map_err(|error| CliError::failed(format!("{}: {error}", first.name)))?
-        .nodes;
-    Ok(nodes
-        .into_iter()
-        .filter(|node| members.contains(&node.id))
-        .collect())
+    let (mut nodes, mut problems) = (Vec::new(), Vec::new());
+    let settled = join_all(hosts.iter().map(|host| host.settle(expected))).await;
+    for (host, settled) in hosts.iter().zip(settled) {
+        match settled {
+            Ok(report) => {
+                host.progress("reaches all hosts");
+                host.warnings
+                    .borrow_mut()
+                    .extend(verify::warnings(&host.name, &report));
+                nodes = report.nodes;
+            }
+            Err(found) => problems.extend(found),
+        }
+    }
+    nodes.retain(|node| members.contains(&node.id));
+    (nodes, problems)
 }
 
-fn print_result(hosts: &[&Host], nodes: &[Node], out: &mut dyn Write) -> std::io::Result<()> {
+fn print_result(
+    hosts: &[&Host<'_>],
+    nodes: &[Node],
+    warnings: &[Finding],
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let mut table = Table::new(&["NODE", "STATUS", "ROLE", "ADDR", "VERSION"]);
     for node in nodes {
         table.row(vec![
@@ -275,13 +194,15 @@ fn print_result(hosts: &[&Host], nodes: &[Node], out: &mut dyn Write) -> std::io
         ]);
     }
     table.write(out)?;
+    writeln!(out)?;
+    problems::write("WARNING", warnings, out)?;
     let (Some(first), Some(last)) = (hosts.first(), hosts.last()) else {
         return Ok(());
     };
     let (first, last) = (&first.name, &last.name);
     writeln!(
         out,
-        "\nAll nodes are ready, and the tunnels between them work. Connect containers, for example:\n\n  \
+        "All nodes are ready, and the tunnels between them work. Connect containers, for example:\n\n  \
          {first}# weft network create web\n  \
          {first}# weft run --network web --name a --detach -- sleep infinity\n  \
          {last}# weft run --network web --name b --detach -- sleep infinity\n  \

@@ -1,36 +1,58 @@
-//! A host that the operator reaches over `ssh`, with a temporary copy of the package.
+//! A host that the command works on, with its connection and its progress.
 
-use std::path::Path;
+use std::cell::{Cell, RefCell};
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use super::package::Package;
-use super::remote::{Remote, RemoteError, RemoteOutput, quoted};
-use crate::doctor::{Finding, HostReport, Severity, now_ms};
+use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
 
-/// Receives the package and examines the host.
-const PREPARE: &str = include_str!("prepare.sh");
-const INSTALL_DEB: &str = include_str!("install-deb.sh");
-const REVERT_DEB: &str = include_str!("revert-deb.sh");
-/// Time limits: of a transfer over a slow line, of changes, and of queries.
-const TRANSFER: Duration = Duration::from_secs(600);
-const CHANGE: Duration = Duration::from_secs(120);
-const QUERY: Duration = Duration::from_secs(30);
+use super::problems::problem;
+use super::step::Step;
+use super::transport::{Connection, Transport};
+use super::verify::{self, Expected};
+use super::{RETRY, VERIFY};
+use crate::doctor::{Finding, HostReport, Severity, now_ms};
+use crate::terminal;
+
+/// Pauses before the attempts to connect again. Firewalls often admit six connections in 30 seconds.
+const RECONNECT: [Duration; 3] = [
+    Duration::from_secs(1),
+    Duration::from_secs(5),
+    Duration::from_secs(15),
+];
+
+/// State of a host, in relation to the command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Unchanged,
+    /// A change has begun.
+    Changing,
+    /// The change is complete.
+    New,
+    /// The change was undone.
+    Earlier,
+    /// Neither, or unknown, for this reason.
+    Other(String),
+}
 
 /// A reachable host that can run the package's program.
-#[derive(Clone, Debug)]
-pub(super) struct Host {
+pub(super) struct Host<'a> {
     /// Name for messages: the destination without the user.
     pub(super) name: String,
+    pub(super) destination: &'a str,
     /// The host before any change.
     pub(super) before: HostReport,
     /// Difference to this machine's clock in milliseconds.
     pub(super) clock_ahead_ms: i64,
-    remote: Remote,
-    /// Temporary directory with `package` and `weft`.
-    dir: String,
-    /// Prefix of commands for root.
-    sudo: String,
-    is_deb: bool,
+    pub(super) state: RefCell<State>,
+    /// What the operator should know after a success.
+    pub(super) warnings: RefCell<Vec<Finding>>,
+    transport: &'a dyn Transport,
+    connection: Mutex<Option<Box<dyn Connection>>>,
+    /// Remaining attempts to connect again.
+    attempts: Cell<&'static [Duration]>,
 }
 
 /// Returns a destination without its user.
@@ -39,144 +61,168 @@ pub(super) fn name(destination: &str) -> &str {
     name.rsplit_once('@').map_or(name, |(_, host)| host)
 }
 
-impl Host {
-    /// Copies the package to a new temporary directory, named after `id`, and examines the host.
-    pub(super) async fn prepare(
-        destination: &str,
-        package: &Package,
-        id: &str,
-    ) -> Result<Self, Finding> {
-        let remote = Remote::new(destination);
-        let script = PREPARE.replace("@ID@", id);
-        let script = script.replace("@DEB@", &package.is_deb.to_string());
-        let command = format!("sh -c {}", quoted(&script));
-        let output = remote.run(&command, &package.bytes, TRANSFER).await;
-        let output = output.map_err(|error| unreachable(destination, &error))?;
-        let arrival = now_ms();
-        if output.status != 0 {
-            return Err(unprepared(&output));
+impl<'a> Host<'a> {
+    /// Creates a host that is not connected yet.
+    pub(super) fn new(transport: &'a dyn Transport, destination: &'a str) -> Self {
+        Self {
+            name: name(destination).to_owned(),
+            destination,
+            before: HostReport::default(),
+            clock_ahead_ms: 0,
+            state: RefCell::new(State::Unchanged),
+            warnings: RefCell::default(),
+            transport,
+            connection: Mutex::default(),
+            attempts: Cell::new(&RECONNECT),
         }
-        let mut parts = output.stdout.splitn(3, '\n');
-        let (dir, sudo) = (parts.next(), parts.next());
-        let report: Result<HostReport, _> = serde_json::from_str(parts.next().unwrap_or_default());
-        let before = report.map_err(|error| {
-            let message = format!("the program printed no valid report: {error}");
+    }
+
+    /// Connects and examines the host.
+    pub(super) async fn open(&mut self) -> Result<(), Finding> {
+        *self.connection.get_mut() = Some(self.transport.connect(self.destination).await?);
+        let report = self.report().await;
+        self.before = report.map_err(|reason| {
             problem(
-                "program",
-                message,
-                "use --package with this version of weft",
+                "ssh",
+                format!("the host cannot be examined: {reason}"),
+                "remove this cause",
             )
         })?;
-        Ok(Self {
-            name: name(destination).to_owned(),
-            clock_ahead_ms: before.now_ms - arrival,
-            before,
-            remote,
-            dir: dir.unwrap_or_default().to_owned(),
-            sudo: sudo.unwrap_or_default().to_owned(),
-            is_deb: package.is_deb,
-        })
+        self.clock_ahead_ms = self.before.now_ms.saturating_sub(now_ms());
+        self.progress("examined");
+        Ok(())
     }
 
-    /// Removes the temporary directory.
-    pub(super) async fn clean(&self) {
-        let command = format!("{} rm -rf {}", self.sudo, quoted(&self.dir));
-        // The host may have become unreachable; then the directory remains.
-        let _ = self.remote.run(&command, b"", QUERY).await;
+    /// Ends the connection, which removes the temporary files.
+    pub(super) async fn close(&self) {
+        let connection = self.connection.lock().await.take();
+        if let Some(connection) = connection {
+            connection.close().await;
+        }
     }
 
-    /// Runs the package's program as root and returns its output.
-    pub(super) async fn weft(&self, arguments: &str, input: &str) -> Result<String, String> {
-        let program = Path::new(&self.dir).join("weft");
-        let program = quoted(&program.to_string_lossy());
-        let command = format!("{} {program} {arguments}", self.sudo);
-        self.root(&command, input, CHANGE).await
-    }
-
-    /// Runs a shell script as root, in the temporary directory.
-    pub(super) async fn script(&self, script: &str) -> Result<String, String> {
-        let script = quoted(&format!("cd {}\n{script}", quoted(&self.dir)));
-        let command = format!("{} sh -ec {script}", self.sudo);
-        self.root(&command, "", CHANGE).await
-    }
-
-    async fn root(&self, command: &str, input: &str, limit: Duration) -> Result<String, String> {
-        let output = self.remote.run(command, input.as_bytes(), limit).await;
-        match output {
-            Ok(output) if output.status == 0 => Ok(output.stdout),
-            Ok(output) => Err(output.reason()),
-            Err(error) => Err(error.to_string()),
+    /// Performs a step. After a lost connection, it repeats the step on a new one.
+    pub(super) async fn perform<T: DeserializeOwned>(&self, step: &Step) -> Result<T, String> {
+        let mut connection = self.connection.lock().await;
+        let mut reason = "it does not respond".to_owned();
+        loop {
+            if let Some(open) = connection.as_mut() {
+                match open.perform(step).await {
+                    Ok(answer) => {
+                        return serde_json::from_value(answer?)
+                            .map_err(|error| format!("invalid answer: {error}"));
+                    }
+                    Err(lost) => (*connection, reason) = (None, lost),
+                }
+            }
+            let [pause, rest @ ..] = self.attempts.get() else {
+                return Err(format!("the connection to the host is lost: {reason}"));
+            };
+            self.attempts.set(rest);
+            self.progress(&format!("connecting again: {reason}"));
+            sleep(*pause).await;
+            match self.transport.connect(self.destination).await {
+                Ok(mut new) => {
+                    if matches!(step, Step::Init(_) | Step::Join(_)) {
+                        // The host has undone the installation, unless it has joined. The step reports a failure.
+                        let _ = new.perform(&self.installation(None)).await;
+                    }
+                    *connection = Some(new);
+                }
+                Err(problem) => reason = problem.message,
+            }
         }
     }
 
     /// Examines the host again.
     pub(super) async fn report(&self) -> Result<HostReport, String> {
-        let text = self.weft("internal host", "").await?;
-        serde_json::from_str(&text).map_err(|error| error.to_string())
+        self.perform(&Step::Examine).await
     }
 
-    /// Installs the package and starts its agent.
-    pub(super) async fn install(&self) -> Result<(), String> {
-        let installed = match self.is_deb {
-            true => self.script(INSTALL_DEB).await,
-            false => self.weft("install", "").await,
+    /// Installs the package and starts its agent, which `protocol` limits.
+    pub(super) async fn install(&self, protocol: Option<u16>) -> Result<(), String> {
+        self.state.replace(State::Changing);
+        let warnings: Vec<String> = self.perform(&self.installation(protocol)).await?;
+        self.warnings
+            .borrow_mut()
+            .extend(warnings.iter().map(|line| {
+                let (message, remedy) = line.split_once("; ").unwrap_or((line, "none"));
+                Finding::new(Severity::Warning, "unit", message, remedy).of(&self.name)
+            }));
+        Ok(())
+    }
+
+    fn installation(&self, protocol: Option<u16>) -> Step {
+        let replaces = self.before.installed.program.clone();
+        Step::Install { replaces, protocol }
+    }
+
+    /// Undoes the changes, and determines the host's state from a new examination.
+    pub(super) async fn revert(&self) -> State {
+        self.state.replace(State::Changing);
+        let is_upgrade = self.before.installed.is_member;
+        let program = self.before.installed.program.clone().filter(|_| is_upgrade);
+        let reverted: Result<(), String> = self.perform(&Step::Revert { program }).await;
+        let state = match (self.report().await, reverted) {
+            (Ok(now), _) if now.is_current && now.node().is_some() => State::New,
+            (Ok(now), Ok(())) if now.installed == self.before.installed => State::Earlier,
+            (Ok(_), Ok(())) => {
+                State::Other("its program, unit or configuration differs from before".to_owned())
+            }
+            (Ok(_), Err(reason)) => {
+                State::Other(format!("its previous state cannot be restored: {reason}"))
+            }
+            (Err(reason), _) => State::Other(format!(
+                "its state is unknown ({reason}); a host undoes an unfinished change by itself"
+            )),
         };
-        installed.map(drop)
+        self.progress(if state == State::Earlier {
+            "reverted"
+        } else {
+            "not reverted"
+        });
+        self.state.replace(state.clone());
+        state
     }
 
-    /// Restores the state before [`Host::install`].
-    pub(super) async fn revert(&self) -> Result<(), String> {
-        let reverted = match (self.is_deb, self.before.is_installed) {
-            (true, _) => self.script(REVERT_DEB).await,
-            (false, true) => self.weft("install --revert", "").await,
-            (false, false) => self.weft("uninstall --force", "").await,
-        };
-        reverted.map(drop)
+    /// Waits until the host works as expected. Returns its report, or the problems that remain after [`VERIFY`].
+    pub(super) async fn settle(&self, expected: Expected<'_>) -> Result<HostReport, Vec<Finding>> {
+        let deadline = Instant::now() + VERIFY;
+        loop {
+            let report = self.report().await;
+            let report =
+                report.map_err(|reason| vec![self.problem("ssh", reason, "check the host")])?;
+            let problems = verify::problems(&report, expected);
+            if problems.is_empty() {
+                return Ok(report);
+            }
+            if Instant::now() > deadline {
+                return Err(problems
+                    .into_iter()
+                    .map(|problem| problem.of(&self.name))
+                    .collect());
+            }
+            sleep(RETRY).await;
+        }
     }
-}
 
-/// Explains why the script [`PREPARE`] failed, by its exit status.
-fn unprepared(output: &RemoteOutput) -> Finding {
-    let reason = output.reason();
-    match output.status {
-        81 => problem(
-            "disk",
-            "/var/tmp, /tmp and the home directory accept no programs",
-            "make one of them writable, and mount it without noexec",
-        ),
-        82 => problem(
-            "disk",
-            format!("the package cannot be copied: {reason}"),
-            "free disk space in /var/tmp",
-        ),
-        83 => problem(
-            "program",
-            format!("the .deb cannot be unpacked: {reason}"),
-            "use --package with a program instead",
-        ),
-        84 => problem(
-            "permission",
-            format!("the user needs a password for root's commands: {reason}"),
-            "connect as root, or allow sudo without a password (NOPASSWD)",
-        ),
-        _ => problem(
-            "program",
-            format!("the program does not run on this host: {reason}"),
-            "use a build for this host's architecture and distribution",
-        ),
+    pub(super) fn is(&self, state: &State) -> bool {
+        *self.state.borrow() == *state
     }
-}
 
-fn unreachable(destination: &str, error: &RemoteError) -> Finding {
-    let remedy = format!("make 'ssh {destination} true' work without questions");
-    problem("ssh", error.to_string(), remedy)
-}
+    pub(super) fn problem(
+        &self,
+        check: &'static str,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Finding {
+        problem(check, message, remedy).of(&self.name)
+    }
 
-/// Creates an error without a host.
-pub(super) fn problem(
-    check: &'static str,
-    message: impl Into<String>,
-    remedy: impl Into<String>,
-) -> Finding {
-    Finding::new(Severity::Error, check, message, remedy)
+    /// Reports a step on a terminal.
+    pub(super) fn progress(&self, step: &str) {
+        if io::stderr().is_terminal() {
+            terminal::tell(&format!("{}: {step}", self.name));
+        }
+    }
 }

@@ -1,131 +1,138 @@
-//! Installs and upgrades weft on several hosts with the operator's `ssh`: `weft bootstrap`, `weft upgrade`.
+//! Installs and upgrades weft on several hosts: `weft bootstrap`, `weft upgrade`.
 //!
-//! - [`Host::prepare`] copies the package to a temporary directory and examines the host with its program.
-//! - [`plan`], [`verify`] and [`rolling`] decide from these reports and do nothing else.
-//! - [`bootstrap`] and [`upgrade`] perform the steps. Only the hosts' own `weft` commands change them.
+//! ```text
+//! bootstrap, upgrade ─▶ host ─▶ ssh ══ one connection ══▶ prepare.sh ─▶ serve ─▶ install, the agent
+//! ```
+//!
+//! - [`plan`], [`addresses`], [`network`], [`verify`] and [`rolling`] decide from the hosts' reports and do nothing
+//!   else.
+//! - A host keeps the record of its changes, and undoes unfinished ones when the connection ends.
+//! - What a host says is data. It reaches other hosts only as a value of a [`step`].
 
+mod addresses;
 mod bootstrap;
+mod enrol;
 mod host;
+mod network;
 mod package;
 mod plan;
 mod problems;
-mod remote;
+mod request;
 mod rolling;
+mod serve;
+mod shell;
+mod signals;
+mod ssh;
+mod step;
+#[cfg(test)]
+mod tests;
+mod transport;
 mod upgrade;
 mod verify;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::signal;
-use tokio::time::{Instant, sleep};
 
-use self::host::Host;
-use self::package::Package;
-use self::verify::Expected;
+use self::host::{Host, State};
+use self::transport::Transport;
 use crate::doctor::Finding;
 use crate::exit::CliError;
 use crate::terminal;
 
 pub(crate) use self::bootstrap::bootstrap;
+pub(crate) use self::serve::serve;
+pub(crate) use self::ssh::exec_ssh;
 pub(crate) use self::upgrade::upgrade;
 
 /// How long a changed host may take until it works.
 const VERIFY: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Prepares all hosts at once. Prints all problems and leaves nothing behind unless every host is suitable.
-async fn prepare(
+/// What a command does with examined hosts.
+trait Work {
+    /// Descriptions of [`State::New`] and [`State::Earlier`].
+    const NEW: &'static str;
+    const EARLIER: &'static str;
+
+    async fn perform(&self, hosts: &[Host<'_>], out: &mut dyn Write) -> Result<(), CliError>;
+}
+
+/// Examines all hosts, performs the work and cleans up. After a failure or an interruption, it undoes unfinished
+/// changes and prints the state of each host. A second interruption leaves that to the hosts.
+async fn run<W: Work>(
+    work: &W,
+    transport: &dyn Transport,
     destinations: &[String],
-    package: &Package,
+    mut interrupted: impl AsyncFnMut(),
     out: &mut dyn Write,
-) -> Result<Vec<Host>, CliError> {
-    let id = format!("{:016x}", random()?);
-    let prepared = destinations.iter().map(|destination| {
-        let id = &id;
-        async move {
-            let host = Host::prepare(destination, package, id).await;
-            host.map_err(|problem| problem.of(host::name(destination)))
-                .inspect(|host| progress(&host.name, "examined"))
-        }
-    });
-    let (mut hosts, mut problems) = (Vec::new(), Vec::new());
-    for prepared in join_all(prepared).await {
-        match prepared {
-            Ok(host) => hosts.push(host),
-            Err(problem) => problems.push(problem),
-        }
-    }
-    if problems.is_empty() {
-        return Ok(hosts);
-    }
-    clean(&hosts).await;
-    Err(refuse(&problems, out)?)
-}
-
-/// Prints the problems that prevent any change.
-fn refuse(problems: &[Finding], out: &mut dyn Write) -> io::Result<CliError> {
-    problems::write(problems, out)?;
-    writeln!(out)?;
-    Ok(CliError::failed(
-        "nothing was changed; solve these problems, then repeat the command",
-    ))
-}
-
-/// Removes the temporary directories after `work`, also when the user interrupts it.
-async fn finish<T>(
-    hosts: &[Host],
-    work: impl Future<Output = Result<T, CliError>>,
-) -> Result<T, CliError> {
+) -> Result<(), CliError> {
+    let hosts = destinations
+        .iter()
+        .map(|destination| Host::new(transport, destination));
+    let mut hosts: Vec<Host<'_>> = hosts.collect();
+    let interruption = || {
+        Err(CliError::failed(
+            "interrupted; repeat the command to continue",
+        ))
+    };
     let result = tokio::select! {
         biased;
-        _ = signal::ctrl_c() => Err(CliError::failed("interrupted; repeat the command to continue")),
-        result = work => result,
+        () = interrupted() => interruption(),
+        result = async {
+            examine(&mut hosts, out).await?;
+            work.perform(&hosts, out).await
+        } => result,
     };
-    clean(hosts).await;
-    result
-}
-
-async fn clean(hosts: &[Host]) {
-    join_all(hosts.iter().map(Host::clean)).await;
-}
-
-/// Waits until a host works as expected. Returns the problems that remain after [`VERIFY`].
-///
-/// Unlocks the agent with `key` whenever it is locked: after a failed start, systemd starts it again at any time.
-async fn settle(host: &Host, expected: Expected<'_>, key: Option<&str>) -> Vec<Finding> {
-    let deadline = Instant::now() + VERIFY;
-    loop {
-        let problems = match host.report().await {
-            Ok(report) => {
-                let is_locked = report.status.as_ref().is_some_and(|status| status.locked);
-                if let Some(key) = key.filter(|_| is_locked) {
-                    // The next report shows the result.
-                    let _ = host.weft("unlock", key).await;
-                }
-                verify::problems(&report, expected)
-            }
-            Err(reason) => vec![host::problem("ssh", reason, "check the host")],
-        };
-        if problems.is_empty() || Instant::now() > deadline {
-            let problems = problems.into_iter();
-            return problems.map(|problem| problem.of(&host.name)).collect();
+    let finish = async {
+        let unfinished = hosts.iter().filter(|host| host.is(&State::Changing));
+        join_all(unfinished.map(Host::revert)).await;
+        if result.is_err() {
+            // The terminal may be gone.
+            let _ = print_states::<W>(&hosts, out);
         }
-        sleep(RETRY).await;
+        join_all(hosts.iter().map(Host::close)).await;
+    };
+    tokio::select! {
+        () = finish => result,
+        () = interrupted() => interruption(),
     }
 }
 
-/// Reports a step of a host on a terminal.
-fn progress(host: &str, step: &str) {
-    if io::stderr().is_terminal() {
-        terminal::tell(&format!("{host}: {step}"));
+/// Examines all hosts at once. Prints all problems unless every host responds.
+async fn examine(hosts: &mut [Host<'_>], out: &mut dyn Write) -> Result<(), CliError> {
+    let opened = hosts.iter_mut().map(async |host| {
+        let opened = host.open().await;
+        opened.err().map(|problem| problem.of(&host.name))
+    });
+    let found: Vec<Finding> = join_all(opened).await.into_iter().flatten().collect();
+    if found.is_empty() {
+        return Ok(());
     }
+    Err(problems::refuse(&found, out))
 }
 
-fn random() -> Result<u64, CliError> {
-    let mut bytes = [0; 8];
-    let filled = ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes);
-    filled.map_err(|_| CliError::failed("the kernel provides no random numbers"))?;
-    Ok(u64::from_ne_bytes(bytes))
+/// Prints one line for each state, with its hosts, unless all are unchanged.
+fn print_states<W: Work>(hosts: &[Host<'_>], out: &mut dyn Write) -> io::Result<()> {
+    if hosts.iter().all(|host| host.is(&State::Unchanged)) {
+        return Ok(());
+    }
+    let mut groups: Vec<(State, Vec<&str>)> = Vec::new();
+    for host in hosts {
+        match groups.iter_mut().find(|(state, _)| host.is(state)) {
+            Some((_, names)) => names.push(&host.name),
+            None => groups.push((host.state.borrow().clone(), vec![&host.name])),
+        }
+    }
+    for (state, names) in &groups {
+        let text = match state {
+            State::Unchanged | State::Changing => "unchanged",
+            State::New => W::NEW,
+            State::Earlier => W::EARLIER,
+            State::Other(reason) => reason,
+        };
+        writeln!(out, "{}: {}", names.join(", "), terminal::line(text))?;
+    }
+    writeln!(out)
 }

@@ -3,10 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::IpAddr;
 
-use ipnet::IpNet;
-
+use super::request::Request;
 use crate::api::types::{Node, Role};
 use crate::doctor::{Finding, HostReport, SYNCHRONISE, Severity};
 
@@ -17,26 +15,17 @@ const CLOCK_TOLERANCE_MS: u64 = 60_000;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
     pub(super) name: &'a str,
+    pub(super) destination: &'a str,
     /// Difference to a common clock.
     pub(super) clock_ahead_ms: i64,
     pub(super) report: &'a HostReport,
 }
 
-/// Options of the command.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Request {
-    /// Whether the first host is a manager, whose cluster the remaining hosts join.
-    pub(super) joins: bool,
-    pub(super) managers: Option<usize>,
-    /// Whether the package is a .deb.
-    pub(super) is_deb: bool,
-}
-
 /// Action on a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Install weft and create the cluster. Hosts with several addresses advertise this one.
-    Create(Option<IpAddr>),
+    /// Install weft and create the cluster.
+    Create,
     /// Install weft and join the cluster.
     Join(Role),
     /// Make the worker a manager.
@@ -48,8 +37,7 @@ pub(super) enum Action {
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Create(None) => f.write_str("install, create the cluster"),
-            Self::Create(Some(address)) => write!(f, "install, create the cluster at {address}"),
+            Self::Create => f.write_str("install, create the cluster"),
             Self::Join(role) => write!(f, "install, join as {role}"),
             Self::Promote => f.write_str("promote to manager"),
             Self::Keep => f.write_str("none, in the cluster already"),
@@ -58,29 +46,41 @@ impl fmt::Display for Action {
 }
 
 impl Candidate<'_> {
-    fn problem(&self, check: &'static str, message: String, remedy: impl Into<String>) -> Finding {
+    /// Whether neither its agent nor its disk knows a cluster.
+    pub(super) fn is_new(&self) -> bool {
+        let report = self.report;
+        report.cluster().is_none() && (report.status.is_some() || !report.installed.is_member)
+    }
+
+    pub(super) fn problem(
+        &self,
+        check: &'static str,
+        message: String,
+        remedy: impl Into<String>,
+    ) -> Finding {
         Finding::new(Severity::Error, check, message, remedy).of(self.name)
     }
 }
 
+/// Returns the host whose view of an existing cluster counts: a manager, if there is one.
+pub(super) fn informant<'a>(hosts: &'a [Candidate<'a>]) -> Option<&'a Candidate<'a>> {
+    let manager = hosts.iter().find(|host| host.report.is_manager());
+    manager.or_else(|| hosts.iter().find(|host| host.report.cluster().is_some()))
+}
+
 /// Returns one action for each host, or all problems.
-pub(super) fn plan(hosts: &[Candidate<'_>], request: Request) -> Result<Vec<Action>, Vec<Finding>> {
+pub(super) fn plan(
+    hosts: &[Candidate<'_>],
+    request: &Request,
+) -> Result<Vec<Action>, Vec<Finding>> {
     let mut problems: Vec<Finding> = hosts
         .iter()
         .flat_map(|host| unsuitable(host, request))
         .collect();
     problems.extend(clocks(hosts));
-    problems.extend(duplicates(hosts));
     problems.extend(memberships(hosts, request));
-    let member = hosts.iter().find(|host| host.report.cluster().is_some());
+    let member = informant(hosts);
     let nodes = member.map_or(&[][..], |member| &member.report.nodes);
-    let address = match (member, hosts) {
-        (None, [first, others @ ..]) => advertised(first, others).unwrap_or_else(|problem| {
-            problems.push(problem);
-            None
-        }),
-        _ => None,
-    };
     let managers = managers(hosts, nodes, request).unwrap_or_else(|problem| {
         problems.push(problem);
         0
@@ -97,7 +97,7 @@ pub(super) fn plan(hosts: &[Candidate<'_>], request: Request) -> Result<Vec<Acti
     let action = |(index, host): (usize, &Candidate<'_>)| match host.report.node() {
         None if member.is_none() && index == 0 => {
             take();
-            Action::Create(address)
+            Action::Create
         }
         None if take() => Action::Join(Role::Manager),
         None => Action::Join(Role::Worker),
@@ -110,7 +110,7 @@ pub(super) fn plan(hosts: &[Candidate<'_>], request: Request) -> Result<Vec<Acti
             .iter()
             .find(|node| Some(&*node.id) == host.report.node());
         let is_worker = own.is_some_and(|node| node.role == Role::Worker);
-        if request.managers.is_some() && is_worker && missing > 0 {
+        if request.args.managers.is_some() && is_worker && missing > 0 {
             missing -= 1;
             *action = Action::Promote;
         }
@@ -133,13 +133,13 @@ fn count_managers(nodes: &[Node]) -> usize {
     managers.count()
 }
 
-fn managers(hosts: &[Candidate<'_>], nodes: &[Node], request: Request) -> Result<usize, Finding> {
+fn managers(hosts: &[Candidate<'_>], nodes: &[Node], request: &Request) -> Result<usize, Finding> {
     let new = hosts
         .iter()
         .filter(|host| host.report.node().is_none())
         .count();
     let (total, existing) = (nodes.len() + new, count_managers(nodes));
-    let Some(wanted) = request.managers else {
+    let Some(wanted) = request.args.managers.map(usize::from) else {
         let possible = suitable(total).min(existing + new);
         // An even number tolerates no more failures than one less.
         let is_useful = possible % 2 == 1 || possible <= existing;
@@ -147,10 +147,15 @@ fn managers(hosts: &[Candidate<'_>], nodes: &[Node], request: Request) -> Result
     };
     let (message, remedy) = if wanted > total {
         let message = format!("--managers {wanted} exceeds the number of hosts, {total}");
-        (message, "add hosts, or request fewer managers")
+        let command = request.command(|args| args.managers = None);
+        (message, format!("add hosts, or run: {command}"))
     } else if wanted < existing {
         let message = format!("--managers {wanted}: the cluster has {existing} managers already");
-        (message, "make managers workers with 'weft node demote'")
+        let command = request.command(|args| args.managers = None);
+        (
+            message,
+            format!("make managers workers with 'weft node demote', or run: {command}"),
+        )
     } else {
         return Ok(wanted);
     };
@@ -158,12 +163,12 @@ fn managers(hosts: &[Candidate<'_>], nodes: &[Node], request: Request) -> Result
 }
 
 /// Errors that `weft doctor` finds on a host outside a cluster, and packages that it does not accept.
-fn unsuitable(host: &Candidate<'_>, request: Request) -> Vec<Finding> {
+fn unsuitable(host: &Candidate<'_>, request: &Request) -> Vec<Finding> {
     let report = host.report;
     if host.report.cluster().is_some() {
         return Vec::new();
     }
-    let errors = report.findings.iter();
+    let errors = report.findings.iter().chain(&report.obstacles);
     let errors = errors.filter(|finding| finding.severity == Severity::Error);
     let mut problems: Vec<Finding> = errors
         .map(|finding| finding.clone().of(host.name))
@@ -177,10 +182,6 @@ fn unsuitable(host: &Candidate<'_>, request: Request) -> Vec<Finding> {
         let remedy = "use a program, or install the .deb once with apt";
         problems.push(host.problem("package", message, remedy));
     }
-    if report.addresses.is_empty() {
-        let message = "no active interface has an address that other hosts can reach".to_owned();
-        problems.push(host.problem("address", message, "configure an address"));
-    }
     problems
 }
 
@@ -192,7 +193,7 @@ fn clocks(hosts: &[Candidate<'_>]) -> Vec<Finding> {
         return Vec::new();
     };
     let wrong = hosts.iter().filter_map(|host| {
-        let ahead = host.clock_ahead_ms - median;
+        let ahead = host.clock_ahead_ms.saturating_sub(*median);
         let place = if ahead > 0 { "ahead of" } else { "behind" };
         let seconds = ahead.unsigned_abs() / 1000;
         let message = format!("the clock is {seconds} s {place} those of other hosts");
@@ -202,37 +203,26 @@ fn clocks(hosts: &[Candidate<'_>]) -> Vec<Finding> {
     wrong.collect()
 }
 
-/// Finds hosts with the same addresses, which are usually one host with two names.
-fn duplicates(hosts: &[Candidate<'_>]) -> Vec<Finding> {
-    let own = |host: &Candidate<'_>| -> BTreeSet<IpNet> {
-        host.report.addresses.iter().copied().collect()
-    };
-    let repeated = hosts.iter().enumerate().filter_map(|(index, host)| {
-        let mut earlier = hosts.iter().take(index);
-        let twin = earlier.find(|other| !own(host).is_empty() && own(other) == own(host))?;
-        let message = format!("this host has the same addresses as {}", twin.name);
-        Some(host.problem(
-            "address",
-            message,
-            "list each host once, and give each its own address",
-        ))
-    });
-    repeated.collect()
-}
-
 /// Checks that the hosts are in no other cluster. Without `--join`, a cluster is continued only if it consists of
 /// these hosts.
-fn memberships(hosts: &[Candidate<'_>], request: Request) -> Vec<Finding> {
+fn memberships(hosts: &[Candidate<'_>], request: &Request) -> Vec<Finding> {
     let mut problems = Vec::new();
     let first = hosts.iter().find_map(|host| host.report.cluster());
-    if let (true, Some(manager)) = (request.joins, hosts.first())
-        && manager.report.cluster().is_none()
+    if let (true, Some(manager)) = (request.args.join.is_some(), hosts.first())
+        && manager.is_new()
     {
         let message = "--join: this host is in no cluster".to_owned();
         problems.push(manager.problem("membership", message, "name a manager of the cluster"));
         return problems;
     }
     let listed: BTreeSet<&str> = hosts.iter().filter_map(|host| host.report.node()).collect();
+    // A stopped agent has its own problem, and may be that of any node.
+    if hosts
+        .iter()
+        .any(|host| host.report.status.is_none() && !host.is_new())
+    {
+        return problems;
+    }
     for host in hosts {
         let (Some(cluster), Some(status)) = (host.report.cluster(), &host.report.status) else {
             continue;
@@ -241,14 +231,17 @@ fn memberships(hosts: &[Candidate<'_>], request: Request) -> Vec<Finding> {
         let other = others.find(|node| !listed.contains(&*node.id));
         if first != Some(cluster) {
             let message = format!("this host is in another cluster, {cluster}");
-            problems.push(host.problem("membership", message, "run 'weft leave' on this host"));
-        } else if let (Some(other), false) = (other, request.joins) {
+            let remedy = "omit this host, or run 'weft uninstall --leave' on it";
+            problems.push(host.problem("membership", message, remedy));
+        } else if let (Some(other), false) = (other, request.args.join.is_some()) {
             let message = format!(
                 "this host is in a cluster with {}, which is not listed",
                 other.name
             );
-            let remedy =
-                "use --join to add hosts to that cluster, or run 'weft leave' on this host";
+            let remedy = format!(
+                "to add the other hosts to that cluster, run: {}",
+                joining(hosts, request)
+            );
             problems.push(host.problem("membership", message, remedy));
         } else if status.locked {
             let message = "this manager is locked".to_owned();
@@ -269,37 +262,15 @@ fn memberships(hosts: &[Candidate<'_>], request: Request) -> Vec<Finding> {
     problems
 }
 
-/// Selects the address that the first manager advertises, if it has several: the one in a network of all hosts,
-/// preferably a private one.
-fn advertised(first: &Candidate<'_>, others: &[Candidate<'_>]) -> Result<Option<IpAddr>, Finding> {
-    let own = &first.report.addresses;
-    if own.len() < 2 {
-        return Ok(None);
-    }
-    let is_common = |net: &&IpNet| {
-        let mut others = others.iter().map(|host| &host.report.addresses);
-        others.all(|theirs| theirs.iter().any(|there| net.contains(&there.addr())))
-    };
-    let common: Vec<IpAddr> = own.iter().filter(is_common).map(IpNet::addr).collect();
-    let private: Vec<IpAddr> = common.iter().copied().filter(is_private).collect();
-    match (&common[..], &private[..]) {
-        ([only], _) | (_, [only]) if !others.is_empty() => Ok(Some(*only)),
-        _ => {
-            let own: Vec<String> = own.iter().map(|net| net.addr().to_string()).collect();
-            Err(first.problem(
-                "address",
-                format!("this host has several addresses that the cluster could use: {}", own.join(", ")),
-                "run 'weft install' and 'weft init --advertise-addr IP' on this host, then repeat the command",
-            ))
+/// Returns the command that adds the other hosts to the cluster of a member.
+fn joining(hosts: &[Candidate<'_>], request: &Request) -> String {
+    let member = informant(hosts).map(|member| member.destination.to_owned());
+    request.command(|args| {
+        if args.hosts.len() > 1 {
+            args.hosts.retain(|host| Some(host) != member.as_ref());
         }
-    }
-}
-
-fn is_private(address: &IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_private(),
-        IpAddr::V6(address) => address.is_unique_local(),
-    }
+        args.join = member;
+    })
 }
 
 #[cfg(test)]

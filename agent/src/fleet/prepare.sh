@@ -1,28 +1,69 @@
-# Receives a package, unpacks its program and examines the host with it. Prints the temporary directory, the
-# prefix of root's commands, and the report. Leaves nothing behind when it fails or the connection ends.
+# Receives the package in a temporary directory, and lets its program serve the connection as root. Leaves nothing
+# behind. The caller sets mark, package_bytes, tool_bytes and is_deb, and waits for each `send` before it sends a file.
+: "${mark:?}" "${package_bytes:?}" "${tool_bytes:?}" "${is_deb:?}"
+say() { printf '\n%s %s\n' "$mark" "$1"; }
+fail() {
+  say "failed $1"
+  exit 1
+}
+# The shell must exit after an error: it would take the rest of the file for commands.
+receive() {
+  say "send $1"
+  head -c "$2" >"$dir/$1" || fail copy
+  [ "$(wc -c <"$dir/$1")" -eq "$2" ] || fail copy
+}
+clean() {
+  [ -n "$dir" ] || return 0
+  rm -f "$dir/package" "$dir/weft" "$dir/tool"
+  rmdir "$dir"
+  dir=
+}
+has_room() {
+  kib=$((package_bytes / 1024 + 1024))
+  # For the program, and for a copy of the installed package.
+  if "$is_deb"; then kib=$((kib + 131072)); fi
+  # shellcheck disable=SC2046 # The columns become arguments.
+  set -- $(df -Pk "$dir" | tail -n 1)
+  ! [ "${4:-}" -lt "$kib" ] 2>/dev/null
+}
+
 umask 077
-trap '[ $? = 0 ] || rm -rf "$dir"' EXIT
-for place in /var/tmp /tmp "$HOME"; do
-  dir=$place/weft.@ID@
-  mkdir "$dir" 2>/dev/null || continue
-  # The file system may be mounted with noexec.
-  printf '#!/bin/sh\n' >"$dir/weft" && chmod 700 "$dir/weft" && "$dir/weft" 2>/dev/null && break
-  rm -rf "$dir"
-done
-cd "$dir" || exit 81
-cat >package || exit 82
-if @DEB@; then
-  dpkg-deb -x package root || exit 83
-  ln -sf "$(find root -type f -path '*/bin/weft')" weft
-else
-  ln -f package weft && chmod 700 weft
-fi
-./weft --version >/dev/null || exit 85
+dir=
+trap clean EXIT
+trap 'exit 1' HUP INT PIPE TERM
 sudo=
 if [ "$(id -u)" != 0 ]; then
+  command -v sudo >/dev/null || fail no-sudo
   sudo='sudo -n'
-  $sudo true || exit 84
+  LC_ALL=C $sudo true || fail sudo
 fi
-echo "$dir"
-echo "$sudo"
-$sudo "$dir/weft" internal host
+for place in /var/tmp /tmp "$HOME"; do
+  mkdir "$place/weft.$mark" 2>/dev/null || continue
+  dir=$place/weft.$mark
+  # The file system may be mounted with noexec.
+  has_room && echo '#!/bin/sh' >"$dir/weft" && chmod 700 "$dir/weft" && "$dir/weft" 2>/dev/null && break
+  clean
+done
+[ -n "$dir" ] || fail directory
+
+receive package "$package_bytes"
+if "$is_deb"; then
+  command -v dpkg-deb >/dev/null || fail no-dpkg
+  dpkg-deb --fsys-tarfile "$dir/package" | tar -xO ./usr/bin/weft >"$dir/weft" || fail unpack
+else
+  mv "$dir/package" "$dir/weft" && chmod 700 "$dir/weft"
+fi
+if ! "$dir/weft" --version >/dev/null; then
+  echo "the host is $(uname -m)" >&2
+  fail program
+fi
+tool=weft
+# Programs before 0.3.0 cannot serve.
+if ! "$dir/weft" internal serve --help >/dev/null 2>&1; then
+  tool=tool
+  receive tool "$tool_bytes"
+  chmod 700 "$dir/tool"
+  "$dir/tool" --version >/dev/null || fail tool
+fi
+umask 022
+$sudo "$dir/$tool" internal serve "$mark" "$dir" "${SSH_CONNECTION:-}"

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::types::Status;
+use super::problems::problem;
+use super::upgrade::Upgrade;
+use crate::api::types::{Node, Status};
 use crate::doctor::{Finding, HostReport, Severity};
 
 /// Returns the indices of hosts that do not run the package yet: workers, managers, then the leader, so that the
@@ -28,52 +30,113 @@ pub(super) fn order(reports: &[&HostReport]) -> Vec<usize> {
 /// protocol does not change, or if an older node remains anyway.
 pub(super) fn limit(reports: &[&HostReport]) -> Option<u16> {
     let first = reports.first()?;
-    let listed: BTreeSet<&str> = reports.iter().filter_map(|report| report.node()).collect();
     let oldest = first.nodes.iter().map(|node| node.protocol).min()?;
-    let mut others = first
-        .nodes
+    let stays = omitted(reports)
         .iter()
-        .filter(|node| !listed.contains(&*node.id));
-    let stays = others.any(|node| node.protocol < first.protocol);
+        .any(|node| node.protocol < first.protocol);
     (oldest < first.protocol && !stays).then_some(oldest)
 }
 
+/// Returns the nodes of the cluster that are not among the hosts.
+pub(super) fn omitted<'a>(reports: &[&'a HostReport]) -> Vec<&'a Node> {
+    let listed: BTreeSet<&str> = reports.iter().filter_map(|report| report.node()).collect();
+    let nodes = reports.first().into_iter().flat_map(|first| &first.nodes);
+    nodes.filter(|node| !listed.contains(&*node.id)).collect()
+}
+
 /// Returns the reasons why the hosts cannot be upgraded with this package, with the indices of the hosts.
-pub(super) fn problems(reports: &[&HostReport], is_deb: bool) -> Vec<(usize, Finding)> {
-    let first = reports.first().and_then(|report| report.cluster());
-    let problem = |report: &HostReport| {
-        let oldest = report.nodes.iter().map(|node| node.protocol).min();
-        let (check, message, remedy) = if report.status.is_none() {
-            let message = "no agent responds on this host".to_owned();
-            ("agent", message, "start it with 'systemctl start weft'")
-        } else if report.cluster().is_none() || report.cluster() != first {
-            let message = "this host is not in the same cluster as the first one".to_owned();
-            ("membership", message, "list only hosts of one cluster")
-        } else if report.is_packaged && !is_deb {
-            let message = "a package maintains weft on this host".to_owned();
-            ("package", message, "use a .deb")
-        } else if !report.is_packaged && is_deb {
-            let message = "weft was installed without a package on this host".to_owned();
-            (
-                "package",
-                message,
-                "use a program, or install the .deb once with apt",
-            )
-        } else if let Some(oldest) = oldest.filter(|oldest| *oldest > report.protocol) {
-            let message = format!(
-                "the package supports protocols up to {}, and the cluster uses {oldest}",
-                report.protocol
+pub(super) fn problems(reports: &[&HostReport], upgrade: Upgrade) -> Vec<(usize, Finding)> {
+    let cluster = reports.iter().find_map(|report| report.cluster());
+    let mut seen = BTreeSet::new();
+    let mut problems = Vec::new();
+    for (index, report) in reports.iter().enumerate() {
+        let mut found: Vec<Finding> = unsuitable(report, cluster, upgrade.is_deb)
+            .into_iter()
+            .collect();
+        if report.node().is_some_and(|node| !seen.insert(node)) {
+            found.push(problem(
+                "membership",
+                "this host is listed twice",
+                "list each host once",
+            ));
+        }
+        if !report.is_current {
+            // Neither this version nor the previous one could start.
+            let is_fatal = |finding: &&Finding| {
+                finding.check == "start" && finding.severity == Severity::Error
+            };
+            found.extend(
+                report
+                    .findings
+                    .iter()
+                    .filter(is_fatal)
+                    .chain(&report.obstacles)
+                    .cloned(),
             );
-            ("protocol", message, "use a newer version")
-        } else {
-            return None;
+            found.extend(quorum(report).filter(|_| !upgrade.force));
+        }
+        problems.extend(found.into_iter().map(|problem| (index, problem)));
+    }
+    problems
+}
+
+fn unsuitable(report: &HostReport, cluster: Option<&str>, is_deb: bool) -> Option<Finding> {
+    let Some(status) = &report.status else {
+        let silent = report
+            .findings
+            .iter()
+            .find(|finding| finding.check == "agent");
+        let absent = || {
+            problem(
+                "agent",
+                "this host is in no cluster",
+                "add it with 'weft bootstrap'",
+            )
         };
-        Some(Finding::new(Severity::Error, check, message, remedy))
+        return Some(silent.cloned().unwrap_or_else(absent));
     };
-    let found = reports.iter().enumerate();
-    found
-        .filter_map(|(index, report)| Some((index, problem(report)?)))
-        .collect()
+    let oldest = report.nodes.iter().map(|node| node.protocol).min();
+    let (check, message, remedy) = if report.cluster().is_none() || report.cluster() != cluster {
+        let message = "this host is not in the same cluster as the first one".to_owned();
+        ("membership", message, "list only hosts of one cluster")
+    } else if status.locked {
+        let message = "this manager is locked".to_owned();
+        ("membership", message, "run 'weft unlock' on this host")
+    } else if report.is_packaged && !is_deb {
+        let message = "a package maintains weft on this host".to_owned();
+        ("package", message, "use a .deb")
+    } else if !report.is_packaged && is_deb {
+        let message = "weft was installed without a package on this host".to_owned();
+        (
+            "package",
+            message,
+            "use a program, or install the .deb once with apt",
+        )
+    } else {
+        let oldest = oldest.filter(|oldest| *oldest > report.protocol)?;
+        let message = format!(
+            "the package supports protocols up to {}, and the cluster uses {oldest}",
+            report.protocol
+        );
+        ("protocol", message, "use a newer version")
+    };
+    Some(problem(check, message, remedy))
+}
+
+/// Refuses to restart a manager whose vote the cluster needs because others are down. With one or two managers, every
+/// restart interrupts changes for a moment.
+pub(super) fn quorum(report: &HostReport) -> Option<Finding> {
+    let status = report.status.as_ref().filter(|_| report.is_manager())?;
+    let managers = status.managers;
+    let is_needed = managers.total > managers.needed && managers.reachable <= managers.needed;
+    is_needed.then(|| {
+        let message = format!(
+            "only {} of {} managers are reachable: without this one, the cluster has no quorum",
+            managers.reachable, managers.total
+        );
+        let remedy = "start the missing managers, or remove them with 'weft node rm'; --force upgrades nevertheless";
+        problem("quorum", message, remedy)
+    })
 }
 
 #[cfg(test)]
@@ -119,9 +182,36 @@ mod tests {
     }
 
     #[test]
+    fn needed_manager_is_not_restarted() {
+        let is_refused = |total: u32, reachable, force| {
+            let mut reports = cluster();
+            reports[0].status.as_mut().unwrap().managers = crate::api::types::Managers {
+                total,
+                reachable,
+                needed: total / 2 + 1,
+            };
+            let upgrade = Upgrade {
+                force,
+                ..Upgrade::default()
+            };
+            !problems(&all(&reports), upgrade).is_empty()
+        };
+        assert!(is_refused(3, 2, false) && is_refused(5, 3, false));
+        assert!(!is_refused(3, 2, true) && !is_refused(3, 3, false) && !is_refused(5, 4, false));
+        assert!(!is_refused(1, 1, false) && !is_refused(2, 2, false));
+    }
+
+    #[test]
     fn unsuitable_hosts_and_packages_are_refused() {
         let checks = |reports: &[HostReport], is_deb| {
-            let found = problems(&all(reports), is_deb).into_iter();
+            let found = problems(
+                &all(reports),
+                Upgrade {
+                    is_deb,
+                    ..Upgrade::default()
+                },
+            )
+            .into_iter();
             found
                 .map(|(index, problem)| (index, problem.check.into_owned()))
                 .collect::<Vec<_>>()

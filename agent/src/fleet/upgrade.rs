@@ -1,31 +1,32 @@
 //! `weft upgrade`: installs a package on the hosts of a cluster, one after the other.
 
 use std::collections::BTreeSet;
-use std::io::Write;
+use std::io::{self, Write};
 
-use super::host::{self, Host};
+use tokio::time::{Instant, sleep};
+
+use super::host::{Host, State};
 use super::package::Package;
-use super::remote::LOCALHOST;
+use super::signals::Signals;
+use super::ssh::{LOCALHOST, Ssh};
+use super::step::Step;
 use super::verify::Expected;
-use super::{finish, prepare, problems, progress, refuse, rolling, settle};
+use super::{RETRY, VERIFY, Work, problems, rolling};
 use crate::api::client::Client;
-use crate::api::types::NodeStatus;
+use crate::api::types::{Node, NodeStatus};
 use crate::cli::args::UpgradeArgs;
+use crate::cli::table::Table;
 use crate::doctor::{Finding, HostReport};
 use crate::exit::CliError;
 
-/// Limits an agent to a protocol until the next reboot, unless [`UNLIMITED`] runs before. `@N@` is the protocol.
-const LIMITED: &str = "\
-    mkdir -p /run/systemd/system/weft.service.d
-    printf '[Service]\\nEnvironment=WEFT_PROTOCOL=@N@\\n' >/run/systemd/system/weft.service.d/upgrade.conf
-    systemctl daemon-reload";
-/// Removes the limit, if there is one. Prints `restarted` if the agent was restarted.
-const UNLIMITED: &str = "\
-    rm /run/systemd/system/weft.service.d/upgrade.conf 2>/dev/null || exit 0
-    rmdir --ignore-fail-on-non-empty /run/systemd/system/weft.service.d
-    systemctl daemon-reload
-    systemctl restart weft
-    echo restarted";
+/// Options of an upgrade.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Upgrade {
+    pub(super) is_deb: bool,
+    pub(super) dry_run: bool,
+    /// Whether the cluster may lose its quorum while a manager restarts.
+    pub(super) force: bool,
+}
 
 /// Runs `weft upgrade`.
 pub(crate) async fn upgrade(
@@ -34,48 +35,25 @@ pub(crate) async fn upgrade(
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
     let package = Package::read(Some(&args.package))?;
-    let destinations = match args.hosts.is_empty() {
-        true => all_nodes(client).await?,
-        false => args.hosts,
-    };
-    let mut hosts = prepare(&destinations, &package, out).await?;
-    for host in &mut hosts {
-        let status = host.before.status.as_ref();
-        if let Some(name) = status.and_then(|status| status.name.clone()) {
-            host.name = name;
-        }
+    let mut destinations = args.hosts;
+    if destinations.is_empty() {
+        destinations = all_nodes(client).await?;
     }
-    let work = async {
-        let reports: Vec<&HostReport> = hosts.iter().map(|host| &host.before).collect();
-        let problems = rolling::problems(&reports, package.is_deb).into_iter();
-        let problems: Vec<Finding> = problems
-            .map(|(index, problem)| problem.of(&hosts[index].name))
-            .collect();
-        if !problems.is_empty() {
-            return Err(refuse(&problems, out)?);
-        }
-        let order = rolling::order(&reports);
-        let order: Vec<&Host> = order.into_iter().map(|index| &hosts[index]).collect();
-        let upgrade = Upgrade {
-            key: unlock_key(&hosts).await,
-            limit: rolling::limit(&reports),
-        };
-        if let Err(problems) = upgrade.roll(&order).await {
-            problems::write(&problems, out)?;
-            writeln!(out)?;
-            return Err(CliError::failed("the upgrade failed; see the table"));
-        }
-        upgrade.activate(&hosts).await?;
-        let version = &hosts[0].before.version;
-        writeln!(
-            out,
-            "{} of {} hosts upgraded to {version}.",
-            order.len(),
-            hosts.len()
-        )?;
-        Ok(())
+    let upgrade = Upgrade {
+        is_deb: package.is_deb,
+        dry_run: args.dry_run,
+        force: args.force,
     };
-    finish(&hosts, work).await
+    let mut signals = Signals::new()?;
+    let interrupted = async || signals.next().await;
+    super::run(
+        &upgrade,
+        &Ssh::new(package),
+        &destinations,
+        interrupted,
+        out,
+    )
+    .await
 }
 
 /// Returns `ssh` destinations of all nodes: their addresses, with the current user.
@@ -85,41 +63,79 @@ async fn all_nodes(client: &Client) -> Result<Vec<String>, CliError> {
             "no hosts are given, and the cluster's are unknown: {error}"
         ))
     })?;
-    let destination = nodes.iter().map(|node| match node.is_self {
-        true => LOCALHOST.to_owned(),
-        false => node.addr.ip().to_string(),
+    let destination = nodes.iter().map(|node| {
+        if node.is_self {
+            LOCALHOST.to_owned()
+        } else {
+            node.addr.ip().to_string()
+        }
     });
     Ok(destination.collect())
 }
 
-/// Returns the key of locked managers, which need it after each restart.
-async fn unlock_key(hosts: &[Host]) -> Option<String> {
-    let manager = hosts.iter().find(|host| host.before.is_manager())?;
-    manager.weft("unlock-key -q", "").await.ok()
-}
+impl Work for Upgrade {
+    const NEW: &'static str = "the new version runs";
+    const EARLIER: &'static str = "the previous version runs again";
 
-/// Settings of an upgrade.
-#[derive(Debug)]
-struct Upgrade {
-    key: Option<String>,
-    /// Protocol of the last host until all are verified.
-    limit: Option<u16>,
+    async fn perform(&self, hosts: &[Host<'_>], out: &mut dyn Write) -> Result<(), CliError> {
+        let reports: Vec<&HostReport> = hosts.iter().map(|host| &host.before).collect();
+        let found = rolling::problems(&reports, *self).into_iter();
+        let found: Vec<Finding> = found
+            .map(|(index, problem)| problem.of(&hosts[index].name))
+            .collect();
+        if !found.is_empty() {
+            return Err(problems::refuse(&found, out));
+        }
+        let order = rolling::order(&reports).into_iter();
+        let order: Vec<&Host<'_>> = order.map(|index| &hosts[index]).collect();
+        let omitted = rolling::omitted(&reports);
+        if self.dry_run {
+            print_plan(&order, hosts, out)?;
+            return Ok(print_omitted(&omitted, out)?);
+        }
+        let rolled = self.roll(&order, rolling::limit(&reports)).await;
+        let found = match rolled {
+            Ok(()) => activate(hosts).await,
+            Err(found) => found,
+        };
+        if !found.is_empty() {
+            problems::write("PROBLEM", &found, out)?;
+            return Err(CliError::failed("the upgrade failed; see the table"));
+        }
+        let warnings: Vec<Finding> = hosts.iter().flat_map(|host| host.warnings.take()).collect();
+        problems::write("WARNING", &warnings, out)?;
+        let version = reports.first().map_or("", |report| &report.version);
+        let (upgraded, total) = (order.len(), hosts.len() + omitted.len());
+        let current = hosts.len() - upgraded;
+        let current = (current > 0).then(|| format!("; {current} had it already"));
+        writeln!(
+            out,
+            "{upgraded} of {total} hosts upgraded to {version}{}.",
+            current.unwrap_or_default()
+        )?;
+        Ok(print_omitted(&omitted, out)?)
+    }
 }
 
 impl Upgrade {
-    /// Upgrades the hosts in this order. After a failure, all return to the previous version.
-    async fn roll(&self, hosts: &[&Host]) -> Result<(), Vec<Finding>> {
+    /// Upgrades the hosts in this order. After a failure, all return to the previous version. `limit` is the protocol
+    /// of the last host until all are verified.
+    async fn roll(&self, hosts: &[&Host<'_>], limit: Option<u16>) -> Result<(), Vec<Finding>> {
         for (index, host) in hosts.iter().enumerate() {
-            let is_last = index + 1 == hosts.len();
-            let limit = self.limit.filter(|_| is_last);
-            let Err(mut problems) = self.change(host, limit).await else {
-                progress(&host.name, "upgraded");
+            let limit = limit.filter(|_| index + 1 == hosts.len());
+            if let Some(problem) = self.endangers_quorum(host).await {
+                // A return would restart managers, too.
+                return Err(vec![problem]);
+            }
+            let Err(mut problems) = change(host, limit).await else {
+                host.progress("upgraded");
                 continue;
             };
-            for host in hosts[..=index].iter().rev() {
-                match self.revert(host).await {
-                    Ok(()) => progress(&host.name, "returned to the previous version"),
-                    Err(left) => problems.extend(left),
+            problems.extend(revert(host).await);
+            for earlier in hosts[..index].iter().rev() {
+                match self.endangers_quorum(earlier).await {
+                    Some(problem) => problems.push(problem),
+                    None => problems.extend(revert(earlier).await),
                 }
             }
             return Err(problems);
@@ -127,69 +143,112 @@ impl Upgrade {
         Ok(())
     }
 
-    async fn change(&self, host: &Host, limit: Option<u16>) -> Result<(), Vec<Finding>> {
-        let failed = |reason: String| {
-            let message = format!("the package does not work: {reason}");
-            let remedy = "the previous version runs again; use another package";
-            vec![host::problem("package", message, remedy).of(&host.name)]
-        };
-        if let Some(protocol) = limit {
-            let script = LIMITED.replace("@N@", &protocol.to_string());
-            host.script(&script).await.map_err(failed)?;
+    /// Examines a manager again before its restart, because another one may have failed in the meantime.
+    async fn endangers_quorum(&self, host: &Host<'_>) -> Option<Finding> {
+        if self.force || !host.before.is_manager() {
+            return None;
         }
-        host.install().await.map_err(failed)?;
-        self.check(host, true).await
-    }
-
-    async fn revert(&self, host: &Host) -> Result<(), Vec<Finding>> {
-        let reverted = async {
-            host.revert().await?;
-            host.script(UNLIMITED).await
-        };
-        reverted.await.map_err(|reason| {
-            let message = format!("cannot return to the previous version: {reason}");
-            let remedy = "install it again on this host";
-            vec![host::problem("package", message, remedy).of(&host.name)]
-        })?;
-        self.check(host, false).await
-    }
-
-    /// Waits until a host works as before.
-    async fn check(&self, host: &Host, is_current: bool) -> Result<(), Vec<Finding>> {
-        let nodes = host.before.nodes.iter();
-        let ready = nodes.filter(|node| node.status == NodeStatus::Ready);
-        let members: BTreeSet<String> = ready.map(|node| node.id.clone()).collect();
-        let expected = Expected {
-            members: &members,
-            before: Some(&host.before),
-            is_current,
-        };
-        let problems = settle(host, expected, self.key.as_deref()).await;
-        match problems.is_empty() {
-            true => Ok(()),
-            false => Err(problems),
-        }
-    }
-
-    /// Lets the cluster use the new protocol. Older versions cannot return from then on.
-    async fn activate(&self, hosts: &[Host]) -> Result<(), CliError> {
-        for host in hosts {
-            let failed = |reason: String| {
-                CliError::failed(format!(
-                    "{}: the agent does not start with the new protocol: {reason}",
-                    host.name
-                ))
-            };
-            let output = host.script(UNLIMITED).await.map_err(failed)?;
-            if output.is_empty() {
-                continue;
+        // The manager that has restarted last may not be reachable from here yet.
+        let deadline = Instant::now() + VERIFY;
+        loop {
+            let problem = rolling::quorum(&host.report().await.ok()?)?;
+            if Instant::now() > deadline {
+                return Some(problem.of(&host.name));
             }
-            if let Err(problems) = self.check(host, true).await {
-                let reasons = problems.into_iter().map(|problem| problem.message);
-                return Err(failed(reasons.collect::<Vec<_>>().join(", ")));
-            }
-            progress(&host.name, "uses the new protocol");
+            sleep(RETRY).await;
         }
-        Ok(())
     }
+}
+
+async fn change(host: &Host<'_>, limit: Option<u16>) -> Result<(), Vec<Finding>> {
+    let failed = |reason: String| {
+        let remedy = "remove this cause or use another package, then repeat the command";
+        vec![host.problem("package", format!("cannot upgrade: {reason}"), remedy)]
+    };
+    host.install(limit).await.map_err(failed)?;
+    check(host, true).await?;
+    host.perform::<()>(&Step::Keep).await.map_err(failed)?;
+    host.state.replace(State::New);
+    Ok(())
+}
+
+/// Returns a host to its previous version. Returns what does not work as before.
+async fn revert(host: &Host<'_>) -> Vec<Finding> {
+    if host.revert().await != State::Earlier {
+        return Vec::new();
+    }
+    check(host, false).await.err().unwrap_or_default()
+}
+
+/// Waits until a host works as before.
+async fn check(host: &Host<'_>, is_current: bool) -> Result<(), Vec<Finding>> {
+    let nodes = host.before.nodes.iter();
+    let ready = nodes.filter(|node| node.status == NodeStatus::Ready);
+    let members: BTreeSet<String> = ready.map(|node| node.id.clone()).collect();
+    let expected = Expected {
+        members: &members,
+        before: Some(&host.before),
+        is_current,
+    };
+    host.settle(expected).await.map(drop)
+}
+
+/// Lets the cluster use the new protocol. Older versions cannot return from then on.
+async fn activate(hosts: &[Host<'_>]) -> Vec<Finding> {
+    for host in hosts {
+        let activated = host.perform(&Step::Activate).await.map_err(|reason| {
+            let message = format!("cannot start the agent with the new protocol: {reason}");
+            vec![host.problem(
+                "protocol",
+                message,
+                "remove this cause, then repeat the command",
+            )]
+        });
+        let checked = match activated {
+            Ok(true) => check(host, true)
+                .await
+                .inspect(|()| host.progress("uses the new protocol")),
+            other => other.map(drop),
+        };
+        if let Err(problems) = checked {
+            return problems;
+        }
+    }
+    Vec::new()
+}
+
+fn print_plan(order: &[&Host<'_>], hosts: &[Host<'_>], out: &mut dyn Write) -> io::Result<()> {
+    let mut table = Table::new(&["HOST", "CHANGE"]);
+    for host in order {
+        let old = host
+            .before
+            .status
+            .as_ref()
+            .map_or("", |status| &status.version);
+        table.row(vec![
+            host.name.clone(),
+            format!("upgrade from {old} to {}", host.before.version),
+        ]);
+    }
+    for host in hosts.iter().filter(|host| host.before.is_current) {
+        table.row(vec![
+            host.name.clone(),
+            "none, runs this program already".to_owned(),
+        ]);
+    }
+    table.write(out)
+}
+
+fn print_omitted(nodes: &[&Node], out: &mut dyn Write) -> io::Result<()> {
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    let nodes = nodes
+        .iter()
+        .map(|node| format!("{} ({}, {})", node.name, node.version, node.status));
+    writeln!(
+        out,
+        "Not listed, and therefore not upgraded: {}.",
+        nodes.collect::<Vec<_>>().join(", ")
+    )
 }

@@ -63,6 +63,34 @@ pub(super) fn problems(report: &HostReport, expected: Expected<'_>) -> Vec<Findi
     problems
 }
 
+/// Returns the warnings about a host. Those about other nodes are in their own reports.
+pub(super) fn warnings(name: &str, report: &HostReport) -> Vec<Finding> {
+    let own = report
+        .status
+        .as_ref()
+        .and_then(|status| status.name.as_deref());
+    let warnings = report.findings.iter().filter(|finding| {
+        let is_others = finding
+            .node
+            .as_deref()
+            .is_some_and(|node| Some(node) != own);
+        // The command itself ends these.
+        let is_temporary =
+            report.node().is_none() && ["membership", "start"].contains(&&*finding.check);
+        finding.severity == Severity::Warning
+            && !(is_others && finding.check == "firewall")
+            && !is_temporary
+    });
+    let named = warnings.map(|finding| match &finding.node {
+        Some(node) if Some(&**node) != own => Finding {
+            message: format!("{node}: {}", finding.message),
+            ..finding.clone()
+        },
+        _ => finding.clone(),
+    });
+    named.map(|finding| finding.of(name)).collect()
+}
+
 fn missing(report: &HostReport, members: &BTreeSet<String>) -> Vec<Finding> {
     let missing = members.iter().filter_map(|id| {
         let node = report.nodes.iter().find(|node| node.id == *id);
@@ -76,7 +104,7 @@ fn missing(report: &HostReport, members: &BTreeSet<String>) -> Vec<Finding> {
 }
 
 fn problem(check: &'static str, message: String) -> Finding {
-    let remedy = "'weft doctor' and 'journalctl -u weft' on this host show the reason";
+    let remedy = "'journalctl -u weft' on this host shows the reason";
     Finding::new(Severity::Error, check, message, remedy)
 }
 

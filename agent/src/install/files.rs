@@ -1,48 +1,69 @@
-//! Installs files atomically, and only if they differ.
+//! Replaces files atomically, and compares them.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, BufRead, BufReader, ErrorKind, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
-/// The running executable, even if its file was replaced.
-const RUNNING: &str = "/proc/self/exe";
+use ring::digest::{Context, SHA256};
 
-/// Writes a file unless it has this content already. Returns whether it was written.
-pub(super) fn put(path: &Path, content: &[u8], mode: u32) -> io::Result<bool> {
-    if is_file_with(path, content)? {
-        return Ok(false);
-    }
-    replace(path, mode, |file| file.write_all(content))?;
-    Ok(true)
+use crate::mutex::lock;
+
+/// Device, inode and time of the last change.
+type FileVersion = (u64, u64, i64, i64);
+
+/// Replaces a file in one step; a reader sees the old or the new content.
+pub(super) fn put(path: &Path, mut content: impl Read, mode: u32) -> io::Result<()> {
+    replace(path, |new| {
+        let mut options = OpenOptions::new();
+        let mut file = options.write(true).create_new(true).mode(mode).open(new)?;
+        io::copy(&mut content, &mut file)?;
+        // Regardless of the umask.
+        file.set_permissions(Permissions::from_mode(mode))?;
+        file.sync_all()
+    })
 }
 
-/// Installs the running executable unless it is installed already. A replaced program becomes `previous`.
-/// Returns whether it was installed.
-pub(super) fn install_program(path: &Path, previous: &Path) -> io::Result<bool> {
-    install_copy(Path::new(RUNNING), path, previous)
+/// Makes `path` another name of the file or symbolic link `original`.
+pub(super) fn link(original: &Path, path: &Path) -> io::Result<()> {
+    replace(path, |new| fs::hard_link(original, new))
 }
 
-fn install_copy(source: &Path, path: &Path, previous: &Path) -> io::Result<bool> {
-    match File::open(path) {
-        Ok(installed) if is_same(&File::open(source)?, &installed)? => return Ok(false),
-        Ok(_) => {
-            let link = beside(previous);
-            remove(&link)?;
-            fs::hard_link(path, &link)?;
-            fs::rename(link, previous)?;
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-    replace(path, 0o755, |file| {
-        io::copy(&mut File::open(source)?, file).map(drop)
-    })?;
-    Ok(true)
+fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    let dir = path.parent().unwrap_or(path);
+    make_dir(dir)?;
+    let new = temporary(path);
+    // Left by an interrupted installation.
+    remove(&new)?;
+    let replaced = create(&new).and_then(|()| fs::rename(&new, path));
+    // It also remains if both are names of one file.
+    let _ = fs::remove_file(&new);
+    replaced?;
+    File::open(dir)?.sync_all()
+}
+
+/// Returns the name of a new file before it is complete.
+pub(super) fn temporary(path: &Path) -> PathBuf {
+    path.with_added_extension("new")
+}
+
+/// Creates a directory and its parents, readable for all regardless of the umask.
+fn make_dir(dir: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
+    missing.into_iter().rev().try_for_each(|dir| {
+        fs::create_dir(dir)?;
+        fs::set_permissions(dir, Permissions::from_mode(0o755))
+    })
 }
 
 /// Removes a file or a symbolic link, if it exists. Returns whether it did.
-pub(super) fn remove(path: &Path) -> io::Result<bool> {
+pub(crate) fn remove(path: &Path) -> io::Result<bool> {
+    // A read-only file system also refuses to remove a missing file.
+    if !exists(path) {
+        return Ok(false);
+    }
     match fs::remove_file(path) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
@@ -50,62 +71,41 @@ pub(super) fn remove(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Replaces a file in one step; a reader sees the old or the new content.
-fn replace(
-    path: &Path,
-    mode: u32,
-    write: impl FnOnce(&mut File) -> io::Result<()>,
-) -> io::Result<()> {
-    if let Some(dir) = path.parent() {
-        fs::create_dir_all(dir)?;
-    }
-    let new = beside(path);
-    // Left by an interrupted installation.
-    remove(&new)?;
-    let mut options = OpenOptions::new();
-    let mut file = options.write(true).create_new(true).mode(mode).open(&new)?;
-    let written = write(&mut file).and_then(|()| {
-        // Regardless of the umask.
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.sync_all()?;
-        fs::rename(&new, path)
-    });
-    written.inspect_err(|_| drop(fs::remove_file(&new)))
+/// Whether there is a file, or a symbolic link that may lead nowhere.
+pub(super) fn exists(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok()
 }
 
-/// Returns the temporary name of a new file.
-fn beside(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    name.into()
+/// Returns the SHA-256 digest of a file in hexadecimal; `None` if it cannot be read.
+pub(super) fn digest(path: &Path) -> Option<String> {
+    // A host is examined several times per second while its agent starts.
+    static KNOWN: Mutex<BTreeMap<FileVersion, String>> = Mutex::new(BTreeMap::new());
+    /// Smaller files may change twice within the resolution of their timestamps.
+    const LARGE: u64 = 1 << 20;
+    let file = File::open(path).ok()?;
+    let found = file.metadata().ok()?;
+    let version = (found.dev(), found.ino(), found.ctime(), found.ctime_nsec());
+    if let Some(digest) = lock(&KNOWN).get(&version) {
+        return Some(digest.clone());
+    }
+    let digest = digest_of(BufReader::with_capacity(1 << 16, file)).ok()?;
+    if found.len() > LARGE {
+        lock(&KNOWN).insert(version, digest.clone());
+    }
+    Some(digest)
 }
 
-fn is_file_with(path: &Path, content: &[u8]) -> io::Result<bool> {
-    match fs::read(path) {
-        Ok(found) => Ok(found == content),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
+/// Returns the SHA-256 digest of a content in hexadecimal.
+pub(super) fn digest_of(mut content: impl BufRead) -> io::Result<String> {
+    let mut context = Context::new(&SHA256);
+    while let chunk @ [_, ..] = content.fill_buf()? {
+        context.update(chunk);
+        let len = chunk.len();
+        content.consume(len);
     }
-}
-
-/// Compares the contents of two files.
-pub(crate) fn is_same(one: &File, other: &File) -> io::Result<bool> {
-    if one.metadata()?.len() != other.metadata()?.len() {
-        return Ok(false);
-    }
-    let (mut one, mut other) = (BufReader::new(one), BufReader::new(other));
-    loop {
-        let (left, right) = (one.fill_buf()?, other.fill_buf()?);
-        let len = left.len().min(right.len());
-        if left.get(..len) != right.get(..len) {
-            return Ok(false);
-        }
-        if len == 0 {
-            return Ok(true);
-        }
-        one.consume(len);
-        other.consume(len);
-    }
+    let digest = context.finish();
+    let bytes = digest.as_ref().iter();
+    Ok(bytes.map(|byte| format!("{byte:02x}")).collect())
 }
 
 #[cfg(test)]
@@ -113,34 +113,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unchanged_file_is_not_written() {
+    fn files_are_replaced_without_leftovers() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("new/weft.toml");
-        assert!(put(&path, b"a", 0o644).unwrap());
-        assert!(!put(&path, b"a", 0o644).unwrap());
-        assert!(put(&path, b"b", 0o600).unwrap());
-        assert_eq!(fs::read(&path).unwrap(), b"b");
-        let mode = fs::metadata(&path).unwrap().permissions().mode();
-        assert_eq!(mode & 0o777, 0o600);
+        let (path, other) = (dir.path().join("new/weft"), dir.path().join("new/other"));
+        put(&path, &b"a"[..], 0o644).unwrap();
+        link(&path, &other).unwrap();
+        link(&path, &other).unwrap();
+        put(&path, &b"abc"[..], 0o600).unwrap();
+        assert_eq!(fs::read(&other).unwrap(), b"a");
+        assert!(digest(&path).unwrap().starts_with("ba7816bf8f01cfea"));
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(dir.path().join("new")).unwrap().count(), 2);
         assert!(remove(&path).unwrap());
         assert!(!remove(&path).unwrap());
-    }
-
-    #[test]
-    fn replaced_program_is_kept() {
-        let dir = tempfile::tempdir().unwrap();
-        let at = |name: &str| dir.path().join(name);
-        let install = |content: &str| {
-            fs::write(at("source"), content).unwrap();
-            install_copy(&at("source"), &at("weft"), &at("weft.previous")).unwrap()
-        };
-        assert!(install("one"));
-        assert!(!install("one"));
-        assert!(!at("weft.previous").exists());
-        assert!(install("two"));
-        assert!(install("six"));
-        assert_eq!(fs::read(at("weft")).unwrap(), b"six");
-        assert_eq!(fs::read(at("weft.previous")).unwrap(), b"two");
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
     }
 }

@@ -1,44 +1,48 @@
 //! Sets up the agent as a systemd service of this host, and removes it.
 //!
-//! `systemctl` is the only program that these commands start. Everything else, also the removal of kernel state,
-//! uses the agent's own code: a host without a cluster is one where the agent removes everything of weft.
+//! These commands start `systemctl`, and dpkg's programs for a package. Everything else, also the removal of kernel
+//! state, uses the agent's own code: a host without a cluster is one where the agent removes everything of weft.
 
+mod change;
+mod deb;
 mod files;
 mod former_settings;
+mod journal;
+pub(crate) mod layout;
+mod lock;
+mod obstacles;
+mod program;
+mod purge;
 mod remove;
 mod replace;
 mod service;
+pub(crate) mod settings;
 mod uninstall;
+mod unit;
 
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode, Stdio};
 
 use nix::unistd::geteuid;
 
-pub(crate) use self::files::is_same;
+pub(crate) use self::change::{Change, lift_limit, restore_previous};
+pub(crate) use self::files::remove as remove_file;
+pub(crate) use self::lock::InstallLock;
+pub(crate) use self::obstacles::obstacles;
+pub(crate) use self::program::{Installed, Program, THIS_PROGRAM};
+pub(crate) use self::purge::prepare_purge;
 pub(crate) use self::remove::remove_state;
 pub(crate) use self::replace::replace_installation;
 pub(crate) use self::uninstall::uninstall;
 use crate::cli::args::InstallArgs;
-use crate::config::DEFAULT_FILE;
+use crate::cli::{block_on, warn};
 use crate::exit::CliError;
-use crate::version;
+use crate::{doctor, version};
 
-/// The installed program.
-const PROGRAM: &str = "/usr/local/bin/weft";
-/// The program that the last installation replaced.
-const PREVIOUS: &str = "/usr/local/bin/weft.previous";
-/// The installed unit.
-pub(crate) const UNIT: &str = "/etc/systemd/system/weft.service";
-/// Unit of a distribution's package.
-pub(crate) const PACKAGED_UNIT: &str = "/lib/systemd/system/weft.service";
-/// Kernel settings that versions before 0.2.0 needed.
-const FORMER_SETTINGS: &str = "/etc/sysctl.d/60-weft.conf";
-
-const UNIT_TEXT: &str = include_str!("../../../deploy/systemd/weft.service");
-const CONFIG_TEXT: &str = include_str!("../../../deploy/config/weft.toml");
+/// Lines of a program's error output that a message includes.
+const REASON_LINES: usize = 3;
 
 /// Runs `weft install`.
 ///
@@ -46,60 +50,53 @@ const CONFIG_TEXT: &str = include_str!("../../../deploy/config/weft.toml");
 /// If the host is unsuitable, a file cannot be written or the agent does not start.
 pub(crate) fn install(args: InstallArgs) -> Result<ExitCode, CliError> {
     check_host("install", "apt install ./weft_VERSION.deb")?;
+    let _lock = InstallLock::acquire()?;
     if args.revert {
-        revert()?;
+        restore_previous(None)?;
+        say(&format_args!(
+            "Restored the previous {}",
+            layout::program().display()
+        ))?;
+        say(&"Restarted weft.service")?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut changed = false;
-    let mut note = |line: &dyn Display| {
-        changed = true;
-        say(line)
-    };
-    if files::install_program(Path::new(PROGRAM), Path::new(PREVIOUS)).map_err(writing(PROGRAM))? {
-        note(&format_args!(
-            "Installed {PROGRAM}: weft {}",
-            version::details()
-        ))?;
+    let (program, config) = (Program::this()?, settings::config()?);
+    let mut found = obstacles(&program, &config)
+        .into_iter()
+        .chain(doctor::invalid_config());
+    if let Some(obstacle) = found.next() {
+        return Err(CliError::failed(format!(
+            "{}; {}",
+            obstacle.message, obstacle.remedy
+        )));
     }
-    let unit = files::put(Path::new(UNIT), UNIT_TEXT.as_bytes(), 0o644).map_err(writing(UNIT))?;
-    if unit {
-        note(&format_args!("Wrote {UNIT}"))?;
-        service::reload()?;
+    let is_first = layout::unit().is_none();
+    let mut change = Change::begin(&config)?;
+    let installed = change.install(&program, &config);
+    let keeps = installed.is_ok() && !is_first;
+    if let Err(error) = installed.and_then(|()| change.start(&program)) {
+        // Callers of earlier versions follow a failed start with `--revert`, which must not go back further.
+        let outcome = if keeps {
+            change.commit()?;
+            "`weft install --revert` restores the previous program".to_owned()
+        } else if let Err(left) = change.revert() {
+            format!("the host's previous state cannot be restored: {left}")
+        } else {
+            "the host is in its previous state again".to_owned()
+        };
+        return Err(CliError::failed(format!("{error}; {outcome}")));
     }
-    let config = Path::new(DEFAULT_FILE);
-    if !config.exists() {
-        files::put(config, CONFIG_TEXT.as_bytes(), 0o644).map_err(writing(DEFAULT_FILE))?;
-        note(&format_args!("Wrote {DEFAULT_FILE}"))?;
-    }
-    if former_settings::remove(Path::new(FORMER_SETTINGS)).map_err(writing(FORMER_SETTINGS))? {
-        note(&format_args!(
-            "Removed {FORMER_SETTINGS}, which is no longer needed"
-        ))?;
-    }
-    if let Some(done) = service::start(Path::new(PROGRAM), unit)? {
-        note(&done)?;
-    }
-    if !changed {
-        say(&format_args!(
+    change.warnings.iter().for_each(|line| warn(line));
+    let mut lines = change.done.clone();
+    change.commit()?;
+    if lines.is_empty() {
+        lines.push(format!(
             "weft {} is installed and running",
             version::details()
-        ))?;
+        ));
     }
+    lines.iter().try_for_each(|line| say(line))?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Replaces the program by its predecessor.
-fn revert() -> Result<(), CliError> {
-    let reverted = std::fs::rename(PREVIOUS, PROGRAM);
-    reverted.map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => CliError::failed(format!(
-            "there is no previous program at {PREVIOUS}; run the version to install with `install`"
-        )),
-        _ => writing(PROGRAM)(error),
-    })?;
-    say(&format_args!("Restored the previous {PROGRAM}"))?;
-    service::restart()?;
-    say(&"Restarted weft.service")
 }
 
 /// Checks that this host can have the service, and that no package manager maintains it.
@@ -115,7 +112,7 @@ fn check_host(verb: &str, package_command: &str) -> Result<(), CliError> {
              agent`"
         )));
     }
-    if Path::new(PACKAGED_UNIT).exists() {
+    if layout::is_packaged() {
         return Err(CliError::failed(format!(
             "a package maintains weft on this host; use `{package_command}`"
         )));
@@ -123,10 +120,34 @@ fn check_host(verb: &str, package_command: &str) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Runs a program and returns its output.
+fn run(command: &mut Command) -> Result<String, CliError> {
+    let name = command.get_program().display().to_string();
+    let output = command.env("LC_ALL", "C").stdin(Stdio::null()).output();
+    let output = output.map_err(|error| CliError::failed(format!("cannot run {name}: {error}")))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    let lines = said
+        .lines()
+        .map(str::trim)
+        .skip_while(|line| line.contains("warning"));
+    // Advice follows after an empty line.
+    let lines: Vec<&str> = lines
+        .take_while(|line| !line.is_empty())
+        .take(REASON_LINES)
+        .collect();
+    if lines.is_empty() {
+        return Err(CliError::failed(format!("{name}: {}", output.status)));
+    }
+    Err(CliError::failed(lines.join(" ")))
+}
+
 fn say(line: &dyn Display) -> Result<(), CliError> {
     writeln!(io::stdout(), "{line}").map_err(CliError::from)
 }
 
-fn writing(path: &str) -> impl FnOnce(io::Error) -> CliError {
-    move |error| CliError::failed(format!("cannot change {path}: {error}"))
+fn changing(path: &Path) -> impl FnOnce(io::Error) -> CliError {
+    move |error| CliError::failed(format!("cannot change {}: {error}", path.display()))
 }

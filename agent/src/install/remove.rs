@@ -1,4 +1,4 @@
-//! Removes everything that agents have left on a host, except their files.
+//! Removes everything that agents have left on a host, except their data.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 use weft_overlay::gateway::restore_forwarding;
 use weft_overlay::host::firewall::HostFirewall;
 
-use super::say;
+use super::{block_on, changing, say, settings};
 use crate::cli::{error_chain, warn};
-use crate::config::{Config, Overrides};
+use crate::config::{Config, DEFAULT_RUN_DIR};
 use crate::daemon;
 use crate::dataplane::DataplanePaths;
 use crate::dataplane::client::DataplaneClient;
@@ -31,13 +31,11 @@ const PLUGIN_DIRS: [&str; 2] = ["/run/docker/plugins", "/run/docker"];
 /// # Errors
 /// If anything remains.
 pub(crate) fn remove_state() -> Result<ExitCode, CliError> {
-    let config = Config::load(Overrides::default());
-    let config = config.map_err(|error| CliError::failed(error.to_string()))?;
-    remove(&config)?;
+    remove(&settings::config()?)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Removes links, packet filters, rules, namespaces and processes, and restores the host's forwarding. The
+/// Removes links, packet filters, rules, namespaces, processes and the run directory, and restores the host's forwarding. The
 /// agent must be stopped.
 pub(super) fn remove(config: &Config) -> Result<(), CliError> {
     if !config.run_dir.is_dir() {
@@ -49,10 +47,7 @@ pub(super) fn remove(config: &Config) -> Result<(), CliError> {
         };
     }
     daemon::remove(config.clone()).map_err(|error| CliError::failed(error_chain(&error)))?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(end_dataplane(&config.run_dir))?;
+    block_on(end_dataplane(&config.run_dir))??;
     super::files::remove(Path::new(PLUGIN_LOCK))?;
     for directory in PLUGIN_DIRS {
         // Docker's own directories are not empty.
@@ -66,6 +61,9 @@ pub(super) fn remove(config: &Config) -> Result<(), CliError> {
             users.join(", ")
         ));
     }
+    daemon::remove_run_files(config).map_err(changing(&config.run_dir))?;
+    // systemd creates it, also for another `run-dir`.
+    let _ = std::fs::remove_dir(DEFAULT_RUN_DIR);
     say(&"Removed weft's devices, packet filters, routes and processes")
 }
 

@@ -1,91 +1,121 @@
 //! Controls `weft.service` through `systemctl`.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use super::UNIT;
+use super::{files, program};
 use crate::exit::CliError;
 
 const NAME: &str = "weft.service";
+/// The unit starts after this target, which a host with an unconfigured interface reaches late or never.
+const ONLINE: &str = "network-online.target";
+const ONLINE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time in which systemd may repeat a failed start.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL: Duration = Duration::from_millis(100);
+
+/// State of the service.
+#[derive(Clone, Debug)]
+pub(super) struct Service {
+    pub(super) is_enabled: bool,
+    /// Whether systemd runs the agent or tries to.
+    pub(super) is_started: bool,
+    /// The agent's process, once it is ready.
+    pub(super) pid: Option<u32>,
+}
+
+impl Service {
+    pub(super) fn read() -> Result<Self, CliError> {
+        let said = systemctl(&["show", "--property=ActiveState,MainPID,UnitFileState", NAME])?;
+        let is = |property: &str| said.lines().any(|line| line == property);
+        let pid = said.lines().find_map(|line| line.strip_prefix("MainPID="));
+        let is_active = is("ActiveState=active");
+        Ok(Self {
+            is_enabled: is("UnitFileState=enabled"),
+            is_started: is_active || is("ActiveState=activating"),
+            pid: pid.filter(|_| is_active).and_then(|pid| pid.parse().ok()),
+        })
+    }
+
+    /// Returns the digest of the agent's program.
+    pub(super) fn program(&self) -> Option<String> {
+        files::digest(&program::executable(self.pid?))
+    }
+}
 
 /// Reads changed unit files.
 pub(super) fn reload() -> Result<(), CliError> {
     systemctl(&["daemon-reload"]).map(drop)
 }
 
-/// Enables the service, and starts or restarts it unless it runs this program with the current unit. Returns
-/// a description of the change once the agent is ready.
-pub(super) fn start(program: &Path, unit_changed: bool) -> Result<Option<&'static str>, CliError> {
-    let said = systemctl(&["show", "--property=ActiveState,MainPID,UnitFileState", NAME])?;
-    let is = |property: &str| said.lines().any(|line| line == property);
-    if !is("UnitFileState=enabled") {
-        systemctl(&["--quiet", "enable", NAME])?;
-    }
-    if !is("ActiveState=active") {
-        systemctl(&["start", NAME]).map_err(failed_start)?;
-        return Ok(Some("Started weft.service"));
-    }
-    let pid = said.lines().find_map(|line| line.strip_prefix("MainPID="));
-    if !unit_changed && pid.is_some_and(|pid| runs(pid, program)) {
-        return Ok(None);
-    }
-    restart()?;
-    Ok(Some("Restarted weft.service; packets continued to flow"))
+/// Runs `systemctl` with a verb such as `enable` for the service.
+pub(super) fn apply(verb: &str) -> Result<(), CliError> {
+    systemctl(&["--quiet", verb, NAME]).map(drop)
 }
 
-/// Restarts the agent and returns once it is ready.
+/// Starts or restarts the agent, and returns once it is ready.
 pub(super) fn restart() -> Result<(), CliError> {
-    systemctl(&["restart", NAME])
-        .map(drop)
-        .map_err(failed_start)
-}
-
-/// Stops the service and removes its unit files, including the operator's additions.
-pub(super) fn remove() -> Result<(), CliError> {
-    if Path::new(UNIT).exists() {
-        systemctl(&["--quiet", "disable", "--now", NAME])?;
+    let mut arguments = vec!["restart", NAME];
+    if !is_online() {
+        crate::cli::warn(&format!(
+            "this host has not reached {ONLINE}; the agent starts without waiting for it"
+        ));
+        arguments.push("--job-mode=ignore-dependencies");
     }
-    let additions = Path::new(UNIT).with_extension("service.d");
-    let removed = super::files::remove(Path::new(UNIT)).and_then(|_| match additions.is_dir() {
-        true => fs::remove_dir_all(&additions),
-        false => Ok(()),
-    });
-    removed.map_err(super::writing(UNIT))?;
-    reload()?;
-    // Forgets a failure. A unit that is not loaded has none.
-    let _ = systemctl(&["reset-failed", NAME]);
-    Ok(())
+    systemctl(&arguments).map(drop).map_err(failed_start)
 }
 
-fn runs(pid: &str, program: &Path) -> bool {
-    let file = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino()));
-    match (
-        file(&Path::new("/proc").join(pid).join("exe")),
-        file(program),
-    ) {
-        (Ok(running), Ok(installed)) => running == installed,
-        _ => false,
+/// Whether the host reaches [`ONLINE`] soon.
+fn is_online() -> bool {
+    let is_reached = || systemctl(&["is-active", ONLINE]).is_ok();
+    // The start does not wait for a target that systemd refuses.
+    is_reached()
+        || systemctl(&["start", "--no-block", ONLINE]).is_err()
+        || wait(ONLINE_TIMEOUT, is_reached)
+}
+
+/// Restarts the agent, and waits until it runs the program with this digest, also if the first attempt fails.
+pub(super) fn restore(digest: &str) -> Result<(), CliError> {
+    let restarted = restart();
+    let runs = || Service::read().is_ok_and(|now| now.program().as_deref() == Some(digest));
+    if wait(START_TIMEOUT, runs) {
+        return Ok(());
     }
+    restarted?;
+    Err(CliError::failed(
+        "the agent runs another program than before",
+    ))
 }
 
-fn failed_start(error: CliError) -> CliError {
+fn wait(limit: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + limit;
+    while !condition() {
+        if Instant::now() > deadline {
+            return false;
+        }
+        sleep(POLL);
+    }
+    true
+}
+
+/// Adds the agent's last words to the error of its start.
+pub(super) fn failed_start(error: CliError) -> CliError {
+    let status = Command::new("systemctl")
+        .args(["status", "--no-pager", "--full", "--output=cat", NAME])
+        .output();
+    let status = status.map(|output| output.stdout).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let said = status
+        .lines()
+        .rev()
+        .find_map(|line| line.strip_prefix("weft: "));
+    let reason = said.map_or_else(|| error.to_string(), str::to_owned);
     CliError::failed(format!(
-        "the agent does not start ({error}); `journalctl -u weft` shows the reason, `weft install --revert` \
-         restores the previous program"
+        "the agent does not start ({reason}); 'journalctl -u weft' shows more"
     ))
 }
 
 fn systemctl(arguments: &[&str]) -> Result<String, CliError> {
-    let line = || format!("systemctl {}", arguments.join(" "));
-    let output = Command::new("systemctl").args(arguments).output();
-    let output =
-        output.map_err(|error| CliError::failed(format!("cannot run `{}`: {error}", line())))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let reason = said.lines().next().unwrap_or("no message");
-    Err(CliError::failed(format!("`{}`: {reason}", line())))
+    super::run(Command::new("systemctl").args(arguments))
 }

@@ -266,7 +266,7 @@ impl Inner {
         addr: SocketAddr,
     ) -> Result<Proposal, InitError> {
         let pools = match request.pools.is_empty() {
-            true => vec![default_pool()],
+            true => vec![DEFAULT_POOL],
             false => request.pools,
         };
         let facts = request.facts;
@@ -323,7 +323,7 @@ impl Inner {
     }
 }
 
-fn without_identity(dir: &Path) -> OpenError {
+pub(super) fn without_identity(dir: &Path) -> OpenError {
     OpenError::File {
         path: dir.to_owned(),
         problem: format!(
@@ -382,6 +382,5 @@ pub(super) fn addresses(transport: &Transport, advertise: SocketAddr, listen: So
     }
 }
 
-fn default_pool() -> ipnet::Ipv4Net {
-    ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8)
-}
+/// Range of automatically assigned subnets, unless the first manager selects others.
+pub const DEFAULT_POOL: ipnet::Ipv4Net = ipnet::Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8);

@@ -165,10 +165,7 @@ pub enum LeaveError {
     #[error("this node is not a member of a cluster")]
     NotMember,
     /// This node is a manager: leaving would remove a vote and a copy of the log.
-    #[error(
-        "this node is a manager, and leaving would reduce the cluster to {left} managers; demote \
-         it first (weft node demote), or use --force"
-    )]
+    #[error("{}", manager_stays(*left))]
     Manager {
         /// Number of remaining managers.
         left: usize,
@@ -190,6 +187,18 @@ pub enum LeaveError {
         /// Error from the operating system.
         source: io::Error,
     },
+}
+
+fn manager_stays(left: usize) -> String {
+    if left == 0 {
+        return "this node is the only manager, and leaving would delete the cluster's state; save it \
+                with `weft backup FILE`, then use --force"
+            .to_owned();
+    }
+    format!(
+        "this node is a manager, and leaving would reduce the cluster to {left} managers; demote it \
+         first (weft node demote self), or use --force"
+    )
 }
 
 /// Failure to renew a node's certificate.

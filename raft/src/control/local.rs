@@ -41,9 +41,18 @@ pub(super) struct Local {
     pub(super) names: BTreeMap<NodeId, String>,
 }
 
-/// Whether a data directory belongs to a member of a cluster.
-pub fn is_member(dir: &Path) -> bool {
+/// Names of all these files.
+pub(super) const FILES: [&str; 5] = [FILE, JOINING, LEAVING, REMOVED, ORIGINAL];
+
+/// Whether a directory has the file that every member has.
+pub(super) fn is_saved(dir: &Path) -> bool {
     dir.join(FILE).exists()
+}
+
+/// Whether a marker keeps the next agent from resuming the membership.
+pub(super) fn is_void(dir: &Path) -> bool {
+    let markers = [JOINING, LEAVING, ORIGINAL];
+    markers.iter().any(|name| dir.join(name).exists())
 }
 
 /// Writes the file, replacing any previous one.

@@ -32,6 +32,7 @@ mod session;
 mod sessions;
 mod status;
 mod storage_failure;
+mod stored;
 mod tunnel_test;
 mod types;
 mod unlock;
@@ -48,12 +49,13 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 pub use backup::{BackupError, BackupFile};
+pub use enter::DEFAULT_POOL;
 pub use error::{InitError, JoinError, LeaveError, OpenError, ProposeError, RenewError, TimedOut};
 pub use full_view::{Everything, ViewExtent};
-pub use local::is_member;
 pub use numbers::{BackendNumbers, NumbersOf, NumbersSource};
 pub use recover::{RecoverError, RecoveryAddresses};
 pub use storage_failure::RejoinError;
+pub use stored::DataDir;
 pub use types::{
     Compaction, ControlConfig, ControlStatus, InitRequest, JoinRequest, Member, NodeFacts,
     PeerStatus, Quorum, RequestCounters, StoreStatus, Timing,

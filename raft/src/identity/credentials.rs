@@ -143,6 +143,8 @@ impl Identity {
 
     /// File name of the node's key.
     pub(crate) const KEY_FILE: &str = "node.key";
+    /// Names of the files from [`Self::save`], the certificate first.
+    pub(crate) const FILES: [&str; 3] = [CERT_FILE, Self::KEY_FILE, CA_FILE];
 
     /// Reads the files from [`Self::save`]; `None` if there are none, or if saving was interrupted.
     pub fn load(dir: &Path) -> Result<Option<Self>, IdentityError> {
@@ -215,7 +217,7 @@ impl Identity {
 
     /// Removes the files from [`Self::save`], the certificate first. Missing files are no error.
     pub fn wipe(dir: &Path) -> Result<(), IdentityError> {
-        for name in [CERT_FILE, Self::KEY_FILE, CA_FILE] {
+        for name in Self::FILES {
             files::remove(&dir.join(name))?;
         }
         Ok(())

@@ -11,6 +11,9 @@ use ring::rand::{SecureRandom, SystemRandom};
 /// at once.
 const ROOM: usize = 1 << 20;
 
+/// Name of the file with which [`try_room`] tests the disk.
+pub(crate) const ROOM_FILE: &str = "room";
+
 /// Replaces `path` with `bytes`, readable by its owner only. After a crash at any point the file has either
 /// the old or the new contents.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -30,7 +33,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Tests whether the disk of `dir` accepts writes, with a temporary file.
 pub(crate) fn try_room(dir: &Path) -> io::Result<()> {
-    let path = dir.join("room");
+    let path = dir.join(ROOM_FILE);
     // Random data, which no file system can compress.
     let mut bytes = vec![0; ROOM];
     let drawn = SystemRandom::new().fill(&mut bytes);

@@ -27,6 +27,8 @@ pub struct Status {
     pub pid: u32,
     /// Version of the agent.
     pub version: String,
+    /// UDP port of the cluster's VXLAN tunnels; `null` while this node knows no cluster.
+    pub data_path_port: Option<u16>,
     /// Log index of this node's copy of the cluster state.
     pub revision: u64,
     /// Log index up to which this node's kernel is programmed.

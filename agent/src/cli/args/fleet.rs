@@ -1,15 +1,18 @@
+use std::fmt;
 use std::path::PathBuf;
 
 use clap::Args;
+use ipnet::{IpNet, Ipv4Net};
 
 use super::value;
 
 /// `weft bootstrap`.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 #[command(after_help = "\
 Examples:
   weft bootstrap root@h1 root@h2 root@h3
   weft bootstrap --join root@h1 root@h4            adds a host
+  weft bootstrap ssh://admin@h1:2222 --advertise-addr eth1
 
 It uses ssh with your keys and configuration, and sudo unless you connect as root. 'localhost' is
 this machine, without ssh. Nothing changes until every host has passed all checks. Repeat the
@@ -18,18 +21,48 @@ pub struct BootstrapArgs {
     /// Hosts of the new cluster, as for ssh; the first one creates it
     #[arg(required = true, value_name = "USER@HOST", value_parser = value::destination)]
     pub hosts: Vec<String>,
-    /// Managers in the cluster [default: 1, from 3 hosts on 3, from 5 hosts on 5]
+    /// Managers [default: 1, from 3 hosts on 3, from 5 hosts on 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub managers: Option<u8>,
     /// Add the hosts to the cluster of this manager
     #[arg(long, value_name = "USER@HOST", value_parser = value::destination)]
     pub join: Option<String>,
-    /// Program or .deb to install [default: this program]
+    /// Program, .deb or .tar.gz to install [default: this program]
     #[arg(long, value_name = "FILE")]
     pub package: Option<PathBuf>,
     /// Examine the hosts and print the plan
     #[arg(long)]
     pub dry_run: bool,
+    /// UDP port of VXLAN [default: 4789, or a free one]
+    #[arg(long, value_name = "PORT", value_parser = value::data_path_port)]
+    pub data_path_port: Option<u16>,
+    /// Range of subnets; repeatable [default: 10.0.0.0/8, or a free one]
+    #[arg(long, value_name = "CIDR", value_parser = value::pool)]
+    pub default_addr_pool: Vec<Ipv4Net>,
+    /// Where hosts reach each other [default: a private network]
+    #[arg(long, value_name = "IFACE|CIDR", value_parser = value::advertise)]
+    pub advertise_addr: Option<Advertise>,
+    /// Explains how to give the port of `ssh`.
+    #[arg(short, long, hide = true, value_parser = value::ssh_port)]
+    pub port: Option<u16>,
+}
+
+/// Selects the address that each host advertises.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Advertise {
+    /// The address of the interface with this name.
+    Interface(String),
+    /// The address in this network.
+    Network(IpNet),
+}
+
+impl fmt::Display for Advertise {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Interface(name) => name.fmt(f),
+            Self::Network(network) => network.fmt(f),
+        }
+    }
 }
 
 /// `weft upgrade`.
@@ -42,10 +75,19 @@ Examples:
 Hosts are upgraded one after the other while packets flow. If one fails, it and those before it
 return to the previous version.")]
 pub struct UpgradeArgs {
-    /// Program or .deb to install
+    /// Program, .deb or release's .tar.gz to install
     #[arg(value_name = "PACKAGE")]
     pub package: PathBuf,
     /// Hosts to upgrade, as for ssh [default: all nodes, by their addresses]
     #[arg(value_name = "USER@HOST", value_parser = value::destination)]
     pub hosts: Vec<String>,
+    /// Examine the hosts and print the plan
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Restart a manager even if the cluster has no quorum without it
+    #[arg(long)]
+    pub force: bool,
+    /// Explains how to give the port of `ssh`.
+    #[arg(short, long, hide = true, value_parser = value::ssh_port)]
+    pub port: Option<u16>,
 }

@@ -9,7 +9,7 @@ Copies this program to /usr/local/bin/weft, writes the systemd unit and, if ther
 /etc/weft/weft.toml, and starts or restarts the agent. Packets continue to flow during a restart.
 Repeating the command changes nothing.")]
 pub struct InstallArgs {
-    /// Restore the program that the last installation replaced
+    /// Restore the program and the unit that the last installation replaced
     #[arg(long)]
     pub revert: bool,
 }
@@ -18,8 +18,12 @@ pub struct InstallArgs {
 #[derive(Clone, Copy, Debug, Args)]
 #[command(after_help = "\
 Ends the containers of 'weft run', and removes weft's devices, packet filters, routes, processes,
-units, configuration and data. Other containers lose their connection to weft's networks.")]
+unit, configuration and data. Other containers lose their connection to weft's networks. The last
+manager keeps a backup of the cluster in /var/backups.")]
 pub struct UninstallArgs {
+    /// Leave the cluster first; a manager hands its role over
+    #[arg(long)]
+    pub leave: bool,
     /// Remove weft even if a cluster or containers of Docker still use it
     #[arg(short, long)]
     pub force: bool,

@@ -24,7 +24,7 @@ pub use cluster::{
 pub use container::{
     AttachArgs, DetachArgs, EndpointCommand, EndpointUpdateArgs, ExecArgs, RunArgs,
 };
-pub use fleet::{BootstrapArgs, UpgradeArgs};
+pub use fleet::{Advertise, BootstrapArgs, UpgradeArgs};
 pub use health::{HealthTimingArgs, ProbeOrNone};
 pub use install::{InstallArgs, ManArgs, UninstallArgs};
 pub use lab::{LabCommand, LabDemoArgs, LabExecArgs, LabName, LabStatusArgs, LabUpArgs};
@@ -277,8 +277,24 @@ pub struct EventsArgs {
 /// Helper processes with internal command lines.
 #[derive(Debug, Subcommand)]
 pub enum InternalCommand {
-    /// Describes this host for `weft bootstrap` and `weft upgrade`.
+    /// Describes this host for `weft bootstrap` and `weft upgrade` of release 0.2.0.
     Host,
+    /// Performs the steps of `weft bootstrap` and `weft upgrade` on this host.
+    Serve {
+        /// Prefix of the answers.
+        mark: String,
+        /// Temporary directory with the package.
+        dir: PathBuf,
+        /// Value of `SSH_CONNECTION`.
+        ssh: String,
+    },
+    /// Runs `sh` on a host.
+    Ssh {
+        /// As for `ssh`.
+        destination: String,
+    },
+    /// Saves a manager's state, and lists the data that a purge of the package deletes.
+    PreparePurge,
     /// See [`crate::container::internal`].
     Container {
         /// Passed on.

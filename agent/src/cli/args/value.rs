@@ -9,6 +9,7 @@ use weft_raft::identity::pasted;
 use weft_raft::model::{Driver, MacAddr};
 use weft_raft::state::limits;
 
+use super::fleet::Advertise;
 use super::service::{Publish, Unpublish};
 use crate::api::MAX_WAIT;
 use crate::api::types::{Affinity, Route};
@@ -28,7 +29,28 @@ pub(super) fn destination(text: &str) -> Result<String, String> {
     if text.is_empty() || text.starts_with('-') || !text.chars().all(is_plain) {
         return Err("use [USER@]HOST, as for ssh".to_owned());
     }
+    let (host, port) = text.rsplit_once(':').unwrap_or_default();
+    let is_ipv6 = host.contains(':') && !host.ends_with(']');
+    if port.parse::<u16>().is_ok() && !is_ipv6 && !text.starts_with("ssh://") {
+        return Err(format!("ssh takes a port only in this form: ssh://{text}"));
+    }
     Ok(text.to_owned())
+}
+
+/// Rejects the option by which `ssh` takes a port.
+pub(super) fn ssh_port(text: &str) -> Result<u16, String> {
+    Err(format!(
+        "give the port with each host: ssh://USER@HOST:{text}"
+    ))
+}
+
+pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
+    let network = text.parse::<IpNet>().map(|network| network.trunc());
+    if let Ok(network) = network.or_else(|_| text.parse::<IpAddr>().map(IpNet::from)) {
+        return Ok(Advertise::Network(network));
+    }
+    let named = name::check_ifname(text).map(|()| Advertise::Interface(text.to_owned()));
+    named.map_err(|_| "not an interface or a network; write it like eth1 or 10.0.0.0/16".to_owned())
 }
 
 pub(super) fn network_name(text: &str) -> Result<String, String> {

@@ -21,7 +21,7 @@ use crate::private::replace_file;
 /// Maximum number of names. Beyond it, the least recently changed endpoint is dropped.
 const NAMES_MAX: usize = 4096;
 /// File in the data directory, with a line for each endpoint: network, revision, addresses, name.
-const FILE: &str = "addresses";
+pub(in crate::daemon) const FILE: &str = "addresses";
 /// Time from a change to writing the file, so that many changes are written at once.
 const DELAY: Duration = Duration::from_secs(1);
 

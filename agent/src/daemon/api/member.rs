@@ -15,7 +15,7 @@ use crate::daemon::node::host_info::{moved, surroundings};
 use crate::daemon::node::this_host::host_name;
 
 /// UDP port of the control plane.
-const CONTROL_PORT: u16 = 2377;
+pub(crate) const CONTROL_PORT: u16 = 2377;
 /// Prefix length of automatically assigned subnets.
 const POOL_MASK_LENGTH: u8 = 24;
 /// Lifetime of node certificates: 90 days.

@@ -84,6 +84,7 @@ pub(super) fn status(known: &LocalState<'_>, view: &View) -> Status {
         leader: control.leader.map(|leader| leader.to_string()),
         pid: std::process::id(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        data_path_port: view.cluster.as_ref().map(|row| row.data_path_port),
         revision: view.revision,
         applied: kernel.applied,
         managers: managers(control.managers),

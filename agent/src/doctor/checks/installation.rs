@@ -1,11 +1,22 @@
-//! Checks of a host on which the agent does not run.
+//! Checks of a host on which the agent does not respond, and of the agent's next start.
+
+use weft_encrypt::datapath::ESP_PORT;
 
 use super::cluster;
+use crate::daemon::{DATA_PATH_PORT, OTHER_PORTS};
 use crate::doctor::finding::{Finding, Severity};
-use crate::doctor::installation::{ESP_PORT, Installation};
+use crate::doctor::installation::{Installation, Silence};
+use crate::doctor::next_start::NextStart;
 
 pub(super) fn examine(found: &Installation, why: &str) -> Vec<Finding> {
     let mut findings = vec![agent(found, why)];
+    if found.agent != Silence::Stopped {
+        return findings;
+    }
+    findings.extend(found.is_unprivileged.then(|| {
+        let message = "most checks of a host without a running agent need root";
+        Finding::new(Severity::Warning, "permission", message, AS_ROOT)
+    }));
     findings.extend(systemd(found));
     findings.extend(cluster::features(&found.features));
     findings.extend(ports(found));
@@ -13,14 +24,74 @@ pub(super) fn examine(found: &Installation, why: &str) -> Vec<Finding> {
     findings
 }
 
+const AS_ROOT: &str = "run 'sudo weft doctor'";
+
 fn agent(found: &Installation, why: &str) -> Finding {
-    let remedy = match found.has_unit {
-        true => {
-            "start the agent with 'systemctl start weft'; 'journalctl -u weft' shows why it stopped"
+    let finding =
+        |message: &str, remedy: &str| Finding::new(Severity::Error, "agent", message, remedy);
+    let start = &found.next_start;
+    match found.agent {
+        Silence::Denied => finding(why, AS_ROOT),
+        Silence::Stalled(pid) => {
+            let process =
+                pid.map_or_else(|| "its process".to_owned(), |pid| format!("process {pid}"));
+            let message =
+                format!("{why}: {process} is suspended, overloaded or waits for its disk");
+            let restart = match pid {
+                Some(pid) if !found.has_unit => {
+                    format!("run 'kill -CONT {pid}', or restart the agent")
+                }
+                _ => "run 'systemctl restart weft'".to_owned(),
+            };
+            finding(&message, &format!("{restart}; packets continue to flow"))
         }
-        false => "install weft with 'weft install'",
-    };
-    Finding::new(Severity::Error, "agent", why, remedy)
+        Silence::Stopped if !found.has_unit => finding(why, "install weft with 'weft install'"),
+        Silence::Stopped if start.config.is_some() || start.data.is_some() => finding(
+            why,
+            "correct what prevents its start, then run 'systemctl restart weft'",
+        ),
+        Silence::Stopped => finding(
+            why,
+            "start the agent with 'systemctl start weft'; 'journalctl -u weft' shows why it stopped",
+        ),
+    }
+}
+
+/// Reports what the agent's next start will fail on.
+pub(super) fn next_start(start: &NextStart, is_running: bool) -> impl Iterator<Item = Finding> {
+    let config = start.config.as_deref().map(invalid_config);
+    let data = start.data.as_ref().map(|why| {
+        let remedy = if start.has_state {
+            "do not stop the agent yet: run 'weft backup /root/weft.backup' and 'weft leave --force'; then \
+             join the other managers again or, without any, run 'weft restore /root/weft.backup'"
+        } else if is_running {
+            "run 'weft leave', then the command that 'weft token worker' prints on a manager"
+        } else {
+            "restore the file from a copy; without one, run 'weft uninstall --force' and add the host again"
+        };
+        let message = format!("the agent cannot start as this node: {why}");
+        Finding::new(Severity::Error, "start", message, remedy)
+    });
+    let disabled = start.is_disabled.then(|| {
+        let message = "weft.service is disabled, so the agent does not start after a reboot";
+        Finding::new(
+            Severity::Warning,
+            "start",
+            message,
+            "run 'systemctl enable weft'",
+        )
+    });
+    [config, data, disabled].into_iter().flatten()
+}
+
+pub(in crate::doctor) fn invalid_config(why: &str) -> Finding {
+    let message = format!("the agent cannot start with its configuration: {why}");
+    Finding::new(
+        Severity::Error,
+        "start",
+        message,
+        "correct the configuration file",
+    )
 }
 
 fn systemd(found: &Installation) -> Option<Finding> {
@@ -50,11 +121,15 @@ fn ports(found: &Installation) -> impl Iterator<Item = Finding> {
 }
 
 fn other_overlay(found: &Installation) -> Option<Finding> {
-    let vni = found.taken_vni?;
+    let (vni, other) = (found.taken_vni?, OTHER_PORTS[0]);
     Some(Finding::new(
         Severity::Error,
         "other-overlay",
-        format!("another VXLAN overlay, such as Docker Swarm, uses VNI {vni} on port 4789/udp"),
-        "create the cluster on one host with 'weft init --data-path-port 14789', then add the others",
+        format!(
+            "another VXLAN overlay, such as Docker Swarm, uses VNI {vni} on port {DATA_PATH_PORT}/udp"
+        ),
+        format!(
+            "use 'weft bootstrap', which selects another port, or 'weft init --data-path-port {other}'"
+        ),
     ))
 }

@@ -8,7 +8,7 @@ use crate::api::types::{
     TunnelReport, Warning,
 };
 use crate::doctor::finding::Severity;
-use crate::doctor::installation::Installation;
+use crate::doctor::installation::{Installation, Silence};
 use crate::doctor::neighbours::FullTable;
 use crate::doctor::saved::SavedTables;
 use weft_overlay::host::{HostAddress, HostFacts};
@@ -156,6 +156,24 @@ fn host_is_examined_before_installation() {
     let message = found(|host| host.taken_vni = Some(4097)).remove(0);
     assert!(message.contains("VNI 4097"), "{message}");
     assert_eq!(found(|host| host.has_systemd = false).len(), 1);
+}
+
+#[test]
+fn silent_agent_has_the_remedy_of_its_cause() {
+    for (agent, remedy) in [
+        (Silence::Stopped, "systemctl start weft"),
+        (Silence::Stalled(Some(7)), "systemctl restart weft"),
+        (Silence::Denied, "sudo weft doctor"),
+    ] {
+        let mut facts = healthy();
+        facts.status = Err("no answer".into());
+        (facts.installation.agent, facts.installation.has_unit) = (agent, true);
+        let found = examine(&facts);
+        assert!(
+            found.len() == 1 && found[0].remedy.contains(remedy),
+            "{found:?}"
+        );
+    }
 }
 
 #[test]

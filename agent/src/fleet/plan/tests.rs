@@ -1,19 +1,16 @@
+use clap::Parser;
+
 use super::*;
 use crate::api::fake::{a_node, a_status};
+use crate::cli::args::{Cli, Verb};
 
 /// Report of a suitable host without weft.
 pub(in crate::fleet) fn report() -> HostReport {
     HostReport {
         version: "0.2.0".into(),
         protocol: 11,
-        is_current: false,
-        is_installed: false,
-        is_packaged: false,
-        now_ms: 0,
         addresses: vec!["192.0.2.1/24".parse().unwrap()],
-        status: None,
-        nodes: Vec::new(),
-        findings: Vec::new(),
+        ..HostReport::default()
     }
 }
 
@@ -24,6 +21,7 @@ pub(in crate::fleet) fn member(id: &str, nodes: &[&str]) -> HostReport {
     status.cluster = Some("c1".into());
     status.role = Some(Role::Manager);
     status.locked = false;
+    status.managers.reachable = status.managers.total;
     status.applied = status.revision;
     let node = |id: &&str| Node {
         id: (*id).into(),
@@ -38,34 +36,45 @@ pub(in crate::fleet) fn member(id: &str, nodes: &[&str]) -> HostReport {
     }
 }
 
-/// Plans for the reports of h1, h2, .., each with its own address unless it is in a cluster.
-fn planned(mut reports: Vec<HostReport>, request: Request) -> Result<Vec<Action>, Vec<String>> {
-    for (index, report) in reports.iter_mut().enumerate() {
-        if let [only] = &mut report.addresses[..] {
-            *only = format!("192.0.2.{}/24", index + 1).parse().unwrap();
-        }
-    }
-    let names: Vec<String> = (1..=reports.len())
-        .map(|number| format!("h{number}"))
-        .collect();
-    let hosts = names.iter().zip(&reports).map(|(name, report)| Candidate {
+pub(in crate::fleet) fn candidates(reports: &[HostReport]) -> Vec<Candidate<'_>> {
+    let names = ["h1", "h2", "h3", "h4", "h5", "h6"];
+    let hosts = names.iter().zip(reports).map(|(name, report)| Candidate {
         name,
+        destination: name,
         clock_ahead_ms: report.now_ms,
         report,
     });
-    let hosts: Vec<Candidate<'_>> = hosts.collect();
+    hosts.collect()
+}
+
+/// The command `weft bootstrap` with these arguments.
+pub(in crate::fleet) fn request(line: &str) -> Request {
+    let words = ["weft", "bootstrap"].into_iter().chain(line.split(' '));
+    let Verb::Bootstrap(args) = Cli::try_parse_from(words).unwrap().verb else {
+        unreachable!()
+    };
+    Request {
+        program: "weft".to_owned(),
+        args,
+        is_deb: false,
+    }
+}
+
+/// Plans for the reports of h1, h2, ...
+fn planned(reports: Vec<HostReport>, line: &str) -> Result<Vec<Action>, Vec<String>> {
+    let (hosts, request) = (candidates(&reports), &request(line));
     plan(&hosts, request).map_err(|problems| {
         let texts = problems.iter().map(|one| {
             let node = one.node.as_deref().unwrap_or("all");
             assert!(!one.remedy.is_empty());
-            format!("{node}: {}", one.message)
+            format!("{node}: {}; {}", one.message, one.remedy)
         });
         texts.collect()
     })
 }
 
 #[track_caller]
-fn refused(reports: Vec<HostReport>, request: Request, says: &[&str]) {
+fn refused(reports: Vec<HostReport>, request: &str, says: &[&str]) {
     let found = planned(reports, request).unwrap_err();
     let fits = found
         .iter()
@@ -74,32 +83,22 @@ fn refused(reports: Vec<HostReport>, request: Request, says: &[&str]) {
     assert!(found.len() == says.len() && fits, "{found:?}");
 }
 
-const JOIN: Request = Request {
-    joins: true,
-    managers: None,
-    is_deb: false,
-};
+const NEW: &str = "h1 h2";
+const JOIN: &str = "--join h1 h2";
 const MANAGER: Action = Action::Join(Role::Manager);
 const WORKER: Action = Action::Join(Role::Worker);
 
 #[test]
 fn number_of_managers_depends_on_hosts() {
-    let roles = |hosts, managers| {
-        let request = Request {
-            managers,
-            ..Request::default()
-        };
+    let roles = |hosts, request| {
         let actions = planned(vec![report(); hosts], request).unwrap();
-        assert_eq!(actions[0], Action::Create(None));
+        assert_eq!(actions[0], Action::Create);
         1 + actions.iter().filter(|action| **action == MANAGER).count()
     };
-    let default: Vec<usize> = (1..=6).map(|hosts| roles(hosts, None)).collect();
+    let default: Vec<usize> = (1..=6).map(|hosts| roles(hosts, NEW)).collect();
     assert_eq!(default, [1, 1, 3, 3, 5, 5]);
-    assert_eq!(roles(4, Some(1)), 1);
-    let request = Request {
-        managers: Some(5),
-        ..Request::default()
-    };
+    assert_eq!(roles(4, "h1 --managers 1"), 1);
+    let request = "h1 --managers 5";
     refused(vec![report(); 3], request, &["--managers 5 exceeds"]);
 }
 
@@ -107,7 +106,7 @@ fn number_of_managers_depends_on_hosts() {
 fn repeated_command_continues() {
     let nodes = ["n1", "n2"];
     let (n1, n2) = (member("n1", &nodes), member("n2", &nodes));
-    let none = Request::default();
+    let none = NEW;
     let done = planned(vec![n1.clone(), n2.clone()], none).unwrap();
     assert_eq!(done, [Action::Keep; 2]);
     let rest = planned(vec![n1, report(), n2, report()], none).unwrap();
@@ -131,11 +130,13 @@ fn hosts_join_an_existing_cluster() {
         &["h1: --join: this host is in no cluster"],
     );
     // Without --join, it may be the wrong cluster.
-    let none = Request::default();
+    let none = NEW;
     refused(
         vec![large(), report()],
         none,
-        &["h1: this host is in a cluster with n2"],
+        &[
+            "with n2, which is not listed; to add the other hosts to that cluster, run: weft bootstrap h2 --join h1",
+        ],
     );
     let mut other = member("n9", &["n9"]);
     other.status.as_mut().unwrap().cluster = Some("c9".into());
@@ -154,14 +155,8 @@ fn workers_are_promoted_on_request() {
         report.nodes[1].role = Role::Worker;
         report.nodes[2].role = Role::Worker;
     }
-    assert_eq!(
-        planned(reports.clone(), Request::default()).unwrap(),
-        [Action::Keep; 3]
-    );
-    let three = Request {
-        managers: Some(3),
-        ..Request::default()
-    };
+    assert_eq!(planned(reports.clone(), NEW).unwrap(), [Action::Keep; 3]);
+    let three = "h1 --managers 3";
     let promoted = planned(reports, three).unwrap();
     assert_eq!(promoted, [Action::Keep, Action::Promote, Action::Promote]);
 }
@@ -177,7 +172,7 @@ fn problems_of_all_hosts_are_listed() {
     packaged.is_packaged = true;
     refused(
         vec![report(), busy, report(), late, packaged],
-        Request::default(),
+        NEW,
         &[
             "h2: nc uses",
             "h5: a package maintains",
@@ -187,29 +182,12 @@ fn problems_of_all_hosts_are_listed() {
 }
 
 #[test]
-fn common_private_network_is_advertised() {
-    let host = |addresses: &[&str]| HostReport {
-        addresses: addresses.iter().map(|one| one.parse().unwrap()).collect(),
-        ..report()
-    };
-    let first = host(&["203.0.113.1/24", "10.1.0.1/16"]);
-    let none = Request::default();
-    let advertised = |second| planned(vec![first.clone(), second], none).map(|actions| actions[0]);
-    let private = Action::Create(Some("10.1.0.1".parse().unwrap()));
-    assert_eq!(
-        advertised(host(&["203.0.113.2/24", "10.1.7.2/16"])),
-        Ok(private)
-    );
-    assert_eq!(
-        advertised(host(&["10.1.7.2/16", "10.2.0.2/16"])),
-        Ok(private)
-    );
-    refused(vec![first.clone()], none, &["several addresses"]);
-    let elsewhere = host(&["198.51.100.2/24", "10.7.0.2/16"]);
-    refused(vec![first.clone(), elsewhere], none, &["several addresses"]);
-    refused(
-        vec![first.clone(), first.clone()],
-        none,
-        &["same addresses as h1"],
-    );
+fn worker_cannot_misstate_the_managers_view() {
+    let nodes = ["n1", "n2", "n3"];
+    let (mut worker, mut manager) = (member("n2;reboot", &["n2;reboot"]), member("n1", &nodes));
+    worker.status.as_mut().unwrap().role = Some(Role::Worker);
+    worker.nodes[0].role = Role::Worker;
+    manager.nodes[1].role = Role::Worker;
+    let actions = planned(vec![worker, manager], "--join h1 h2 --managers 3");
+    assert_eq!(actions.unwrap(), [Action::Keep; 2]);
 }

@@ -10,7 +10,9 @@ use weft_raft::model::Vni;
 use crate::api::types::ApiError;
 
 /// UDP port of VXLAN (RFC 7348 section 5).
-pub(in crate::daemon) const DATA_PATH_PORT: u16 = 4789;
+pub(crate) const DATA_PATH_PORT: u16 = 4789;
+/// Ports for hosts on which another overlay uses that one, the preferred one first.
+pub(crate) const OTHER_PORTS: [u16; 3] = [14789, 24789, 34789];
 
 /// Returns the VNI of the ingress network or of the first user network if another overlay uses it on this
 /// port. Docker Swarm and Calico start with the same numbers.
@@ -23,6 +25,11 @@ pub(in crate::daemon) async fn find(
     if control.membership().is_some() {
         return None;
     }
+    first_taken_vni(vtep, port).await
+}
+
+/// Like [`find`], on a host that is in no cluster.
+pub(crate) async fn first_taken_vni(vtep: IpAddr, port: u16) -> Option<u32> {
     let first = Vni::INGRESS.get();
     taken_vni(vtep, port, vec![first, first + 1]).await
 }
@@ -35,8 +42,9 @@ pub(in crate::daemon) async fn refuse(
 ) -> Result<(), ApiError> {
     find(control, vtep, port).await.map_or(Ok(()), |vni| {
         Err(ApiError::invalid(format!(
-            "{} (such as Docker Swarm); choose another port with --data-path-port, such as 14789",
-            port_conflict(port, vni)
+            "{} (such as Docker Swarm); choose another port with --data-path-port, such as {}",
+            port_conflict(port, vni),
+            OTHER_PORTS[usize::from(port == OTHER_PORTS[0])]
         )))
     })
 }

@@ -1,0 +1,55 @@
+//! Reads the files that an agent needs at its next start. The running one has read them long ago.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use weft_raft::control::DataDir;
+
+use crate::api::types::{Role, Status};
+use crate::config::{Config, ConfigError, DEFAULT_FILE, Overrides};
+use crate::install::layout;
+
+/// Obstacles to the next start.
+#[derive(Clone, Debug, Default)]
+pub(super) struct NextStart {
+    /// Why the configuration is invalid.
+    pub(super) config: Option<String>,
+    /// Why the node cannot resume its membership.
+    pub(super) data: Option<String>,
+    /// Whether a running manager still has the state that its disk may have lost.
+    pub(super) has_state: bool,
+    /// Whether a unit exists that systemd does not start at boot.
+    pub(super) is_disabled: bool,
+}
+
+/// Reads the files of the service with these options. `status` is that of its agent.
+pub(super) fn read(config: &Config, overrides: Overrides, status: Option<&Status>) -> NextStart {
+    let dir = &config.data_dir;
+    let is_member = status.is_some_and(|status| status.cluster.is_some());
+    let is_hidden =
+        fs::read_dir(dir).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    let data = match DataDir(dir).member() {
+        _ if is_hidden => None,
+        Ok(None) if is_member => Some(format!("{} lacks this node's identity", dir.display())),
+        Ok(_) => None,
+        // The remedy of a stopped agent follows.
+        Err(error) => error.to_string().split("; ").next().map(str::to_owned),
+    };
+    NextStart {
+        config: config_error(overrides, status.is_none() && !DataDir(dir).is_member()),
+        data,
+        has_state: status.is_some_and(|status| status.role == Some(Role::Manager)),
+        is_disabled: layout::unit().is_some() && !layout::is_enabled(),
+    }
+}
+
+/// Returns why the configuration is invalid. An installation creates a missing default file.
+pub(super) fn config_error(overrides: Overrides, is_installing: bool) -> Option<String> {
+    let error = Config::load(overrides).err()?;
+    let is_harmless = matches!(&error, ConfigError::Read { file, source } if match source.kind() {
+        ErrorKind::NotFound => is_installing && file == Path::new(DEFAULT_FILE),
+        kind => kind == ErrorKind::PermissionDenied,
+    });
+    (!is_harmless).then(|| error.to_string())
+}

@@ -1,0 +1,36 @@
+//! The signals with which a user, a terminal or a service manager ends a command.
+
+use std::fs;
+use std::io;
+
+use futures_util::future::select_all;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Receives these signals instead of dying from them.
+#[derive(Debug)]
+pub(super) struct Signals(Vec<Signal>);
+
+impl Signals {
+    /// Call this inside a tokio runtime.
+    pub(super) fn new() -> io::Result<Self> {
+        let hangup = (!ignores_hangup()).then(SignalKind::hangup);
+        let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter();
+        kinds
+            .chain(hangup)
+            .map(signal)
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+
+    /// Waits for a signal.
+    pub(super) async fn next(&mut self) {
+        select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+    }
+}
+
+/// Whether `nohup` has started this process. Signal 1 is the lowest bit of the mask (`proc_pid_status(5)`).
+fn ignores_hangup() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.is_some_and(|mask| u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & 1 == 1))
+}
