@@ -4,26 +4,13 @@ use weft_netns::nft::{
     BaseChain, CompareOp, Expr, ForeignSet, MapData, NftError, Register, RuleStep, Verdict,
 };
 
-use super::packet::{PacketProperties, Registers, TrackedState};
+use super::extensions;
+use super::packet::{PacketProperties, Registers};
 
 /// Maximum depth of nested chains (`NFT_JUMP_STACK_SIZE`).
 const DEPTH_MAX: usize = 16;
 /// Maximum number of rules evaluated per packet; later ones are ignored.
 const RULES_MAX: usize = 20_000;
-/// Size of `struct xt_conntrack_mtinfo3`, and offsets of the relevant fields
-/// (linux/netfilter/xt_conntrack.h).
-const CONNTRACK_LEN: usize = 162;
-const CONNTRACK_FLAGS: usize = 146;
-const CONNTRACK_INVERTED: usize = 148;
-const CONNTRACK_STATE: usize = 150;
-const CONNTRACK_STATUS: usize = 152;
-/// `XT_CONNTRACK_STATE`, `XT_CONNTRACK_STATUS`, `XT_CONNTRACK_STATE_ALIAS`.
-const BY_STATE: u16 = 1;
-const BY_STATUS: u16 = 1 << 6;
-const BY_ALIAS: u16 = 1 << 13;
-/// `XT_CONNTRACK_STATE_DNAT`, `XT_CONNTRACK_STATE_UNTRACKED`.
-const STATE_TRANSLATED: u16 = 1 << 7;
-const STATE_UNTRACKED: u32 = 1 << 8;
 
 /// Access to the rules of one table.
 pub(super) trait Rules {
@@ -71,14 +58,14 @@ pub(super) fn judge(
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum MatchResult {
+pub(super) enum MatchResult {
     Yes,
     No,
     Maybe,
 }
 
 impl MatchResult {
-    fn known(fits: bool) -> Self {
+    pub(super) fn known(fits: bool) -> Self {
         if fits { Self::Yes } else { Self::No }
     }
 }
@@ -161,7 +148,9 @@ impl ChainWalk<'_> {
     fn step(&mut self, step: &RuleStep, registers: &mut Registers) -> Result<ExprEffect, NftError> {
         Ok(match step {
             RuleStep::Native(expr) => return self.native(expr, registers),
-            RuleStep::Match { name, info } => ExprEffect::On(self.matches(name, info)),
+            RuleStep::Match { name, info } => {
+                ExprEffect::On(extensions::matches(self.packet, name, info))
+            }
             RuleStep::Target(name) if name == "REJECT" => ExprEffect::Verdict(Verdict::Drop),
             RuleStep::Target(name) if name == "NFQUEUE" => {
                 ExprEffect::MaybeVerdict(Verdict::Accept)
@@ -182,8 +171,7 @@ impl ChainWalk<'_> {
                 len,
                 register,
             } => {
-                let value = self.packet.payload(*base, *offset, *len);
-                registers.load(*register, value.as_deref());
+                registers.load_partly(*register, &self.packet.payload(*base, *offset, *len));
                 MatchResult::Yes
             }
             Expr::Ct { key, register, .. } => {
@@ -203,6 +191,11 @@ impl ChainWalk<'_> {
                 registers.bitwise(*source, mask, xor, *register);
                 MatchResult::Yes
             }
+            Expr::Compare {
+                register,
+                op: CompareOp::EQ,
+                value,
+            } if registers.differs(*register, value) => MatchResult::No,
             Expr::Compare {
                 register,
                 op,
@@ -309,58 +302,6 @@ impl ChainWalk<'_> {
             }
         }
         Ok(ExprEffect::On(MatchResult::Yes))
-    }
-
-    /// Evaluates an iptables match extension.
-    fn matches(&self, name: &str, info: &[u8]) -> MatchResult {
-        match name {
-            "comment" => MatchResult::Yes,
-            "conntrack" => self.conntrack(info),
-            "state" => match info.first_chunk() {
-                Some(mask) => {
-                    MatchResult::known(u32::from_ne_bytes(*mask) & self.packet.state() != 0)
-                }
-                None => MatchResult::Maybe,
-            },
-            _ => MatchResult::Maybe,
-        }
-    }
-
-    fn conntrack(&self, info: &[u8]) -> MatchResult {
-        let field = |at: usize| {
-            let bytes = info.get(at..).and_then(<[u8]>::first_chunk)?;
-            Some(u16::from_ne_bytes(*bytes))
-        };
-        let fields = [
-            CONNTRACK_FLAGS,
-            CONNTRACK_INVERTED,
-            CONNTRACK_STATE,
-            CONNTRACK_STATUS,
-        ];
-        let [Some(flags), Some(inverted), Some(state), Some(status)] = fields.map(field) else {
-            return MatchResult::Maybe;
-        };
-        if info.len() < CONNTRACK_LEN {
-            return MatchResult::Maybe;
-        }
-        let translated = match self.packet.translated {
-            true => STATE_TRANSLATED,
-            false => 0,
-        };
-        let own = match self.packet.flow {
-            TrackedState::Untracked => STATE_UNTRACKED,
-            TrackedState::New | TrackedState::Reply => self.packet.state(),
-        };
-        let in_state = u32::from(state) & (own | u32::from(translated)) != 0;
-        let in_status = u32::from(status) & self.packet.status() != 0;
-        let against = |flag: u16, fits: bool| flags & flag != 0 && fits == (inverted & flag != 0);
-        if against(BY_STATE, in_state) || against(BY_STATUS, in_status) {
-            return MatchResult::No;
-        }
-        match flags & !(BY_STATE | BY_STATUS | BY_ALIAS) {
-            0 => MatchResult::Yes,
-            _ => MatchResult::Maybe,
-        }
     }
 }
 

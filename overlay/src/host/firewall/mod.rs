@@ -8,6 +8,7 @@
 
 mod chain;
 mod dbus;
+mod extensions;
 mod filter;
 mod firewalld;
 mod judge;
@@ -149,6 +150,18 @@ const DOCKER_USER: &str = "DOCKER-USER";
 /// # Errors
 /// If the kernel's rules cannot be read.
 pub fn obstacles(passing: &RequiredTraffic<'_>) -> Result<Vec<Obstacle>, FirewallError> {
+    obstacles_over(passing, &Family::ALL)
+}
+
+/// Like [`obstacles`], for nodes that reach this host only over these IP versions.
+///
+/// # Errors
+/// If the kernel's rules cannot be read.
+pub fn obstacles_over(
+    passing: &RequiredTraffic<'_>,
+    underlay: &[Family],
+) -> Result<Vec<Obstacle>, FirewallError> {
+    let passing = (passing, underlay);
     let mut netlink = NftSocket::open()?;
     let mut found = Vec::new();
     let mut budget = CHAINS_MAX;
@@ -188,7 +201,7 @@ fn in_table(
     rules: &mut dyn Rules,
     family: TableFamily,
     chains: &[Chain],
-    passing: &RequiredTraffic<'_>,
+    (passing, underlay): (&RequiredTraffic<'_>, &[Family]),
     budget: &mut usize,
 ) -> Result<Vec<Obstacle>, NftError> {
     let mut found = Vec::new();
@@ -198,7 +211,8 @@ fn in_table(
             continue;
         };
         *budget -= 1;
-        let dropped = drops(rules, family, &chain.name, base, &packets)?;
+        let packets = in_versions(&packets, family, base, underlay);
+        let dropped = drops(rules, &chain.name, base, &packets)?;
         if dropped.is_empty() {
             continue;
         }
@@ -214,7 +228,7 @@ fn in_table(
             keeper: keeper(&chain.table, chains),
             sure: dropped.values().all(|effect| *effect == ChainEffect::Drops),
             drops: dropped.into_keys().collect(),
-            by_policy: drops(rules, family, &chain.name, &accepting, &packets)?.is_empty(),
+            by_policy: drops(rules, &chain.name, &accepting, &packets)?.is_empty(),
         });
     }
     Ok(found)
@@ -233,34 +247,39 @@ fn keeper(table: &str, chains: &[Chain]) -> ChainManager {
     }
 }
 
+/// Returns the packets in each IP version in which they reach a chain.
+fn in_versions(
+    packets: &[(Traffic, PacketProperties)],
+    table: TableFamily,
+    base: &BaseChain,
+    underlay: &[Family],
+) -> Vec<(Traffic, PacketProperties)> {
+    let versions = Family::ALL.into_iter().filter(|version| {
+        let is_seen = table == TableFamily::Inet || table == filter::table_family(*version);
+        is_seen && (base.hook == Hook::FORWARD || underlay.contains(version))
+    });
+    let all = versions.flat_map(|version| {
+        packets.iter().cloned().map(move |(traffic, mut packet)| {
+            packet.v6 = version == Family::V6;
+            (traffic, packet)
+        })
+    });
+    all.collect()
+}
+
 /// Returns the worst verdict of a chain for each kind of traffic that does not pass.
 fn drops(
     rules: &mut dyn Rules,
-    family: TableFamily,
     chain: &str,
     base: &BaseChain,
     packets: &[(Traffic, PacketProperties)],
 ) -> Result<Verdicts, NftError> {
     let mut verdicts = Verdicts::new();
     for (traffic, packet) in packets {
-        for v6 in [false, true] {
-            let seen = match family {
-                TableFamily::Inet => true,
-                TableFamily::Ip => !v6,
-                TableFamily::Ip6 => v6,
-            };
-            if !seen {
-                continue;
-            }
-            let packet = PacketProperties {
-                v6,
-                ..packet.clone()
-            };
-            let verdict = judge(rules, chain, base, &packet)?;
-            let worst = verdicts.entry(*traffic).or_insert(verdict);
-            if verdict != ChainEffect::Passes && *worst != ChainEffect::Drops {
-                *worst = verdict;
-            }
+        let verdict = judge(rules, chain, base, packet)?;
+        let worst = verdicts.entry(*traffic).or_insert(verdict);
+        if verdict != ChainEffect::Passes && *worst != ChainEffect::Drops {
+            *worst = verdict;
         }
     }
     verdicts.retain(|_, verdict| match verdict {

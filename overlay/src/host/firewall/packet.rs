@@ -104,14 +104,17 @@ impl PacketProperties {
         }
     }
 
-    /// Returns known header bytes: the transport protocol from the IP header, and the destination port.
-    pub(super) fn payload(&self, base: PayloadBase, offset: u32, len: u32) -> Option<Vec<u8>> {
+    /// Returns header bytes. The transport protocol in the IP header and the destination port are known.
+    pub(super) fn payload(&self, base: PayloadBase, offset: u32, len: u32) -> Vec<Option<u8>> {
         let protocol_at = if self.v6 { 6 } else { 9 };
-        match (base, offset, len) {
-            (PayloadBase::NETWORK, at, 1) if at == protocol_at => Some(vec![self.protocol]),
-            (PayloadBase::TRANSPORT, 2, 2) => Some(self.port?.to_be_bytes().to_vec()),
+        let byte = |at| match (base, at) {
+            (PayloadBase::NETWORK, at) if at == protocol_at => Some(self.protocol),
+            (PayloadBase::TRANSPORT, 2) => Some(self.port?.to_be_bytes()[0]),
+            (PayloadBase::TRANSPORT, 3) => Some(self.port?.to_be_bytes()[1]),
             _ => None,
-        }
+        };
+        let offsets = offset..offset.saturating_add(len);
+        offsets.take(REGISTER_BYTES).map(byte).collect()
     }
 }
 
@@ -133,11 +136,27 @@ impl Registers {
             self.0[start..].fill(None);
             return;
         };
+        let bytes: Vec<_> = value.iter().copied().map(Some).collect();
+        self.load_partly(register, &bytes);
+    }
+
+    /// Stores a value with unknown bytes. iptables-nft loads both ports at once, for example.
+    pub(super) fn load_partly(&mut self, register: Register, value: &[Option<u8>]) {
+        let Some(start) = start(register) else {
+            return;
+        };
         let padded = value.len().next_multiple_of(SLOT);
-        let bytes = value.iter().copied().chain(std::iter::repeat(0));
+        let bytes = value.iter().copied().chain(std::iter::repeat(Some(0)));
         for (slot, byte) in self.0[start..].iter_mut().zip(bytes.take(padded)) {
-            *slot = Some(byte);
+            *slot = byte;
         }
+    }
+
+    /// Returns whether a known byte differs from `value`.
+    pub(super) fn differs(&self, register: Register, value: &[u8]) -> bool {
+        let bytes = start(register).map_or(&[][..], |start| &self.0[start..]);
+        let mut pairs = bytes.iter().zip(value);
+        pairs.any(|(byte, other)| byte.is_some_and(|byte| byte != *other))
     }
 
     /// Returns `None` if a byte is unknown or out of range.

@@ -35,7 +35,11 @@ impl Obstacle {
                      firewall-cmd --reload"
                 );
             }
-            ChainManager::Ufw => "ufw allow $p/udp".to_owned(),
+            ChainManager::Ufw if self.by_policy => "ufw allow $p/udp".to_owned(),
+            // ufw skips a rule that differs from an existing one only in its action or position.
+            ChainManager::Ufw => {
+                "ufw allow $p/udp; ufw delete allow $p/udp; ufw prepend allow $p/udp".to_owned()
+            }
             _ if self.legacy => self.iptables("-p udp --dport $p"),
             _ => self.nft("udp dport $p"),
         };

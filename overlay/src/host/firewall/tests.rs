@@ -173,3 +173,41 @@ fn packet_is_traced_through_chains() {
         ChainEffect::Drops,
     );
 }
+
+#[test]
+fn port_and_address_matches_are_parsed() {
+    let words =
+        |words: &[u16]| -> Vec<u8> { words.iter().flat_map(|it| it.to_ne_bytes()).collect() };
+    let udp = |source: u16, first, last, inverted: u8| {
+        let ports = words(&[source, u16::MAX, first, last]);
+        ("udp", [ports, vec![inverted, 0]].concat())
+    };
+    // --dports 80,FIRST:LAST
+    let multiport = |first, last| {
+        let mut info = [vec![1, 3], words(&[80, first, last])].concat();
+        info.resize(48, 0);
+        info[33] = 1;
+        ("multiport", info)
+    };
+    let addrtype = |kind| ("addrtype", words(&[0, kind, 0, 0]));
+    let tunnel = PacketProperties {
+        port: Some(4789),
+        ..packet(false)
+    };
+    for ((name, info), wanted) in [
+        (udp(0, 4789, 4789, 0), ChainEffect::Passes),
+        (udp(0, 4789, 4789, 2), ChainEffect::Drops),
+        (udp(67, 68, 68, 0), ChainEffect::Drops),
+        (udp(1024, 4000, 5000, 0), ChainEffect::MayDrop),
+        (multiport(4000, 5000), ChainEffect::Passes),
+        (multiport(5000, 6000), ChainEffect::Drops),
+        // LOCAL, BROADCAST.
+        (addrtype(1 << 2), ChainEffect::Passes),
+        (addrtype(1 << 3), ChainEffect::Drops),
+    ] {
+        let name = name.to_owned();
+        let rule = vec![RuleStep::Match { name, info }, verdict(Verdict::Accept)];
+        let chains = vec![("FORWARD", vec![rule.clone()])];
+        assert_eq!(judged(chains, &tunnel), wanted, "{rule:?}");
+    }
+}

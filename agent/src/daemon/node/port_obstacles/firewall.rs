@@ -3,9 +3,10 @@
 use tracing::debug;
 use weft_encrypt::datapath::ESP_PORT;
 use weft_encrypt::host::TAP;
+use weft_netns::Family;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 use weft_overlay::host::firewall::{
-    Encrypted, FirewallError, Obstacle, RequiredTraffic, Traffic, obstacles,
+    Encrypted, FirewallError, Obstacle, RequiredTraffic, Traffic, obstacles_over,
 };
 use weft_overlay::host::{HostFacts, is_own_link};
 use weft_overlay::router::DEVICE_PREFIX;
@@ -24,6 +25,7 @@ pub(super) async fn lines(
     routed: bool,
 ) -> Vec<String> {
     let (data_path, control) = (row.data_path_addr, row.addr.port());
+    let underlay = [data_path, row.addr.ip()].map(Family::of);
     let read = move || {
         let outside = facts.link_for(data_path);
         let outside = outside.map_or("", |link| link.name.as_str());
@@ -46,7 +48,7 @@ pub(super) async fn lines(
             }),
             links: &facts.links,
         };
-        match obstacles(&passing) {
+        match obstacles_over(&passing, &underlay) {
             Ok(found) => found.iter().map(|one| line(one, &passing)).collect(),
             Err(FirewallError::Legacy(error)) => vec![format!(
                 "weft cannot read this host's iptables-legacy firewall ({error}); check with \
