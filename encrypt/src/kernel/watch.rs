@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, PipeReader, PipeWriter};
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -16,6 +16,9 @@ use crate::userspace::{keepalive, sys};
 const TICK: Duration = Duration::from_secs(1);
 /// Pause after notifications: until an address is known, each packet from it causes another one.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Highest source port of empty datagrams. Hosts drop datagrams to the inner port from ports that ordinary users
+/// may bind, and an administrator can lower that limit.
+const LAST_SOURCE_PORT: u16 = 64;
 
 /// The thread, which ends when this is dropped.
 #[derive(Debug)]
@@ -112,7 +115,7 @@ impl Watcher {
         if due.is_empty() {
             return;
         }
-        let Ok(socket) = UdpSocket::bind((local, 0)) else {
+        let Ok(socket) = sender(local) else {
             return;
         };
         for peer in due {
@@ -122,4 +125,14 @@ impl Watcher {
             }
         }
     }
+}
+
+/// Opens a socket for empty datagrams to the inner port.
+pub(super) fn sender(local: IpAddr) -> io::Result<UdpSocket> {
+    let ports = (1..=LAST_SOURCE_PORT).chain([0]);
+    let addresses: Vec<_> = ports.map(|port| SocketAddr::new(local, port)).collect();
+    let socket = UdpSocket::bind(&addresses[..])?;
+    // Packets to a host that is down wait in the send buffer.
+    socket.set_nonblocking(true)?;
+    Ok(socket)
 }

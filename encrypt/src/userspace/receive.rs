@@ -25,7 +25,7 @@ pub(super) const BUFFERS: usize = 8;
 /// Length of a buffer: the kernel discards the excess (`UDP_GRO`).
 const BUFFER: usize = 65_535;
 
-/// Length of an empty datagram (RFC 768): a keepalive from a peer with kernel ESP.
+/// Length of an empty datagram (RFC 768): a test packet, or a keepalive from a peer with kernel ESP.
 const EMPTY: usize = 8;
 
 /// Receive state of one thread.
