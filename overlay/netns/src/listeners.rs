@@ -12,6 +12,7 @@ use netlink_packet_core::{
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6};
 pub use netlink_packet_sock_diag::constants::{IPPROTO_TCP, IPPROTO_UDP};
+use netlink_packet_sock_diag::inet::nlas::Nla;
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
@@ -26,6 +27,8 @@ pub struct ListeningSocket {
     pub address: SocketAddr,
     /// Inode, as in the links of `/proc/PID/fd`.
     pub inode: u32,
+    /// Whether it is an IPv6 socket that refuses IPv4 (`IPV6_V6ONLY`).
+    pub v6_only: bool,
 }
 
 /// Lists the listening TCP sockets, or the unconnected UDP sockets, of the current network namespace.
@@ -88,6 +91,7 @@ fn take(mut rest: &[u8], found: &mut Vec<ListeningSocket>) -> io::Result<bool> {
                 found.push(ListeningSocket {
                     address: SocketAddr::new(id.source_address, id.source_port),
                     inode: response.header.inode,
+                    v6_only: response.nlas.contains(&Nla::SkV6Only(true)),
                 });
             }
             NetlinkPayload::Done(_) => return Ok(true),

@@ -233,12 +233,14 @@ fn hex_address(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// Formats ports as `port 8080/tcp` or `ports 80-81/tcp, 53/udp`; `None` if there are none.
 fn named<'a>(ports: impl Iterator<Item = &'a Port>) -> Option<String> {
-    let sorted: BTreeSet<(Protocol, u16)> =
-        ports.map(|port| (port.protocol, port.published)).collect();
+    port_list(&ports.map(|port| (port.protocol, port.published)).collect())
+}
+
+/// Formats ports as `port 8080/tcp` or `ports 80-81/tcp, 53/udp`; `None` if there are none.
+pub(super) fn port_list(sorted: &BTreeSet<(Protocol, u16)>) -> Option<String> {
     let mut ranges: Vec<(Protocol, u16, u16)> = Vec::new();
-    for &(protocol, port) in &sorted {
+    for &(protocol, port) in sorted {
         match ranges.last_mut() {
             Some((same, _, last)) if *same == protocol && *last + 1 == port => *last = port,
             _ => ranges.push((protocol, port, port)),

@@ -1,7 +1,8 @@
 //! Detects host conditions that block services: third-party packet filters, programs that listen on published
-//! ports, and ephemeral port ranges. Publishes them in this node's row, so that they are shown wherever a
-//! port is published. [`permit`] removes the obstacles that are only a firewall's default.
+//! ports, ephemeral port ranges, and backends without a server. Publishes them in this node's row, so that they
+//! are shown wherever a port is published. [`permit`] removes the obstacles that are only a firewall's default.
 
+mod backends;
 mod firewall;
 mod permit;
 
@@ -22,6 +23,7 @@ use weft_raft::model::{
 use weft_raft::state::limits;
 use weft_raft::watch::WatchItem;
 
+use self::backends::BackendChecks;
 use self::permit::Progress;
 use super::host_ports::{self, HostPorts};
 use super::kernel_state::KernelState;
@@ -31,8 +33,8 @@ use crate::translate;
 
 /// Interval between full checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Interval between checks for changes of the host's packet filter.
-const FIREWALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks for changes of the host's packet filter and of the backends' sockets.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between checks, so that a burst of changes costs only a few.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Maximum wait for a repair of the firewall, which may include a reload of firewalld.
@@ -70,10 +72,11 @@ async fn run_task(
         firewall_changes: 0,
         firewall: Vec::new(),
         next_firewall_check: Instant::now(),
+        backends: BackendChecks::default(),
     };
     let mut look = Instant::now();
     let mut last_check = look;
-    let mut ask = look + FIREWALL_CHECK_INTERVAL;
+    let mut ask = look;
     loop {
         tokio::select! {
             item = subscription.next() => match item {
@@ -97,7 +100,10 @@ async fn run_task(
         }
         let now = Instant::now();
         if now >= ask {
-            ask = now + FIREWALL_CHECK_INTERVAL;
+            ask = now + POLL_INTERVAL;
+            if checks.check_backends().await {
+                look = now;
+            }
             if checks.repairs.borrow().changes != checks.firewall_changes {
                 checks.next_firewall_check = now;
                 look = now;
@@ -121,6 +127,7 @@ struct PortObstacleTask {
     /// Last result, because a check of the firewall takes longer than one of the ports.
     firewall: Vec<String>,
     next_firewall_check: Instant,
+    backends: BackendChecks,
 }
 
 impl PortObstacleTask {
@@ -141,6 +148,33 @@ impl PortObstacleTask {
         })
     }
 
+    /// Checks some of this node's backends. Returns whether their notices have changed.
+    async fn check_backends(&mut self) -> bool {
+        let Some(member) = self.control.membership() else {
+            self.backends = BackendChecks::default();
+            return false;
+        };
+        let faults = |backends: &BackendChecks, row: Option<&Arc<Node>>| -> Vec<Notice> {
+            let published = row.map_or(&[][..], |row| &row.notices);
+            backends.notices(published).collect()
+        };
+        let row = { &self.control }.with_view(|view| view.nodes.get(&member.node).cloned());
+        let before = faults(&self.backends, row.as_ref());
+        let mut backends = std::mem::take(&mut self.backends);
+        self.control
+            .with_view(|view| backends.follow(view, member.node));
+        if !backends.is_empty() {
+            let pass = tokio::task::spawn_blocking(move || {
+                backends.pass(backends::sockets);
+                backends
+            });
+            // Fails only after a panic in the task.
+            backends = pass.await.unwrap_or_default();
+        }
+        self.backends = backends;
+        faults(&self.backends, row.as_ref()) != before
+    }
+
     async fn check(&mut self) {
         let Some(member) = self.control.membership() else {
             return;
@@ -155,7 +189,9 @@ impl PortObstacleTask {
         let ports = ports.unwrap_or_default();
         let told = self.control.with_view(|view| {
             let row = view.nodes.get(&member.node)?;
-            let notices = notices(view, row, (&ports, &self.left), &self.firewall);
+            let mut notices = notices(view, row, (&ports, &self.left), &self.firewall);
+            let room = limits::NODE_NOTICES - notices.len();
+            notices.extend(self.backends.notices(&row.notices).take(room));
             (notices != row.notices).then_some(notices)
         });
         if let Some(notices) = told {

@@ -11,7 +11,7 @@ mod counting;
 mod dead_backends;
 mod flows;
 mod loads;
-mod namespace;
+pub(super) mod namespace;
 mod plan;
 mod port_tables;
 mod programs;

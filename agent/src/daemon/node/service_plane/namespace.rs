@@ -6,7 +6,7 @@ use weft_overlay::NetnsRef;
 
 /// Why the namespace of a container could not be opened or used.
 #[derive(Debug)]
-pub(super) enum NamespaceUnavailable {
+pub(in crate::daemon::node) enum NamespaceUnavailable {
     /// The container has ended.
     Gone,
     /// Opening the namespace, or an operation in it, failed.
@@ -23,7 +23,9 @@ impl fmt::Display for NamespaceUnavailable {
 }
 
 /// Opens a namespace through the first reference that still leads to it. May block on a slow file system.
-pub(super) fn open(netns: &BTreeSet<NetnsRef>) -> Result<Netns, NamespaceUnavailable> {
+pub(in crate::daemon::node) fn open(
+    netns: &BTreeSet<NetnsRef>,
+) -> Result<Netns, NamespaceUnavailable> {
     let mut unopened = NamespaceUnavailable::Gone;
     for reference in netns {
         if reference.is_gone() {
