@@ -1,7 +1,8 @@
 //! Client of the data-plane process, for the agent and for a successor process.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use weft_lb::relay::RelaySpec;
 use super::dns::{DnsHandedOver, DnsState, DnsUpdate};
 use super::esp::EspUpdate;
 use super::wire::{
-    self, DataplaneRequest, DataplaneResponse, EspPath, Hello, PROTOCOL, RelaySnapshot, SecretState,
+    self, DataplaneRequest, DataplaneResponse, EspCounts, EspPath, Hello, PROTOCOL, RelaySnapshot,
+    SecretState,
 };
 use super::{descriptors, process};
 
@@ -44,6 +46,17 @@ impl DataplaneClient {
             DataplaneResponse::Hello(hello) => Ok(Self { stream, hello }),
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Returns the ID of the process that listens on `path`, if it does not answer within `limit`.
+    pub(crate) async fn stalled(path: &Path, limit: Duration) -> Option<u32> {
+        let mut stream = UnixStream::connect(path).await.ok()?;
+        process::check_peer(&stream).ok()?;
+        let pid = stream.peer_cred().ok()?.pid()?;
+        let hello = DataplaneRequest::Hello { protocol: PROTOCOL };
+        timeout(limit, call(&mut stream, &hello)).await.err()?;
+        // The ID of a process in another PID namespace is zero.
+        u32::try_from(pid).ok().filter(|pid| *pid > 0)
     }
 
     /// Returns the identity of the process.
@@ -130,6 +143,22 @@ impl DataplaneClient {
     pub(crate) async fn change_key(&mut self, request: &DataplaneRequest) -> io::Result<()> {
         match call(&mut self.stream, request).await? {
             DataplaneResponse::Done => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Sends `packets` encrypted test packets to each peer, and returns their counters.
+    ///
+    /// # Errors
+    /// As [`esp`](Self::esp).
+    pub(crate) async fn test_esp(
+        &mut self,
+        peers: Vec<IpAddr>,
+        packets: u8,
+    ) -> io::Result<BTreeMap<IpAddr, EspCounts>> {
+        let request = DataplaneRequest::TestEsp { peers, packets };
+        match call(&mut self.stream, &request).await? {
+            DataplaneResponse::Tested(counts) => Ok(counts),
             other => Err(unexpected(&other)),
         }
     }

@@ -1,6 +1,7 @@
 //! Encrypted networks in the data-plane process. Runs the user-space data path, or holds the socket of the
 //! kernel's data path so that it outlives the agent.
 
+mod test_packets;
 mod update;
 
 use std::io;

@@ -1,5 +1,7 @@
 //! Lifecycle of the data-plane process: start, takeover from a predecessor, clients and exit.
 
+mod take_over;
+
 use std::ffi::CStr;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -14,10 +16,10 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, interval, sleep, sleep_until};
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 use weft_encrypt::keys::SaKey;
 
-use super::client::DataplaneClient;
+use self::take_over::take_over;
 use super::dns::{self, Dns, DnsSocket};
 use super::esp::Esp;
 use super::paths::DataplanePaths;
@@ -168,91 +170,6 @@ async fn lock(paths: &DataplanePaths) -> anyhow::Result<impl Sized + use<>> {
     locked.with_context(|| format!("cannot lock the run directory {dir}"))
 }
 
-/// Takes over the work of a running process, and becomes the active process.
-async fn take_over(paths: &DataplanePaths, work: &ProcessTasks) -> anyhow::Result<UnixListener> {
-    let ProcessTasks {
-        relay,
-        esp,
-        dns,
-        hello,
-    } = work;
-    let _lock = lock(paths).await?;
-    let mut others = Vec::new();
-    for path in paths.all() {
-        match DataplaneClient::connect(&path).await {
-            Ok(link) if link.is_understood() => others.push(link),
-            Ok(link) => {
-                let theirs = &link.hello().version;
-                warn!(
-                    theirs,
-                    "cannot take over from this version; killing its process"
-                );
-                link.kill();
-            }
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
-                DataplanePaths::forget(&path)
-            }
-            Err(error) => debug!(path = %path.display(), %error, "no process at this socket"),
-        }
-    }
-    for other in &mut others {
-        let pid = other.hello().pid;
-        match other.hand_over().await {
-            Ok((wanted, sockets)) => {
-                info!(pid, listeners = sockets.len(), "taking over connections");
-                relay.adopt(wanted, sockets)?;
-            }
-            Err(error) => warn!(pid, %error, "a process did not hand over its connections"),
-        }
-        take_esp(other, esp).await;
-        take_dns(other, dns).await;
-    }
-    let listener = paths.listen().context("cannot create the socket")?;
-    let listener = UnixListener::from_std(listener)?;
-    paths.make_current().context("cannot publish the socket")?;
-    info!(
-        pid = hello.pid,
-        version = hello.version,
-        "active data-plane process"
-    );
-    for other in &mut others {
-        if let Err(error) = other.succeed().await {
-            let pid = other.hello().pid;
-            warn!(pid, %error, "cannot notify a replaced process");
-        }
-    }
-    Ok(listener)
-}
-
-/// Takes over the encrypted networks of another process. If its keys are not available, the agents negotiate
-/// new ones.
-async fn take_esp(other: &mut DataplaneClient, esp: &Esp) {
-    let pid = other.hello().pid;
-    let taken = match other.hand_over_esp().await {
-        Ok(None) => return,
-        Ok(Some((state, descriptors))) => esp.adopt(&state, descriptors),
-        Err(error) => Err(error.to_string()),
-    };
-    match taken {
-        Ok(()) => info!(pid, "taking over encrypted networks"),
-        Err(error) => warn!(pid, error, "cannot take over encrypted networks"),
-    }
-}
-
-/// Takes over name resolution from another process. Without its sockets, new ones are opened after its exit.
-async fn take_dns(other: &mut DataplaneClient, dns: &Dns) {
-    let pid = other.hello().pid;
-    let taken = match other.hand_over_dns().await {
-        Ok(None) => return,
-        Ok(Some((handed, sockets))) => dns.adopt(handed, sockets),
-        Err(error) => Err(error),
-    };
-    match taken {
-        Ok(()) => info!(pid, "taking over DNS"),
-        Err(error) => warn!(pid, %error, "cannot take over DNS"),
-    }
-}
-
 async fn answer_all(listener: UnixListener, work: Arc<ProcessTasks>) {
     let places = Arc::new(Semaphore::new(CLIENTS_MAX));
     loop {
@@ -356,6 +273,9 @@ impl ProcessTasks {
             }
             DataplaneRequest::RemoveInbound(spi) => done(self.esp.remove_inbound(spi)),
             DataplaneRequest::HandOverEsp => return self.hand_over_esp(),
+            DataplaneRequest::TestEsp { peers, packets } => {
+                DataplaneResponse::Tested(self.esp.test(&peers, packets))
+            }
             DataplaneRequest::Dns(update) => match self.dns.want(update) {
                 Ok(state) => DataplaneResponse::Dns(state),
                 Err(why) => DataplaneResponse::Refused(why),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -74,6 +74,22 @@ pub(crate) enum DataplaneRequest {
     /// Stops carrying encrypted networks and requests their state for a successor process. Answered by
     /// [`DataplaneResponse::EspHandedOver`], followed by the descriptors.
     HandOverEsp,
+    /// Sends encrypted test packets. Answered by [`DataplaneResponse::Tested`].
+    TestEsp {
+        /// VTEP addresses of the receivers.
+        peers: Vec<IpAddr>,
+        /// Number of packets to each.
+        packets: u8,
+    },
+}
+
+/// Counters of one peer after test packets were sent to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EspCounts {
+    /// Test packets that were just sent.
+    pub(crate) sent: u64,
+    /// All packets received from the peer so far.
+    pub(crate) received: u64,
 }
 
 /// Data path of encrypted networks.
@@ -151,6 +167,8 @@ pub(crate) enum DataplaneResponse {
         /// Number of descriptors that follow.
         descriptors: usize,
     },
+    /// Counters of the tested peers that have keys in both directions.
+    Tested(BTreeMap<IpAddr, EspCounts>),
 }
 
 /// Identity of a data-plane process.
