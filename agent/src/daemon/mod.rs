@@ -181,7 +181,7 @@ async fn with_control(
     let dataplane = Dataplane::start(config);
     let processes = dataplane.reports();
     let encryptor = Encryptor::start(config, control, &dataplane);
-    let protection = encryptor.reports();
+    let (protection, esp_tester) = (encryptor.reports(), encryptor.tester());
     let names = Names::start(config, &dataplane);
     let (answers, expected) = (names.reports(), names.expected());
     let features = features(overlay.features());
@@ -221,6 +221,7 @@ async fn with_control(
         kernel,
         dataplane: processes,
         encryption: protection,
+        esp_tester,
         names: answers,
         docker,
         passes: reconciler.passes(),

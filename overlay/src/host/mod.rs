@@ -23,7 +23,7 @@ pub(crate) use monitor::link_name;
 pub use monitor::{HostMonitor, monitor};
 pub use pick::{PickError, Purpose};
 pub use read::facts;
-pub use route::mtu_to;
+pub use route::{RejectingRoute, mtu_to, unrouted};
 pub use routes::ROUTES_MAX;
 pub use search::PathSearch;
 pub use vxlan::taken_vni;

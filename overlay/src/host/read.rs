@@ -96,7 +96,7 @@ impl Drop for RouteSocket {
     }
 }
 
-async fn collect<T>(
+pub(super) async fn collect<T>(
     item: &'static str,
     dump: impl Stream<Item = Result<T, rtnetlink::Error>>,
 ) -> Result<Vec<T>, HostError> {
@@ -188,7 +188,7 @@ fn is_foreign(message: &RouteMessage, names: &BTreeMap<u32, &str>) -> bool {
 }
 
 /// Returns a route's destination; `None` for a default route.
-fn destination(message: &RouteMessage) -> Option<IpNet> {
+pub(super) fn destination(message: &RouteMessage) -> Option<IpNet> {
     let destination = message
         .attributes
         .iter()
@@ -201,7 +201,7 @@ fn destination(message: &RouteMessage) -> Option<IpNet> {
 
 /// Returns a route's table. The header's field has only eight bits; the attribute, if present, contains
 /// the full number.
-fn table(message: &RouteMessage) -> u32 {
+pub(super) fn table(message: &RouteMessage) -> u32 {
     let long = message
         .attributes
         .iter()

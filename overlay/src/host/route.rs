@@ -1,13 +1,81 @@
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
 use futures_util::TryStreamExt;
+use ipnet::IpNet;
 use netlink_packet_route::link::LinkAttribute;
-use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteType};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteType,
+};
 use rtnetlink::RouteMessageBuilder;
+use weft_netns::Family;
 
 use super::facts::HostError;
-use super::read::{RouteSocket, io_error};
+use super::read::{RouteSocket, collect, destination, io_error, table};
+
+/// A route of the main table that discards packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RejectingRoute {
+    /// Its type, as `ip route` names it.
+    pub kind: &'static str,
+    /// Its destination.
+    pub prefix: IpNet,
+}
+
+/// Returns the peers to which this host has no usable route, each with the most specific route that
+/// discards its packets, if any. Call this inside a tokio runtime.
+///
+/// # Errors
+/// If the routes cannot be read.
+pub async fn unrouted(
+    peers: &BTreeSet<IpAddr>,
+) -> Result<BTreeMap<IpAddr, Option<RejectingRoute>>, HostError> {
+    let socket = RouteSocket::open()?;
+    let mut lost = Vec::new();
+    for peer in peers {
+        if look_up(&socket, *peer).await?.is_none() {
+            lost.push(*peer);
+        }
+    }
+    let mut routes = Vec::new();
+    for family in Family::ALL {
+        // A failed lookup does not name the route.
+        if lost.iter().any(|peer| Family::of(*peer) == family) {
+            routes.extend(rejecting_routes(&socket, family).await?);
+        }
+    }
+    let cause = |peer: IpAddr| {
+        let covering = routes.iter().filter(|route| route.prefix.contains(&peer));
+        covering
+            .copied()
+            .max_by_key(|route| route.prefix.prefix_len())
+    };
+    Ok(lost.into_iter().map(|peer| (peer, cause(peer))).collect())
+}
+
+async fn rejecting_routes(
+    socket: &RouteSocket,
+    family: Family,
+) -> Result<Vec<RejectingRoute>, HostError> {
+    let rejecting = |route: RouteMessage| {
+        let kind = match route.header.kind {
+            RouteType::BlackHole => "blackhole",
+            RouteType::Unreachable => "unreachable",
+            RouteType::Prohibit => "prohibit",
+            _ => return None,
+        };
+        let is_main = table(&route) == u32::from(RouteHeader::RT_TABLE_MAIN);
+        // Deleting a default route would not create a usable one.
+        let prefix = destination(&route).filter(|prefix| is_main && prefix.prefix_len() > 0)?;
+        Some(RejectingRoute { kind, prefix })
+    };
+    let mut wanted = RouteMessageBuilder::<IpAddr>::new().build();
+    wanted.header.address_family = family.into();
+    let routes = socket.handle.route().get(wanted).execute();
+    let found = routes.try_filter_map(|route| std::future::ready(Ok(rejecting(route))));
+    collect("routes", found).await
+}
 
 /// Returns the MTU in bytes toward `peer`: the device's, or the route's if that is smaller (its `mtu`
 /// attribute, or the result of path MTU discovery, RFC 1191 and 8201). `None` if there is no route. For an

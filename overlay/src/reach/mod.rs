@@ -6,8 +6,9 @@
 //! packets, and the kernel replies to them.
 
 mod message;
+mod series;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,14 +16,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage;
 use nix::net::if_::if_nametoindex;
-use socket2::{Domain, Protocol, Type};
+use socket2::{Domain, Protocol, SockRef, Type};
 use tokio::net::UdpSocket;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 use weft_netns::engine::{Setting, requests};
 use weft_netns::objects::{Entry, Forward, Route};
 use weft_netns::rtnl::{Rtnl, RtnlRequest};
 use weft_netns::{Family, Netns, fnv1a};
 
+pub use self::series::Replies;
+use self::series::Series;
 use crate::host::send_probe;
 use crate::kernel::test_device;
 use crate::plan::interface::{ROUTE_METRIC, ROUTE_PROTOCOL};
@@ -31,9 +34,19 @@ use crate::spec::{Mac, Vtep};
 /// VNI of the test device: the highest one, which the cluster only assigns to a network on request.
 pub const TEST_VNI: u32 = (1 << 24) - 1;
 const DEVICE: &str = "wftest";
-/// Number of requests to an unresponsive host, and the timeout of each.
+/// Number of requests that test one direction.
 const ATTEMPTS: usize = 4;
-const PATIENCE: Duration = Duration::from_millis(400);
+/// Time limit of a test.
+const PATIENCE: Duration = Duration::from_millis(1500);
+/// Requests that are sent at once, and the pause after them. Their replies fit into a socket's default buffer.
+const BATCH: usize = 128;
+const PAUSE: Duration = Duration::from_millis(1);
+/// Receive buffer in bytes, for replies that arrive while the agent waits for a processor.
+const RECEIVE_BUFFER: usize = 4 << 20;
+/// Requests to all hosts of a healthy cluster, within the limits for each host.
+const BUDGET: usize = 12_000;
+const FEWEST: usize = 16;
+const MOST: usize = 100;
 
 /// VXLAN device for reachability tests. Its calls block for a few milliseconds, except
 /// [`TunnelTest::socket`] and the use of that socket.
@@ -138,45 +151,65 @@ impl Drop for TunnelTest {
     }
 }
 
-/// Sends requests to hosts through the tunnels. Returns the hosts that responded, each with the
-/// milliseconds by which its clock is ahead of this host's, ignoring whole days. Over IPv6, the
-/// difference is unknown.
-pub async fn ask(socket: &UdpSocket, peers: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Option<i64>> {
-    let mut answers = BTreeMap::new();
-    let mut buffer = [0; 2048];
-    for _ in 0..ATTEMPTS {
-        let asked = Instant::now();
-        for peer in { peers.iter() }.filter(|peer| !answers.contains_key(*peer)) {
-            request(socket, *peer);
-        }
-        while answers.len() < peers.len() {
-            let received = timeout_at(asked + PATIENCE, socket.recv_from(&mut buffer)).await;
-            let Ok(received) = received else {
-                break;
-            };
-            let Ok((length, from)) = received else {
+/// Sends requests to hosts through the tunnels. Returns the hosts that replied.
+pub async fn ask(socket: &UdpSocket, peers: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Replies> {
+    if let Some(peer) = peers.first() {
+        // A full buffer would look like packet loss, and other hosts may send their requests at the same time.
+        // The test also works without these settings.
+        let options = SockRef::from(socket);
+        let _ = options.attach_filter(&message::reply_filter(Family::of(*peer)));
+        let _ = options.set_recv_buffer_size(RECEIVE_BUFFER);
+    }
+    let enough = (BUDGET / peers.len().max(1)).clamp(FEWEST, MOST);
+    let mut all: BTreeMap<_, _> = { peers.iter().map(|peer| (*peer, Series::default())) }.collect();
+    let mut waiting: VecDeque<IpAddr> = peers.iter().copied().collect();
+    let deadline = Instant::now() + PATIENCE;
+    while !waiting.is_empty() && Instant::now() < deadline {
+        let batch: Vec<IpAddr> = waiting.drain(..BATCH.min(waiting.len())).collect();
+        for peer in batch {
+            let incomplete = all.get_mut(&peer).filter(|it| !it.is_complete(enough));
+            let Some(series) = incomplete else {
                 continue;
             };
-            let from = from.ip();
-            let packet = buffer.get(..length).unwrap_or_default();
-            let answer = message::answer(packet, Family::of(from), now_ms());
-            if let Some(ahead) = answer.filter(|_| peers.contains(&from)) {
-                answers.entry(from).or_insert(ahead);
+            if let Some(sequence) = series.request() {
+                request(socket, peer, sequence);
             }
+            waiting.push_back(peer);
+        }
+        // Ends only by the timeout.
+        let _ = timeout(PAUSE, receive(socket, &mut all)).await;
+    }
+    let results = all.into_iter();
+    results
+        .filter_map(|(peer, series)| Some((peer, series.result()?)))
+        .collect()
+}
+
+async fn receive(socket: &UdpSocket, all: &mut BTreeMap<IpAddr, Series>) {
+    let mut buffer = [0; 2048];
+    loop {
+        let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
+            continue;
+        };
+        let packet = buffer.get(..length).unwrap_or_default();
+        let answer = message::answer(packet, Family::of(from.ip()), now_ms());
+        if let (Some(series), Some((sequence, ahead))) = (all.get_mut(&from.ip()), answer) {
+            series.reply(sequence, ahead);
         }
     }
-    answers
 }
 
 /// Sends requests to a host and ignores its replies. [`hear`] returns them there.
 pub fn send(socket: &UdpSocket, peer: IpAddr) {
     for _ in 0..ATTEMPTS {
-        request(socket, peer);
+        // No series reaches this number.
+        request(socket, peer, u16::MAX);
     }
 }
 
-fn request(socket: &UdpSocket, peer: IpAddr) {
-    send_probe(socket, &message::request(Family::of(peer), now_ms()), peer);
+fn request(socket: &UdpSocket, peer: IpAddr, sequence: u16) {
+    let packet = message::request(Family::of(peer), sequence, now_ms());
+    send_probe(socket, &packet, peer);
 }
 
 /// Waits for a request of another host. Returns the host's VTEP address.

@@ -1,3 +1,5 @@
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -13,6 +15,18 @@ pub struct Diagnosis {
     pub firewall: Vec<String>,
     /// Disk space for the agent's state.
     pub disk: Option<Disk>,
+    /// Encrypted tunnels that lose packets; at most 20.
+    #[serde(default)]
+    pub esp: Vec<EspReport>,
+    /// Name of another program that uses the port of ESP while encrypted networks need it.
+    #[serde(default)]
+    pub esp_port_user: Option<String>,
+    /// Process ID of the data-plane process, if it does not respond.
+    #[serde(default)]
+    pub stalled_dataplane: Option<u32>,
+    /// Addresses of other nodes to which this host has no usable route.
+    #[serde(default)]
+    pub missing_routes: Vec<MissingRoute>,
 }
 
 /// Test of the tunnel to a node and back.
@@ -30,6 +44,41 @@ pub struct TunnelReport {
     pub returns: Option<bool>,
     /// Milliseconds by which the node's clock is ahead of this node's, modulo whole days; `null` if unknown.
     pub clock_ahead_ms: Option<i64>,
+    /// Test packets to the node and back; `null` unless the tunnel works.
+    #[serde(default)]
+    pub round_trips: Option<TestPackets>,
+}
+
+/// Test of the encrypted tunnel to a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EspReport {
+    /// Id of the node.
+    pub node: String,
+    /// UDP port of ESP.
+    pub port: u16,
+    /// Test packets to the node.
+    pub outbound: TestPackets,
+    /// Test packets from the node.
+    pub inbound: TestPackets,
+}
+
+/// Packet counts of a test.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TestPackets {
+    /// Packets that were sent.
+    pub sent: u64,
+    /// Those of them that did not arrive.
+    pub lost: u64,
+}
+
+/// An address without a usable route.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MissingRoute {
+    /// Address of a node.
+    #[schema(value_type = String, example = "192.0.2.2")]
+    pub address: IpAddr,
+    /// Route of the main table that discards its packets, such as `blackhole 192.0.2.0/24`; `null` if none does.
+    pub rejected_by: Option<String>,
 }
 
 /// Free space on a file system.

@@ -106,6 +106,14 @@ pub struct Problem {
     pub message: String,
 }
 
+impl Problem {
+    /// Objects that depend on the data-plane process.
+    pub(crate) const DATAPLANE: &str = "data-plane process";
+    pub(crate) const ENCRYPTION: &str = "encrypted networks";
+    pub(crate) const NAMES: &str = "names in containers";
+    pub(crate) const PORTS: &str = "published ports";
+}
+
 /// Validity of a node certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Certificate {

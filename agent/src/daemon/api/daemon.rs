@@ -19,12 +19,14 @@ use crate::daemon::events::EventBroadcaster;
 use crate::daemon::health_reasons::Reasons;
 use crate::daemon::node::dataplane::DataplaneReport;
 use crate::daemon::node::encryption::EncryptionReport;
+use crate::daemon::node::encryption::esp_test::EspTester;
 use crate::daemon::node::kernel_state::KernelState;
 use crate::daemon::node::names::NamesReport;
 use crate::daemon::node::reconcile::GATEWAY_HUB;
 use crate::daemon::node::reconcile_stats::Passes;
 use crate::daemon::node::service_plane;
 use crate::daemon::node::tunnels::Tunnels;
+use crate::dataplane::DataplanePaths;
 use crate::docker::DockerReport;
 use crate::health;
 
@@ -59,6 +61,10 @@ pub(crate) struct Daemon {
     pub(crate) former: FormerAddresses,
     /// Tests the paths to other nodes.
     pub(crate) tunnels: Tunnels,
+    /// Tests the encrypted tunnels.
+    pub(super) esp_tester: Arc<EspTester>,
+    /// Sockets of the data-plane processes.
+    pub(super) dataplane_paths: DataplanePaths,
     /// Directory of the persistent state.
     pub(super) data_dir: PathBuf,
     pub(super) events: EventBroadcaster,
@@ -77,6 +83,8 @@ pub(crate) struct DaemonParts {
     pub(crate) dataplane: watch::Receiver<Arc<DataplaneReport>>,
     /// State of encrypted networks on this node.
     pub(crate) encryption: watch::Receiver<Arc<EncryptionReport>>,
+    /// Tests the encrypted tunnels.
+    pub(crate) esp_tester: Arc<EspTester>,
     /// State of name resolution inside containers.
     pub(crate) names: watch::Receiver<Arc<NamesReport>>,
     /// State of networks in this host's Docker.
@@ -108,6 +116,8 @@ impl Daemon {
             probes: parts.probes,
             former: FormerAddresses::open(&config.data_dir),
             tunnels: Tunnels::default(),
+            esp_tester: parts.esp_tester,
+            dataplane_paths: DataplanePaths::new(&config.run_dir),
             data_dir: config.data_dir.clone(),
             events: parts.events,
             reasons: parts.reasons,

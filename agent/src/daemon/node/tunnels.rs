@@ -19,7 +19,7 @@ use weft_raft::model::{Change, NodeId, View};
 use weft_raft::watch::WatchItem;
 
 use self::one_way::{Arrivals, Directions};
-use crate::api::types::TunnelReport;
+use crate::api::types::{TestPackets, TunnelReport};
 
 /// Interval between reconciliations of the test device without any change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -154,10 +154,12 @@ impl Tunnels {
         let answers = &reach::ask(&socket, &peers).await;
         let tested = { wanted.peers.iter() }.filter(|(peer, _)| peers.contains(peer));
         let reports = tested.map(|(peer, node)| async move {
-            let works = answers.contains_key(peer);
-            let directions = match works {
-                true => Directions::default(),
-                false => self.arrivals.test(control, (*node, *peer)).await,
+            let replies = answers.get(peer);
+            let works = replies.is_some();
+            let directions = if works {
+                Directions::default()
+            } else {
+                self.arrivals.test(control, (*node, *peer)).await
             };
             TunnelReport {
                 node: node.to_string(),
@@ -165,7 +167,11 @@ impl Tunnels {
                 works,
                 arrives: directions.arrives,
                 returns: directions.returns,
-                clock_ahead_ms: answers.get(peer).copied().flatten(),
+                clock_ahead_ms: replies.and_then(|replies| replies.clock_ahead_ms),
+                round_trips: replies.map(|replies| TestPackets {
+                    sent: replies.requests as u64,
+                    lost: replies.lost as u64,
+                }),
             }
         });
         Ok(join_all(reports).await)

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use weft_encrypt::datapath::ESP_PORT;
 use weft_overlay::IPV6;
 
-use crate::api::types::{Feature, Node, ProtectionState, Status, Warning};
+use crate::api::types::{Feature, Node, Problem, ProtectionState, Status, Warning};
 use crate::doctor::Facts;
 use crate::doctor::checks::SYNCHRONISE;
 use crate::doctor::finding::{Finding, Severity};
@@ -15,9 +16,18 @@ pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     findings.extend(quorum(status));
     findings.extend(features(&status.features));
     findings.extend(certificate(status));
-    findings.extend(resolvers(status));
-    findings.extend(encryption(status));
-    findings.extend(problems(status));
+    let causes = [stalled_dataplane(facts), esp_port_user(facts)];
+    // Report a known cause instead of its symptoms.
+    let explained = causes.iter().flatten().flat_map(|(_, objects)| *objects);
+    let explained: Vec<&str> = explained.copied().collect();
+    if explained.is_empty() {
+        findings.extend(encryption(status));
+    }
+    if !explained.contains(&Problem::NAMES) {
+        findings.extend(resolvers(status));
+    }
+    findings.extend(problems(status, &explained));
+    findings.extend(causes.into_iter().flatten().map(|(cause, _)| cause));
     findings.extend(identities(facts));
     findings.extend(published_ports(facts));
     findings
@@ -50,7 +60,7 @@ fn quorum(status: &Status) -> Option<Finding> {
                 "{} of {} managers are reachable and {} are needed: the cluster accepts no changes",
                 managers.reachable, managers.total, managers.needed
             ),
-            "start the missing managers; if they are permanently lost, run 'weft init \
+            "start the missing managers, or restore the paths to them; if they are permanently lost, run 'weft init \
              --force-new-cluster' on a remaining one",
         )
     })
@@ -107,8 +117,47 @@ fn resolvers(status: &Status) -> Option<Finding> {
     ))
 }
 
+/// A finding, and the objects whose problems it explains.
+type Cause = (Finding, &'static [&'static str]);
+
+fn stalled_dataplane(facts: &Facts) -> Option<Cause> {
+    let pid = facts.diagnosis.stalled_dataplane?;
+    let finding = Finding::new(
+        Severity::Error,
+        "data-plane",
+        format!(
+            "the data-plane process (weft-dataplane, PID {pid}) does not respond: DNS in containers, \
+             encrypted networks and ports with source=proxy-v2 depend on it"
+        ),
+        format!("end it with 'kill -KILL {pid}'; the agent starts a new one"),
+    );
+    let objects = &[
+        Problem::DATAPLANE,
+        Problem::ENCRYPTION,
+        Problem::NAMES,
+        Problem::PORTS,
+    ];
+    Some((finding, objects))
+}
+
+fn esp_port_user(facts: &Facts) -> Option<Cause> {
+    let program = facts.diagnosis.esp_port_user.as_ref()?;
+    let finding = Finding::new(
+        Severity::Error,
+        "port",
+        format!("{program} uses port {ESP_PORT}/udp, and encrypted networks need it"),
+        format!(
+            "stop that program ('ss -ulpn sport = :{ESP_PORT}' shows its process), or bind it to another \
+             address; the agent retries automatically"
+        ),
+    );
+    Some((finding, &[Problem::ENCRYPTION]))
+}
+
 fn encryption(status: &Status) -> impl Iterator<Item = Finding> {
-    let peers = status.encryption.iter().flat_map(|known| &known.peers);
+    // An error of this node's data path blocks all peers, and is among the problems.
+    let working = status.encryption.iter().filter(|it| it.error.is_none());
+    let peers = working.flat_map(|known| &known.peers);
     let blocked = peers.filter(|peer| peer.state == ProtectionState::Blocked);
     blocked.map(|peer| {
         let reason = peer.reason.as_deref().unwrap_or("no keys");
@@ -116,14 +165,19 @@ fn encryption(status: &Status) -> impl Iterator<Item = Finding> {
             Severity::Error,
             "encryption",
             format!("encrypted networks have no traffic with this node: {reason}"),
-            "allow 4500/udp and the control port between the hosts, and read the agents' logs on both",
+            format!(
+                "run 'weft doctor' on that node: keys need its agent, its data-plane process with port \
+                 {ESP_PORT}/udp free of other programs, and the control port between both hosts"
+            ),
         )
         .of(&peer.name)
     })
 }
 
-fn problems(status: &Status) -> impl Iterator<Item = Finding> {
-    status.problems.iter().map(|problem| {
+fn problems(status: &Status, explained: &[&str]) -> impl Iterator<Item = Finding> {
+    let problems = status.problems.iter();
+    let problems = problems.filter(|problem| !explained.contains(&problem.object.as_str()));
+    problems.map(|problem| {
         let message = &problem.message;
         let (check, message, remedy) = match problem.object.as_str() {
             "certificate" => return renewal(status, message),

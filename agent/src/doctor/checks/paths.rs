@@ -1,6 +1,10 @@
 //! Checks the paths between nodes.
 
-use crate::api::types::{Node, NodeStatus, Status, TunnelReport};
+mod connectivity;
+#[cfg(test)]
+mod tests;
+
+use crate::api::types::{Node, Status, TunnelReport};
 use crate::doctor::Facts;
 use crate::doctor::checks::SYNCHRONISE;
 use crate::doctor::finding::{Finding, Severity};
@@ -12,12 +16,7 @@ pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     let mut findings = clocks(facts);
     findings.extend(untested(facts));
     for node in &facts.nodes {
-        let silent = reachable(node, status);
-        // Without an agent, a node does not respond to tunnel tests.
-        if silent.is_none() {
-            findings.extend(tunnel(node, facts));
-        }
-        findings.extend(silent);
+        findings.extend(connectivity::examine(node, facts, status));
         findings.extend(expired(node, facts));
         findings.extend(firewall(node, facts));
         findings.extend(path_mtu(node, facts));
@@ -25,50 +24,9 @@ pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     findings
 }
 
-fn reachable(node: &Node, status: &Status) -> Option<Finding> {
-    let peer = status.peers.iter().find(|peer| peer.node == node.id)?;
-    let silent = node.status == NodeStatus::Down || peer.reachable == Some(false);
-    silent.then(|| {
-        let port = node.addr.port();
-        Finding::new(
-            Severity::Error,
-            "control-port",
-            format!("the agent does not respond at {} (UDP)", node.addr),
-            format!(
-                "start the agent there ('systemctl start weft'), and allow {port}/udp on both hosts and \
-                 between them"
-            ),
-        )
-        .of(&node.name)
-    })
-}
-
 fn report<'a>(node: &Node, facts: &'a Facts) -> Option<&'a TunnelReport> {
     let mut reports = facts.diagnosis.tunnels.iter();
     reports.find(|report| report.node == node.id)
-}
-
-fn tunnel(node: &Node, facts: &Facts) -> Option<Finding> {
-    let lost = report(node, facts).filter(|report| !report.works)?;
-    let (port, there) = (lost.port, node.data_path_addr);
-    let way = match (lost.arrives, lost.returns) {
-        (Some(false), Some(false)) => format!("between this host and {there}, in both directions"),
-        (Some(false), _) => format!("from this host to {there}"),
-        (_, Some(false)) => format!("from {there} to this host"),
-        _ => format!("between this host and {there}, in at least one direction"),
-    };
-    Some(
-        Finding::new(
-            Severity::Error,
-            "tunnel",
-            format!("VXLAN packets ({port}/udp) are lost {way}"),
-            format!(
-                "allow {port}/udp in both directions in the firewalls of both hosts and of the network \
-                 between them, such as a cloud's security group"
-            ),
-        )
-        .of(&node.name),
-    )
 }
 
 fn untested(facts: &Facts) -> Option<Finding> {

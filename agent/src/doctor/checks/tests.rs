@@ -24,7 +24,7 @@ fn address(ifname: &str, address: &str) -> HostAddress {
 }
 
 /// h1, where the doctor runs, and h2, without any problem.
-fn healthy() -> Facts {
+pub(super) fn healthy() -> Facts {
     let mut h1 = a_node();
     h1.narrow_paths.clear();
     h1.warnings.clear();
@@ -78,6 +78,7 @@ fn healthy() -> Facts {
                 arrives: None,
                 returns: None,
                 clock_ahead_ms: Some(150),
+                round_trips: None,
             }],
             ..Diagnosis::default()
         },

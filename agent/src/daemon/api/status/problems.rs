@@ -58,22 +58,22 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         })
     });
     let ports = kernel.ports_error.iter().map(|message| Problem {
-        object: "published ports".to_owned(),
+        object: Problem::PORTS.to_owned(),
         message: message.clone(),
     });
     // The first error is already among the problems of published ports.
     let process =
         { dataplane.error.iter() }.filter(|error| kernel.ports_error.as_ref() != Some(error));
     let process = process.map(|message| Problem {
-        object: "data-plane process".to_owned(),
+        object: Problem::DATAPLANE.to_owned(),
         message: message.clone(),
     });
     let carried = encryption.trouble().map(|message| Problem {
-        object: "encrypted networks".to_owned(),
+        object: Problem::ENCRYPTION.to_owned(),
         message: message.clone(),
     });
     let answered = names.error.iter().map(|message| Problem {
-        object: "names in containers".to_owned(),
+        object: Problem::NAMES.to_owned(),
         message: message.clone(),
     });
     let unopened = encryption.ports.iter().filter_map(|(vni, port)| {

@@ -18,6 +18,7 @@
 mod choice;
 mod closed;
 mod datapath_client;
+pub(crate) mod esp_test;
 mod peer;
 mod reconciler;
 mod report;
@@ -26,7 +27,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use weft_encrypt::datapath::PathSpec;
@@ -38,6 +39,7 @@ use crate::config::Config;
 use crate::translate::NodeEncryption;
 use choice::DatapathSelector;
 pub(super) use choice::SelectedDatapath;
+use esp_test::EspTester;
 use reconciler::{EncryptionTask, TaskChannels};
 pub(crate) use report::{EncryptionReport, PeerReport, Protection};
 
@@ -87,6 +89,7 @@ pub(crate) struct Encryptor {
     chooser: DatapathSelector,
     poke: Arc<Notify>,
     ports: watch::Receiver<u64>,
+    tester: Arc<EspTester>,
     task: JoinHandle<()>,
 }
 
@@ -97,11 +100,13 @@ impl Encryptor {
         let (sender, report) = watch::channel(Arc::default());
         let (opened, ports) = watch::channel(0);
         let poke = Arc::new(Notify::new());
+        let (tester, steps) = mpsc::channel(1);
         let ends = TaskChannels {
             wanted: follow,
             report: sender,
             datapath_wakeup: poke.clone(),
             ports: opened,
+            steps,
         };
         let reconciler = EncryptionTask::new(config, control, dataplane, ends);
         let task = crate::task::spawn_endless("encryption", reconciler.run());
@@ -112,6 +117,7 @@ impl Encryptor {
             chooser: DatapathSelector::new(config.encryption.path),
             poke,
             ports,
+            tester: Arc::new(EspTester::new(tester)),
             task,
         }
     }
@@ -119,6 +125,11 @@ impl Encryptor {
     /// Returns a receiver of the latest report.
     pub(crate) fn reports(&self) -> watch::Receiver<Arc<EncryptionReport>> {
         self.report.clone()
+    }
+
+    /// Returns the tester of the encrypted tunnels.
+    pub(crate) fn tester(&self) -> Arc<EspTester> {
+        self.tester.clone()
     }
 
     /// Selects the data path for traffic from a local VTEP. The first call tests the candidates.

@@ -1,6 +1,7 @@
 //! Task that reconciles encrypted networks: host configuration, data path and key agreement with peers.
 
 mod keys;
+mod test_steps;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,6 +25,7 @@ use weft_raft::peering::{PeerEvent, Peering};
 
 use super::closed::Closed;
 use super::datapath_client::DataPath;
+use super::esp_test::TestStep;
 use super::peer::{EncryptionPeer, EncryptionSession};
 use super::report::{EncryptionReport, PeerReport, Protection};
 use super::{EncryptionRequest, EncryptionSpec};
@@ -76,6 +78,8 @@ pub(super) struct EncryptionTask {
     waiting: Option<Instant>,
     /// Number of data path connections when ports were last checked.
     connections: u64,
+    steps: mpsc::Receiver<TestStep>,
+    pending: test_steps::PendingStep,
 }
 
 /// The task's ends of its channels to the rest of the agent.
@@ -84,6 +88,7 @@ pub(super) struct TaskChannels {
     pub(super) report: watch::Sender<Arc<EncryptionReport>>,
     pub(super) datapath_wakeup: Arc<Notify>,
     pub(super) ports: watch::Sender<u64>,
+    pub(super) steps: mpsc::Receiver<TestStep>,
 }
 
 impl EncryptionTask {
@@ -120,6 +125,8 @@ impl EncryptionTask {
             failing: None,
             waiting: None,
             connections: 0,
+            steps: ends.steps,
+            pending: test_steps::PendingStep::default(),
         }
     }
 
@@ -136,6 +143,7 @@ impl EncryptionTask {
                     Some(event) => self.handle_event(event).await,
                     None => return,
                 },
+                Some(step) = self.steps.recv() => self.start_step(step).await,
                 changed = self.processes.changed() => look = changed.is_ok(),
                 () = self.path.gone() => look = true,
                 () = self.datapath_wakeup.notified() => look = true,

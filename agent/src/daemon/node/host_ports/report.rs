@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
@@ -105,6 +106,16 @@ async fn compare(control: &ControlPlane, seen: &mut ListenerSightings) -> bool {
 }
 
 impl HostPorts {
+    /// Returns the name of a program that listens on a port of the address `local`.
+    pub(crate) fn program(&self, protocol: Protocol, port: u16, local: IpAddr) -> Option<String> {
+        let mut sockets = self.listening.iter();
+        let (_, inode) = sockets.find(|((its_protocol, its_port, at), _)| {
+            (*its_protocol, *its_port) == (protocol, port) && (at.is_unspecified() || *at == local)
+        })?;
+        let program = programs(&[*inode].into()).remove(inode);
+        Some(program.unwrap_or_else(|| SOMEBODY.to_owned()))
+    }
+
     /// Listeners of this host, except weft's own control, tunnel and relay sockets.
     fn places(&self, view: &View) -> FoundListeners {
         let own = own_addresses();

@@ -13,7 +13,7 @@ use weft_raft::codec;
 use weft_raft::model::NodeId;
 use weft_raft::peering::PeerEvent;
 
-use super::EncryptionTask;
+use super::{EncryptionTask, test_steps};
 use crate::daemon::node::encryption::EncryptionSpec;
 use crate::daemon::node::encryption::peer::{EncryptionPeer, EncryptionSession};
 
@@ -93,6 +93,9 @@ impl EncryptionTask {
                     .is_none_or(|known| known.link.id != session)
                 {
                     return;
+                }
+                if let Some(body) = body.strip_prefix(test_steps::PREFIX) {
+                    return self.handle_test_message(node, body).await;
                 }
                 match codec::decode::<RotationStatus>(&body) {
                     Ok(status) => {

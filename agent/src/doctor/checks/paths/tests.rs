@@ -1,0 +1,124 @@
+use crate::api::fake::a_status;
+use crate::api::types::{
+    EspReport, MissingRoute, NodeStatus, Problem, ProtectionState, TestPackets,
+};
+use crate::doctor::Facts;
+use crate::doctor::checks::examine;
+use crate::doctor::checks::tests::healthy;
+
+/// Returns the findings after a change of a healthy host, one line each.
+fn found(change: impl FnOnce(&mut Facts)) -> Vec<String> {
+    let mut facts = healthy();
+    change(&mut facts);
+    let findings = examine(&facts).into_iter();
+    findings
+        .map(|it| {
+            format!(
+                "{} {}: {}; {}",
+                it.severity, it.check, it.message, it.remedy
+            )
+        })
+        .collect()
+}
+
+#[track_caller]
+fn finds_only(says: &[&str], change: impl FnOnce(&mut Facts)) {
+    let found = found(change);
+    assert_eq!(found.len(), 1, "{found:#?}");
+    for part in says {
+        assert!(found[0].contains(part), "{part:?} is not in {found:#?}");
+    }
+}
+
+fn of_100(lost: u64) -> TestPackets {
+    TestPackets { sent: 100, lost }
+}
+
+fn esp(outbound: u64, inbound: u64) -> impl FnOnce(&mut Facts) {
+    move |facts| {
+        facts.diagnosis.esp.push(EspReport {
+            node: facts.nodes[1].id.clone(),
+            port: 4500,
+            outbound: of_100(outbound),
+            inbound: of_100(inbound),
+        });
+    }
+}
+
+/// Adds the symptoms of a data path that does not work.
+fn without_data_path(facts: &mut Facts) {
+    let status = facts.status.as_mut().unwrap();
+    status.encryption = a_status().encryption;
+    let encryption = status.encryption.as_mut().unwrap();
+    encryption.error = Some("failed".into());
+    encryption.peers[0].state = ProtectionState::Blocked;
+    status.problems.push(Problem {
+        object: Problem::ENCRYPTION.into(),
+        message: "failed".into(),
+    });
+}
+
+#[test]
+fn blocked_esp_port_has_a_direction() {
+    for (outbound, inbound, way) in [
+        (100, 0, "from this host to 192.0.2.2"),
+        (30, 100, "from 192.0.2.2 to this host"),
+        (100, 100, "in both directions"),
+    ] {
+        let says = ["error encryption", way, "allow 4500/udp"];
+        finds_only(&says, esp(outbound, inbound));
+    }
+}
+
+#[test]
+fn partial_loss_is_a_warning() {
+    let vxlan =
+        |lost| move |facts: &mut Facts| facts.diagnosis.tunnels[0].round_trips = Some(of_100(lost));
+    finds_only(&["warning packet-loss", "VXLAN", "51 % of 100"], vxlan(51));
+    let says = ["warning packet-loss", "30 % of 100 test packets from 192"];
+    finds_only(&says, esp(1, 30));
+    assert_eq!([found(vxlan(4)), found(esp(4, 4))].concat(), [""; 0]);
+}
+
+#[test]
+fn remedies_name_all_possible_causes() {
+    let says = ["error tunnel", "source ports below 1024", "other machine"];
+    finds_only(&says, |facts| facts.diagnosis.tunnels[0].works = false);
+    let says = ["start the agent", "2377/udp", "route", "other machine"];
+    finds_only(&says, |facts| facts.nodes[1].status = NodeStatus::Down);
+}
+
+#[test]
+fn missing_route_replaces_its_symptoms() {
+    let unrouted = |facts: &mut Facts, rejected_by: Option<&str>| {
+        facts.diagnosis.missing_routes.push(MissingRoute {
+            address: facts.nodes[1].data_path_addr,
+            rejected_by: rejected_by.map(str::to_owned),
+        });
+    };
+    let says = ["error route", "'ip route del blackhole 192.0.2.0/30'"];
+    finds_only(&says, |facts| {
+        facts.nodes[1].status = NodeStatus::Down;
+        unrouted(facts, Some("blackhole 192.0.2.0/30"));
+    });
+    finds_only(&["no route to 192.0.2.2"], |facts| {
+        facts.diagnosis.tunnels[0].works = false;
+        unrouted(facts, None);
+    });
+    assert_eq!(found(|facts| unrouted(facts, None)), [""; 0]);
+}
+
+#[test]
+fn data_path_faults_replace_their_symptoms() {
+    finds_only(&["error kernel-state"], without_data_path);
+    finds_only(&["error port: charon uses port 4500/udp"], |facts| {
+        without_data_path(facts);
+        facts.diagnosis.esp_port_user = Some("charon".into());
+    });
+    finds_only(&["error data-plane", "'kill -KILL 77'"], |facts| {
+        without_data_path(facts);
+        let dns = facts.status.as_mut().unwrap().dns.as_mut().unwrap();
+        dns.error = Some("timed out".into());
+        facts.diagnosis.stalled_dataplane = Some(77);
+    });
+}
