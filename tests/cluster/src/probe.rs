@@ -1,6 +1,6 @@
 //! Commands that tests run inside a host: the test binary under the name `probe`.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
@@ -43,6 +43,8 @@ fn dispatch(args: &[&str]) -> Result<()> {
         ["tcp-send", address, seconds, streams] => {
             crate::traffic::send(address, seconds.parse()?, streams.parse()?)
         }
+        ["bind", "tcp", address] => keep_open(TcpListener::bind(address)?),
+        ["bind", "udp", address] => keep_open(UdpSocket::bind(address)?),
         ["answer", address] => crate::rate::serve(address),
         ["ask-briefly", address, seconds, at_a_time] => {
             crate::rate::ask(address, seconds.parse()?, at_a_time.parse()?)
@@ -88,5 +90,12 @@ fn dispatch(args: &[&str]) -> Result<()> {
             crate::crowd::main(dir, address, manager, token, count)
         }
         _ => bail!("unknown: {args:?}"),
+    }
+}
+
+/// Keeps a socket open until the process is killed.
+fn keep_open<S>(_socket: S) -> ! {
+    loop {
+        std::thread::park();
     }
 }

@@ -16,9 +16,9 @@ cases![network_faults_are_found, host_faults_are_found];
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// Expected finding: its check, its node or `-`, and a part of its message.
-type Expected<'a> = (&'a str, &'a str, &'a str);
+pub(super) type Expected<'a> = (&'a str, &'a str, &'a str);
 
-fn findings(cluster: &Cluster, host: usize) -> Result<Vec<Value>> {
+pub(super) fn findings(cluster: &Cluster, host: usize) -> Result<Vec<Value>> {
     let started = Instant::now();
     let found = cluster.json(host, "doctor")?;
     ensure!(started.elapsed() < LIMIT, "{:?}", started.elapsed());
@@ -45,7 +45,7 @@ fn are_found(cluster: &Cluster, host: usize, expected: &[Expected<'_>]) -> Resul
     })
 }
 
-fn is_healthy(cluster: &Cluster, host: usize) -> Result<()> {
+pub(super) fn is_healthy(cluster: &Cluster, host: usize) -> Result<()> {
     eventually(&format!("h{host} has no findings"), || {
         let found = findings(cluster, host)?;
         ensure!(found.is_empty(), "{found:#?}");
@@ -53,12 +53,12 @@ fn is_healthy(cluster: &Cluster, host: usize) -> Result<()> {
     })
 }
 
-fn shell(cluster: &Cluster, host: usize, command: &str) -> Result<()> {
+pub(super) fn shell(cluster: &Cluster, host: usize, command: &str) -> Result<()> {
     cluster.sh(host, &["sh", "-ec", command]).map(drop)
 }
 
 /// Adds a packet filter rule in a table of its own.
-fn filter(cluster: &Cluster, host: usize, hook: &str, rule: &str) -> Result<()> {
+pub(super) fn filter(cluster: &Cluster, host: usize, hook: &str, rule: &str) -> Result<()> {
     let rules = format!("table inet mine {{ chain in {{ type filter hook {hook}; {rule}; }}; }}");
     cluster.sh(host, &["nft", &rules]).map(drop)
 }

@@ -2,6 +2,7 @@
 
 mod api;
 mod doctor;
+mod doctor_remedies;
 mod invalid_input;
 pub(crate) mod quickstart;
 mod second_agent;
@@ -10,6 +11,7 @@ mod second_agent;
 pub(crate) const CASES: &[&[crate::Case]] = &[
     api::CASES,
     doctor::CASES,
+    doctor_remedies::CASES,
     invalid_input::CASES,
     quickstart::CASES,
     second_agent::CASES,
