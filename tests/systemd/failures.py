@@ -48,7 +48,7 @@ def prepare(host):
     for path, text in OWN_FILES.items():
         host.write(path, text)
     host.write("/usr/local/sbin/systemctl", SYSTEMCTL, 0o755)
-    host.sh("mkdir /run/faults; touch /run/fail /run/fault; echo 0 >/run/fail")
+    host.sh("mkdir /run/faults; touch /run/fault; echo 0 >/run/fail")
 
 
 def plant(host, call, fault):

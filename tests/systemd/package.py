@@ -39,7 +39,7 @@ class Observed:
             "kernel settings": SETTINGS,
             "mounts": "cut -d ' ' -f 5 /proc/self/mountinfo | sort",
             "processes": "cat /proc/[0-9]*/comm | grep -i weft | sort",
-            "files in /run": "ls /run /run/docker 2>/dev/null",
+            "files in /run": "ls /run /run/docker 2>/dev/null | grep -v motd",
         }
         self.state = {what: set(host.sh(f"({command}) || true").splitlines()) for what, command in commands.items()}
         changes = host.disk / "changes"

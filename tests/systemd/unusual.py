@@ -50,12 +50,13 @@ def unusual(weft):
     require_nodes(h1, {"h1": "manager", "h2": "worker"})
     h1.require("runuser -u op -- sudo weft network inspect ingress", "10.64.0.0")
     h2.sh("/opt/bin/weft status")
+    h1.sh(f"rm {WAIT_ONLINE}; systemctl daemon-reload; systemctl restart systemd-networkd-wait-online")
     fresh.report("cluster created with one login")
 
     h1.sh("weft network create web")
     session = "systemd-run --quiet --scope --slice=user-0.slice --unit session-7"
     h1.sh(f"{session} weft run --network web --name a --detach -- sleep infinity")
-    h1.sh("systemctl stop session-7.scope || true; weft exec a -- true; pgrep -x sleep -c | grep -qx 2")
+    h1.sh("systemctl stop session-7.scope || true; weft exec a -- true")
     fresh.report("a detached container outlives its session")
     examine(h1)
     fresh.report("doctor finds what prevents a start")

@@ -27,6 +27,11 @@ pub(super) async fn facts(client: &Client, port: Option<u16>) -> Facts {
         host::facts(),
     );
     let (host, mut diagnosis) = (host.unwrap_or_default(), diagnosis);
+    // The tests take a moment, in which a problem of a starting network may have ended.
+    let status = match status {
+        Ok(Ok(_)) => timeout(LIMIT, client.status()).await,
+        failed => failed,
+    };
     let timed_out = status.is_err();
     let status = status.map_or_else(
         |_| Err(format!("the agent did not respond within {LIMIT:?}")),

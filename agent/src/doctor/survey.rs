@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use weft_encrypt::datapath::ESP_PORT;
 use weft_encrypt::host::TAP;
+use weft_netns::Family;
 use weft_overlay::gateway::layout::HOST_END;
 use weft_overlay::host::firewall::{Encrypted, Obstacle, RequiredTraffic, Traffic, obstacles};
 use weft_overlay::host::{self, HostFacts};
@@ -92,7 +93,8 @@ fn firewall(facts: &HostFacts, address: Option<IpAddr>, port: u16) -> Vec<Findin
         ),
     ];
     let mut findings = Vec::new();
-    for obstacle in obstacles(&passing).unwrap_or_default() {
+    let underlay = [address.map_or(Family::V4, Family::of)];
+    for obstacle in obstacles(&passing, &underlay).unwrap_or_default() {
         for (check, purpose, needed) in kinds {
             let dropped = needed
                 .iter()

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, IsTerminal};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -9,6 +10,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::problems::problem;
+use super::ssh::LOCALHOST;
 use super::step::Step;
 use super::transport::{Connection, Transport};
 use super::verify::{self, Expected};
@@ -39,7 +41,7 @@ pub(super) enum State {
 
 /// A reachable host that can run the package's program.
 pub(super) struct Host<'a> {
-    /// Name for messages: the destination without the user.
+    /// Name for messages: the destination without the user, or the node's name instead of an address.
     pub(super) name: String,
     pub(super) destination: &'a str,
     /// The host before any change.
@@ -89,6 +91,16 @@ impl<'a> Host<'a> {
             )
         })?;
         self.clock_ahead_ms = self.before.now_ms.saturating_sub(now_ms());
+        let is_unnamed = self.name == LOCALHOST || self.name.parse::<IpAddr>().is_ok();
+        if let Some(name) = self
+            .before
+            .status
+            .as_ref()
+            .and_then(|status| status.name.clone())
+            .filter(|_| is_unnamed)
+        {
+            self.name = name;
+        }
         self.progress("examined");
         Ok(())
     }

@@ -169,7 +169,9 @@ fn unsuitable(host: &Candidate<'_>, request: &Request) -> Vec<Finding> {
         return Vec::new();
     }
     let errors = report.findings.iter().chain(&report.obstacles);
-    let errors = errors.filter(|finding| finding.severity == Severity::Error);
+    // A host that a cluster has removed may join again.
+    let errors = errors
+        .filter(|finding| finding.severity == Severity::Error && finding.check != "membership");
     let mut problems: Vec<Finding> = errors
         .map(|finding| finding.clone().of(host.name))
         .collect();

@@ -61,7 +61,8 @@ fn host(ruleset: &str) -> Ns {
 }
 
 fn found(ns: &Ns) -> Vec<Obstacle> {
-    ns.run(|| obstacles(&PASSING)).unwrap()
+    ns.run(|| obstacles(&PASSING, &weft_netns::Family::ALL))
+        .unwrap()
 }
 
 /// Docker's rules, on a host whose administrator accepts another device.

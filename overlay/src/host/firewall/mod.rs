@@ -144,20 +144,12 @@ pub struct Obstacle {
 /// Docker's chain for the administrator's own rules.
 const DOCKER_USER: &str = "DOCKER-USER";
 
-/// Finds third-party chains that drop traffic of `passing` in the calling thread's network namespace. Blocks
-/// while the kernel dumps the rules.
+/// Finds third-party chains that drop traffic of `passing` in the calling thread's network namespace. Other
+/// nodes reach this host over the IP versions of `underlay`. Blocks while the kernel dumps the rules.
 ///
 /// # Errors
 /// If the kernel's rules cannot be read.
-pub fn obstacles(passing: &RequiredTraffic<'_>) -> Result<Vec<Obstacle>, FirewallError> {
-    obstacles_over(passing, &Family::ALL)
-}
-
-/// Like [`obstacles`], for nodes that reach this host only over these IP versions.
-///
-/// # Errors
-/// If the kernel's rules cannot be read.
-pub fn obstacles_over(
+pub fn obstacles(
     passing: &RequiredTraffic<'_>,
     underlay: &[Family],
 ) -> Result<Vec<Obstacle>, FirewallError> {

@@ -6,7 +6,7 @@ use weft_encrypt::host::TAP;
 use weft_netns::Family;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 use weft_overlay::host::firewall::{
-    Encrypted, FirewallError, Obstacle, RequiredTraffic, Traffic, obstacles_over,
+    Encrypted, FirewallError, Obstacle, RequiredTraffic, Traffic, obstacles,
 };
 use weft_overlay::host::{HostFacts, is_own_link};
 use weft_overlay::router::DEVICE_PREFIX;
@@ -48,7 +48,7 @@ pub(super) async fn lines(
             }),
             links: &facts.links,
         };
-        match obstacles_over(&passing, &underlay) {
+        match obstacles(&passing, &underlay) {
             Ok(found) => found.iter().map(|one| line(one, &passing)).collect(),
             Err(FirewallError::Legacy(error)) => vec![format!(
                 "weft cannot read this host's iptables-legacy firewall ({error}); check with \
