@@ -7,9 +7,10 @@ import package
 from bootstrap import WEFT, Fresh, require_nodes
 from hosts import Failure, eventually
 
-# Precedes the real program in PATH. Its call number $(cat /run/fail) runs /run/fault instead.
+# Precedes the real program in PATH. Its call number $(cat /run/fail) runs /run/fault first. Calls about
+# the network do not count, because weft tolerates their failure.
 SYSTEMCTL = """#!/bin/sh
-if [ -n "$SSH_CONNECTION" ] && [ -e /run/fail ]; then
+if [ -n "$SSH_CONNECTION" ] && ! echo "$*" | grep -q network-online; then
     left=$(($(cat /run/fail) - 1))
     echo $left >/run/fail
     [ $left != 0 ] || . /run/fault
@@ -115,7 +116,7 @@ def failed_bootstrap(weft):
     failures = each_call_fails(desk, command, h2, earlier[1:], "in the previous state again")
     require_nodes(h1, {"h1": "manager", "h2": "worker"})
     require_own_files(h2)
-    if failures < 4:
+    if failures < 5:
         raise Failure(f"only {failures} steps have failed")
     fresh.report(f"joined after {failures} failed steps")
 
@@ -151,7 +152,7 @@ def failed_upgrade(weft):
         require_own_files(host)
     h2.require(f"cat {UNIT}", "RestartSec=2")
     h1.sh(f"grep -q CAP_KILL.CAP {UNIT}; ! grep -q CAP_KILL.CAP {UNIT}.old")
-    if failures < 3:
+    if failures < 4:
         raise Failure(f"only {failures} steps have failed")
     fresh.report(f"upgraded after {failures} failed steps")
 

@@ -62,7 +62,7 @@ def unusual(weft):
     fresh.report("doctor finds what prevents a start")
 
     desk.write("/root/.ssh/config", "Host h1\n  ProxyJump root@192.168.77.2\n")
-    run = desk.try_to(f"timeout 30 script -qec '{WEFT} bootstrap op@h1 --dry-run' /dev/null </dev/zero")
+    run = desk.try_to(f"timeout 30 script -qec '{WEFT} bootstrap op@h1 --dry-run' /dev/null </dev/null")
     if run.returncode != 1 or "Host key verification failed" not in run.stdout:
         raise Failure(f"a jump host's question: exit status {run.returncode}: {run.stdout[-500:]}")
     fresh.report("a question of a jump host ends the command")
