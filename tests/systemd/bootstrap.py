@@ -23,6 +23,13 @@ CONFIGURATION = "/etc/weft/weft.toml"
 OBSTACLE = "/run/systemd/system/weft.service.d/obstacle.conf"
 # Fails the first time that the installed program has this size.
 FAIL_ONCE = '#!/bin/sh\n[ "$(stat -c %s /usr/bin/weft)" != {size} ] || ! mkdir /run/failed-once\n'
+# Holds dpkg's lock, as another package manager does, during the first call.
+LOCKED_ONCE = r"""#!/usr/bin/perl
+exec "/usr/bin/dpkg", @ARGV unless mkdir "/run/locked-once";
+open my $file, ">>", "/var/lib/dpkg/lock-frontend" or die $!;
+fcntl $file, 6, my $lock = pack("ssx4qqi", 1, 0, 0, 0, 0) or die $!;
+exit(system("/usr/bin/dpkg", @ARGV) >> 8);
+"""
 WEB_SERVER = r"""
 use IO::Socket::INET;
 my $socket = IO::Socket::INET->new(Listen => 99, LocalPort => 80, ReuseAddr => 1) or die $!;
@@ -183,14 +190,19 @@ def debs(weft):
     desk.refused(command, "NOPASSWD", "nothing was changed")
     for host in fresh.hosts:
         host.write("/etc/sudoers.d/op", "op ALL=(ALL) NOPASSWD: ALL\n", 0o440)
+    h3.write("/usr/sbin/policy-rc.d", "#!/bin/sh\nexit 101\n", 0o755)
+    desk.refused(f"{WEFT} bootstrap --package weft.deb op@h3", "policy-rc.d forbids", "previous state again")
+    h3.sh("rm /usr/sbin/policy-rc.d")
     obstruct(h3, "false")
     h3.sh("runuser -u op -- sudo true")
     before = package.Observed(h3)
     desk.refused(command, "h3", "previous state again")
     before.require(h3, "rolled back")
     fresh.report("a failed host is rolled back")
+    h3.write("/usr/local/bin/dpkg", LOCKED_ONCE, 0o755)
     h3.sh(f"rm {OBSTACLE}")
     desk.sh(command)
+    h3.sh("rmdir /run/locked-once")
     h1.sh("weft unlock-key --rotate")
     fresh.report("cluster completed and locked")
 

@@ -122,7 +122,7 @@ def failed_bootstrap(weft):
 
 
 def failed_upgrade(weft):
-    """Upgrades hosts with an edited unit and an earlier upgrade, after failures of each step on the last one."""
+    """Upgrades hosts with an edited unit and an earlier upgrade, after a lost connection and failures of each step."""
     fresh = Fresh(weft, 2)
     desk, (h1, h2) = fresh.desk, fresh.hosts
     for host in fresh.hosts:
@@ -145,6 +145,7 @@ def failed_upgrade(weft):
     eventually("the host undoes the upgrade by itself", lambda: earlier[0].require("SIGKILL"))
     eventually("it is unlocked", lambda: require_nodes(h1, {"h1": "manager", "h2": "worker"}))
     fresh.report("a host without its operator returns to its version")
+    plant(h2, 3, "pkill -KILL -f ^sshd:.root")
     failures = each_call_fails(desk, command, h1, earlier, "the previous version runs again")
     for host in fresh.hosts:
         shutil.copy(desk.weft, host.root / "root/weft")
@@ -152,7 +153,7 @@ def failed_upgrade(weft):
         require_own_files(host)
     h2.require(f"cat {UNIT}", "RestartSec=2")
     h1.sh(f"grep -q CAP_KILL.CAP {UNIT}; ! grep -q CAP_KILL.CAP {UNIT}.old")
-    if failures < 4:
+    if failures < 4 or int(h2.sh("cat /run/fail")) > 0:
         raise Failure(f"only {failures} steps have failed")
     fresh.report(f"upgraded after {failures} failed steps")
 

@@ -92,6 +92,8 @@ def package(weft):
     host.sh("DEBIAN_FRONTEND=noninteractive dpkg --install /root/weft.deb", login=True)
     require_nothing_lost(host)
     steps.done("replaced by the package")
+    host.sh("systemctl stop weft; DPKG_MAINTSCRIPT_PACKAGE=weft /var/lib/dpkg/info/weft.postinst abort-remove")
+    require_program(host, "/usr/bin/weft")
     refused(host, "weft uninstall", "apt purge weft")
     said = host.sh("dpkg --purge weft 2>&1", login=True)
     if "cannot" in said:

@@ -42,7 +42,8 @@ def unusual(weft):
     if f"{command} --data-path-port 14789" not in re.findall(r"another port: (.*)", said):
         raise Failure(said)
     said = desk.sh(command)
-    for text in ["--data-path-port 14789", "--default-addr-pool 10.64.0.0/12", "192.168.77.1:2377", "4500/udp"]:
+    choices = ["--data-path-port 14789", "--default-addr-pool 10.64.0.0/12", "192.168.77.1:2377"]
+    for text in [*choices, "4500/udp", "network-online.target"]:
         if text not in said:
             raise Failure(f"no `{text}` in: {said}")
     if (logins := h1.sh("cat /home/op/logins")) != "-c sh\n":

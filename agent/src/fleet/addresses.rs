@@ -37,7 +37,7 @@ pub(super) fn select(
     hosts: &[Candidate<'_>],
     request: &Request,
 ) -> Result<Vec<Option<IpAddr>>, Vec<Finding>> {
-    let hosts = unique(hosts, request.args.advertise_addr.as_ref())?;
+    let hosts = unique(hosts, request)?;
     let manager = hosts.iter().find(|one| one.host.report.is_manager());
     let own = manager.and_then(|one| one.host.report.nodes.iter().find(|node| node.is_self));
     let anchor = match (own, &hosts[..]) {
@@ -59,8 +59,9 @@ pub(super) fn select(
 /// Drops addresses that several hosts have, such as that behind VirtualBox's NAT.
 fn unique<'a>(
     hosts: &'a [Candidate<'a>],
-    wanted: Option<&Advertise>,
+    request: &Request,
 ) -> Result<Vec<Unique<'a>>, Vec<Finding>> {
+    let wanted = request.args.advertise_addr.as_ref();
     let mut owners: BTreeMap<IpAddr, Vec<usize>> = BTreeMap::new();
     for (index, host) in hosts.iter().enumerate() {
         for net in offered(host, wanted) {
@@ -94,7 +95,7 @@ fn unique<'a>(
                 ))
             }
             None if addresses.is_empty() && host.is_new() => {
-                problems.push(no_address(host, wanted))
+                problems.push(no_address(host, request))
             }
             _ => {}
         }
@@ -126,8 +127,8 @@ fn offered(host: &Candidate<'_>, wanted: Option<&Advertise>) -> Vec<IpNet> {
     if v4.is_empty() { v6 } else { v4 }
 }
 
-fn no_address(host: &Candidate<'_>, wanted: Option<&Advertise>) -> Finding {
-    let Some(wanted) = wanted else {
+fn no_address(host: &Candidate<'_>, request: &Request) -> Finding {
+    let Some(wanted) = &request.args.advertise_addr else {
         let message = "no active interface has an address that other hosts can reach".to_owned();
         return host.problem("address", message, "configure an address");
     };
@@ -138,11 +139,9 @@ fn no_address(host: &Candidate<'_>, wanted: Option<&Advertise>) -> Finding {
         .map(|(name, net)| format!("{net} on {name}"));
     let own = own.collect::<Vec<_>>().join(", ");
     let message = format!("--advertise-addr {wanted} matches no address of this host: {own}");
-    host.problem(
-        "address",
-        message,
-        "name an interface or a network that all hosts have",
-    )
+    let command = request.command(|args| args.advertise_addr = None);
+    let remedy = format!("name an interface or a network that all hosts have, or run: {command}");
+    host.problem("address", message, remedy)
 }
 
 impl Unique<'_> {
@@ -171,6 +170,21 @@ impl Unique<'_> {
         let way = best.first().map_or(Way::None, |net| rank(net).0);
         let is_clear = way == Way::SameNetwork || (way != Way::None && best.len() == 1);
         (way, best.first().filter(|_| is_clear).map(IpNet::addr))
+    }
+
+    /// Returns the option that selects this address, and its counterparts on the other hosts.
+    fn option(&self, net: &IpNet, others: &[Self]) -> Advertise {
+        let is_near = |other: &Self| other.towards(net.addr()).0 == Way::SameNetwork;
+        let interface = self
+            .host
+            .report
+            .interfaces
+            .iter()
+            .find(|(_, own)| own == net);
+        match interface.filter(|_| !others.iter().all(is_near)) {
+            Some((name, _)) => Advertise::Interface(name.clone()),
+            None => Advertise::Network(net.trunc()),
+        }
     }
 
     fn is_reached_at(&self, net: &IpNet) -> bool {
@@ -209,27 +223,31 @@ fn first_address(
         "this host has several addresses that the cluster could use: {}",
         own.join(", ")
     );
-    let wanted = best.first().map(|net| {
-        let is_common = others
-            .iter()
-            .all(|other| other.towards(net.addr()).0 == Way::SameNetwork);
-        let interface = first
-            .host
-            .report
-            .interfaces
-            .iter()
-            .find(|(_, own)| own == net);
-        match interface.filter(|_| !is_common) {
-            Some((name, _)) => Advertise::Interface(name.clone()),
-            None => Advertise::Network(net.trunc()),
-        }
+    let command = request.command(|args| {
+        args.advertise_addr = best.first().map(|net| first.option(net, others));
     });
-    let command = request.command(|args| args.advertise_addr = wanted);
     Err(first.host.problem(
         "address",
         message,
         format!("select one, for example: {command}"),
     ))
+}
+
+/// Returns the command that creates the cluster in another network than that of `selected`, if there is one.
+pub(super) fn alternative(
+    hosts: &[Candidate<'_>],
+    selected: Option<IpAddr>,
+    request: &Request,
+) -> Option<String> {
+    let hosts = unique(hosts, &Request::default()).ok()?;
+    let (first, others) = hosts
+        .split_first()
+        .filter(|_| hosts.iter().all(|one| one.host.is_new()))?;
+    let other = first
+        .addresses
+        .iter()
+        .find(|net| selected.is_some_and(|selected| !net.contains(&selected)))?;
+    Some(request.command(|args| args.advertise_addr = Some(first.option(other, others))))
 }
 
 /// Returns the addresses with the highest rank.
@@ -251,8 +269,7 @@ pub(super) fn warning(hosts: &[Candidate<'_>], addresses: &[Option<IpAddr>]) -> 
             Severity::Warning,
             "address",
             format!("the cluster uses public addresses ({public}), where unencrypted networks can be read and forged"),
-            "create networks with --encrypted, and admit only the cluster's hosts to its UDP ports; or select a \
-             private network with --advertise-addr",
+            "create networks with --encrypted, and admit only the cluster's hosts to its UDP ports",
         )
     })
 }
@@ -267,105 +284,4 @@ fn is_public(address: IpAddr) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::doctor::HostReport;
-    use crate::fleet::plan::tests::{candidates, report, request};
-
-    /// A host with these addresses on eth0, eth1, ...
-    fn host(addresses: &str) -> HostReport {
-        let addresses: Vec<IpNet> = addresses
-            .split(' ')
-            .map(|one| one.parse().unwrap())
-            .collect();
-        let named = addresses
-            .iter()
-            .enumerate()
-            .map(|(index, net)| (format!("eth{index}"), *net));
-        HostReport {
-            interfaces: named.collect(),
-            addresses,
-            ..report()
-        }
-    }
-
-    /// Returns the addresses, or the first problem with its remedy.
-    fn selected(reports: &[HostReport], line: &str) -> String {
-        match select(&candidates(reports), &request(line)) {
-            Ok(found) => found
-                .iter()
-                .flatten()
-                .map(|ip| format!("{ip} "))
-                .collect::<String>()
-                .trim()
-                .to_owned(),
-            Err(found) => format!("{}; {}", found[0].message, found[0].remedy),
-        }
-    }
-
-    #[test]
-    fn common_private_network_is_preferred() {
-        let hosts = [
-            host("203.0.113.1/24 10.1.0.1/16"),
-            host("203.0.113.2/24 10.1.7.2/16"),
-        ];
-        assert_eq!(selected(&hosts, "h"), "10.1.0.1 10.1.7.2");
-        assert_eq!(
-            selected(&hosts, "h --advertise-addr eth0"),
-            "203.0.113.1 203.0.113.2"
-        );
-        assert_eq!(
-            selected(&hosts, "h --advertise-addr 203.0.113.7/24"),
-            "203.0.113.1 203.0.113.2"
-        );
-        assert!(selected(&hosts, "h --advertise-addr eth2").contains("10.1.0.1/16 on eth1"));
-    }
-
-    #[test]
-    fn address_of_all_hosts_is_no_candidate() {
-        let hosts = [
-            host("10.0.2.15/24 198.51.100.1/24"),
-            host("10.0.2.15/24 198.51.100.2/24"),
-        ];
-        assert_eq!(selected(&hosts, "h"), "198.51.100.1 198.51.100.2");
-        let twins = [hosts[0].clone(), hosts[0].clone()];
-        assert!(selected(&twins, "h").contains("same addresses as h1"));
-    }
-
-    #[test]
-    fn routes_and_ssh_decide() {
-        let mut hosts = [
-            host("203.0.113.1/24 10.0.0.2/32"),
-            host("203.0.113.2/24 10.0.0.3/32"),
-        ];
-        assert_eq!(selected(&hosts, "h"), "203.0.113.1 203.0.113.2");
-        for host in &mut hosts {
-            host.routes.push("10.0.0.0/16".parse().unwrap());
-        }
-        assert_eq!(selected(&hosts, "h"), "10.0.0.2 10.0.0.3");
-        let mut hosts = [
-            host("10.1.0.1/24 10.2.0.1/24"),
-            host("10.1.0.2/24 10.2.0.2/24"),
-        ];
-        let remedy = "weft bootstrap h1 'h 2' --managers 1 --advertise-addr 10.1.0.0/24";
-        let mut ambiguous = request("h1 h2 --managers 1");
-        ambiguous.args.hosts[1] = "h 2".to_owned();
-        let problems = select(&candidates(&hosts), &ambiguous).unwrap_err();
-        assert!(problems[0].remedy.ends_with(remedy), "{problems:?}");
-        hosts[0].ssh_address = "10.2.0.1".parse().ok();
-        assert_eq!(selected(&hosts, "h"), "10.2.0.1 10.2.0.2");
-    }
-
-    #[test]
-    fn public_addresses_are_named() {
-        let reports = [report(), report()];
-        let warning = |first: &str| warning(&candidates(&reports), &[first.parse().ok(), None]);
-        assert!(
-            warning("203.0.113.1")
-                .unwrap()
-                .message
-                .contains("203.0.113.1 of h1")
-        );
-        assert_eq!((warning("100.100.0.1"), warning("fd00::1")), (None, None));
-    }
-}
+mod tests;

@@ -126,10 +126,12 @@ async fn make_plan<'a>(
         .collect();
     let network =
         network::select(member, &surveys, request).map_err(|found| problems.extend(found));
-    let (Ok(actions), Ok(network), true) = (actions, network, problems.is_empty()) else {
+    let (Ok(actions), Ok(mut network), true) = (actions, network, problems.is_empty()) else {
         return Err(problems);
     };
     let public = addresses::warning(&candidates, &addresses);
+    let first = addresses.first().copied().flatten();
+    network.alternative = addresses::alternative(&candidates, first, request);
     let tasks = hosts.iter().zip(actions).zip(addresses);
     let tasks = tasks.map(|((host, action), address)| Task {
         host,

@@ -166,10 +166,14 @@ async fn join(task: &Task<'_>, token: &Token, network: &Network) -> Option<Findi
         return None;
     };
     let tunnels = network.port.map(|port| format!(" and {port}/udp"));
+    let other = network.alternative.as_ref();
+    let other =
+        other.map(|command| format!("; if they cannot reach this address at all, run: {command}"));
     let unreachable = format!(
         "allow {CONTROL_PORT}/udp{} in the firewalls of the hosts and between them (UDP; Swarm's TCP port is not \
-         enough); if they cannot reach this address at all, select another network with --advertise-addr",
-        tunnels.unwrap_or_default()
+         enough){}",
+        tunnels.unwrap_or_default(),
+        other.unwrap_or_default()
     );
     let remedy = if reason.contains("no manager responded") {
         &unreachable

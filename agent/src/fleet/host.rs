@@ -159,7 +159,7 @@ impl<'a> Host<'a> {
             .borrow_mut()
             .extend(warnings.iter().map(|line| {
                 let (message, remedy) = line.split_once("; ").unwrap_or((line, "none"));
-                Finding::new(Severity::Warning, "unit", message, remedy).of(&self.name)
+                Finding::new(Severity::Warning, "install", message, remedy).of(&self.name)
             }));
         Ok(())
     }
@@ -172,7 +172,7 @@ impl<'a> Host<'a> {
     /// Undoes the changes, and determines the host's state from a new examination.
     pub(super) async fn revert(&self) -> State {
         self.state.replace(State::Changing);
-        let is_upgrade = self.before.installed.is_member;
+        let is_upgrade = self.before.node().is_some();
         let program = self.before.installed.program.clone().filter(|_| is_upgrade);
         let reverted: Result<(), String> = self.perform(&Step::Revert { program }).await;
         let state = match (self.report().await, reverted) {

@@ -24,6 +24,8 @@ pub(super) struct Network {
     pub(super) notes: Vec<String>,
     /// Options without an effect, and firewalls that would drop the cluster's packets.
     pub(super) warnings: Vec<Finding>,
+    /// The command that uses the hosts' other addresses, in case they cannot reach each other.
+    pub(super) alternative: Option<String>,
 }
 
 /// A new host and what it can use.
@@ -128,6 +130,11 @@ fn new(hosts: &[Surveyed<'_>], request: &Request) -> Result<Network, Vec<Finding
         ));
     }
     let mut pools = request.args.default_addr_pool.clone();
+    if let Some(reason) = given_pool_conflict(hosts, &pools) {
+        let command = request.command(|args| args.default_addr_pool.clear());
+        let remedy = format!("select another range, or run: {command}");
+        return Err(vec![problem("address-range", reason, remedy)]);
+    }
     if let Some(reason) = default_pool_conflict(hosts).filter(|_| pools.is_empty()) {
         let pool = free_pool(hosts).ok_or_else(|| {
             let example = Ipv4Net::new_assert(Ipv4Addr::new(100, 96, 0, 0), 12);
@@ -148,7 +155,7 @@ fn new(hosts: &[Surveyed<'_>], request: &Request) -> Result<Network, Vec<Finding
         port: Some(port),
         pools,
         notes,
-        warnings: Vec::new(),
+        ..Network::default()
     })
 }
 
@@ -174,6 +181,24 @@ fn conflicts(hosts: &[Surveyed<'_>], port: u16, remedy: &str) -> Vec<Finding> {
         Some(host.problem(check, format!("{user} uses port {port}/udp"), remedy))
     };
     hosts.iter().filter_map(conflict).collect()
+}
+
+/// Returns why the given pools have no subnet for the cluster.
+fn given_pool_conflict(hosts: &[Surveyed<'_>], pools: &[Ipv4Net]) -> Option<String> {
+    let covered = pools.iter().map(|pool| {
+        hosts.iter().find_map(|(host, _)| {
+            let route = host
+                .report
+                .routes
+                .iter()
+                .find(|route| route.contains(&IpNet::from(*pool)))?;
+            Some(format!(
+                "--default-addr-pool {pool} lies within the route {route} of {}",
+                host.name
+            ))
+        })
+    });
+    covered.collect::<Option<Vec<String>>>()?.pop()
 }
 
 /// Returns why the default pool does not suit.
@@ -232,6 +257,7 @@ mod tests {
     ) -> Result<Network, String> {
         let mut reports = [member("n1", &["n1"]), report()];
         reports[0].data_path_port = existing;
+        reports[1].routes = vec!["192.168.0.0/16".parse().unwrap()];
         let hosts = candidates(&reports);
         let taken = PortSurvey {
             has_overlay: true,
@@ -269,6 +295,8 @@ mod tests {
             (given.port, given.pools.len(), given.notes.len()),
             (Some(5000), 1, 0)
         );
+        let routed = selected(None, None, "h2 --default-addr-pool 192.168.8.0/22");
+        assert!(routed.unwrap_err().ends_with("run: weft bootstrap h2"));
         let taken = selected(None, None, "h2 --data-path-port 4789").unwrap_err();
         assert!(
             taken.ends_with("weft bootstrap h2 --data-path-port 14789"),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::request::Request;
-use crate::api::types::{Node, Role};
+use crate::api::types::{Node, Role, Status};
 use crate::doctor::{Finding, HostReport, SYNCHRONISE, Severity};
 
 /// Clock difference at which a host is refused. Smaller ones are findings of `weft doctor`.
@@ -214,7 +214,10 @@ fn memberships(hosts: &[Candidate<'_>], request: &Request) -> Vec<Finding> {
         && manager.is_new()
     {
         let message = "--join: this host is in no cluster".to_owned();
-        problems.push(manager.problem("membership", message, "name a manager of the cluster"));
+        let command =
+            request.command(|args| args.hosts.splice(..0, args.join.take()).for_each(drop));
+        let remedy = format!("name a manager of the cluster, or create one: {command}");
+        problems.push(manager.problem("membership", message, remedy));
         return problems;
     }
     let listed: BTreeSet<&str> = hosts.iter().filter_map(|host| host.report.node()).collect();
@@ -250,7 +253,8 @@ fn memberships(hosts: &[Candidate<'_>], request: &Request) -> Vec<Finding> {
             problems.push(host.problem("membership", message, "run 'weft unlock' on this host"));
         } else if status.managers.reachable < status.managers.needed {
             let message = "too few managers are reachable to change the cluster".to_owned();
-            problems.push(host.problem("quorum", message, "start the missing managers"));
+            let remedy = format!("run 'systemctl start weft' on {}", missing_managers(status));
+            problems.push(host.problem("quorum", message, remedy));
         }
     }
     // Join tokens come from a manager.
@@ -259,20 +263,48 @@ fn memberships(hosts: &[Candidate<'_>], request: &Request) -> Vec<Finding> {
         (first, has_manager, problems.is_empty(), hosts.first())
     {
         let message = "this host is a worker".to_owned();
-        problems.push(host.problem("membership", message, "use --join with a manager"));
+        let remedy = format!("name a manager: {}", joining(hosts, request));
+        problems.push(host.problem("membership", message, remedy));
     }
     problems
 }
 
-/// Returns the command that adds the other hosts to the cluster of a member.
+/// Returns the command that adds the other hosts to the cluster of a member, through one of its managers.
 fn joining(hosts: &[Candidate<'_>], request: &Request) -> String {
-    let member = informant(hosts).map(|member| member.destination.to_owned());
+    let manager = informant(hosts).map(|member| {
+        let mut nodes = member.report.nodes.iter();
+        match nodes
+            .find(|node| node.role == Role::Manager)
+            .filter(|_| !member.report.is_manager())
+        {
+            Some(node) => {
+                let user = member
+                    .destination
+                    .rfind('@')
+                    .map_or("", |at| &member.destination[..=at]);
+                format!("{user}{}", node.addr.ip())
+            }
+            None => member.destination.to_owned(),
+        }
+    });
     request.command(|args| {
         if args.hosts.len() > 1 {
-            args.hosts.retain(|host| Some(host) != member.as_ref());
+            args.hosts.retain(|host| Some(host) != manager.as_ref());
         }
-        args.join = member;
+        args.join = manager;
     })
+}
+
+/// Names the managers that a node does not reach.
+pub(super) fn missing_managers(status: &Status) -> String {
+    let missing = status
+        .peers
+        .iter()
+        .filter(|peer| peer.role == Role::Manager && peer.reachable != Some(true));
+    missing
+        .map(|peer| &*peer.name)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[cfg(test)]

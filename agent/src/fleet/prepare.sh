@@ -53,10 +53,11 @@ if "$is_deb"; then
 else
   mv "$dir/package" "$dir/weft" && chmod 700 "$dir/weft"
 fi
-if ! "$dir/weft" --version >/dev/null; then
-  echo "the host is $(uname -m)" >&2
+if ! version=$("$dir/weft" --version </dev/null); then
+  echo "(the host is $(uname -m))" >&2
   fail program
 fi
+[ "${version%% *}" = weft ] || fail foreign
 tool=weft
 # Programs before 0.3.0 cannot serve.
 if ! "$dir/weft" internal serve --help >/dev/null 2>&1; then

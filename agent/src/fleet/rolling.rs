@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::plan::missing_managers;
 use super::problems::problem;
 use super::upgrade::Upgrade;
 use crate::api::types::{Node, Status};
@@ -134,7 +135,10 @@ pub(super) fn quorum(report: &HostReport) -> Option<Finding> {
             "only {} of {} managers are reachable: without this one, the cluster has no quorum",
             managers.reachable, managers.total
         );
-        let remedy = "start the missing managers, or remove them with 'weft node rm'; --force upgrades nevertheless";
+        let remedy = format!(
+            "start the agents on {0}, or remove lost hosts with 'weft node rm {0}'; --force upgrades nevertheless",
+            missing_managers(status)
+        );
         problem("quorum", message, remedy)
     })
 }

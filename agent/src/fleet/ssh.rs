@@ -67,7 +67,7 @@ impl Ssh {
         let _turn = self.connecting.acquire().await;
         let unreachable = |reason: String| {
             let remedy = format!(
-                "make 'ssh {} true' work without questions",
+                "make 'echo hostname | ssh {} sh' print the host's name, without questions",
                 quoted(destination)
             );
             problem("ssh", reason, remedy)
@@ -215,6 +215,11 @@ fn unprepared(stage: &str, said: &str) -> Finding {
             "program",
             format!("the program does not run on this host: {said}"),
             "use a package for this host's architecture and C library",
+        ),
+        "foreign" => (
+            "program",
+            "the package's program is not weft".to_owned(),
+            "use a package of weft",
         ),
         "tool" => (
             "program",

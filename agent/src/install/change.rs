@@ -209,7 +209,7 @@ impl Change {
                 "{POLICY} forbids the package to start weft.service; allow that"
             )));
         }
-        service::restart()?;
+        self.warnings.extend(service::restart()?);
         self.done.push(if self.before.pid.is_some() {
             "Restarted weft.service; packets continued to flow".to_owned()
         } else {

@@ -54,16 +54,18 @@ pub(super) fn apply(verb: &str) -> Result<(), CliError> {
     systemctl(&["--quiet", verb, NAME]).map(drop)
 }
 
-/// Starts or restarts the agent, and returns once it is ready.
-pub(super) fn restart() -> Result<(), CliError> {
+/// Starts or restarts the agent, and returns once it is ready. The result is a warning.
+pub(super) fn restart() -> Result<Option<String>, CliError> {
+    let warning = (!is_online()).then(|| {
+        format!(
+            "this host has not reached {ONLINE}, which delays the agent's start after a reboot; run \
+             'systemctl list-jobs' to see what it waits for"
+        )
+    });
     let mut arguments = vec!["restart", NAME];
-    if !is_online() {
-        crate::cli::warn(&format!(
-            "this host has not reached {ONLINE}; the agent starts without waiting for it"
-        ));
-        arguments.push("--job-mode=ignore-dependencies");
-    }
-    systemctl(&arguments).map(drop).map_err(failed_start)
+    arguments.extend(warning.as_ref().map(|_| "--job-mode=ignore-dependencies"));
+    systemctl(&arguments).map_err(failed_start)?;
+    Ok(warning)
 }
 
 /// Whether the host reaches [`ONLINE`] soon.
@@ -100,7 +102,7 @@ fn wait(limit: Duration, condition: impl Fn() -> bool) -> bool {
 }
 
 /// Adds the agent's last words to the error of its start.
-pub(super) fn failed_start(error: CliError) -> CliError {
+fn failed_start(error: CliError) -> CliError {
     let status = Command::new("systemctl")
         .args(["status", "--no-pager", "--full", "--output=cat", NAME])
         .output();
@@ -110,7 +112,8 @@ pub(super) fn failed_start(error: CliError) -> CliError {
         .lines()
         .rev()
         .find_map(|line| line.strip_prefix("weft: "));
-    let reason = said.map_or_else(|| error.to_string(), str::to_owned);
+    let error = error.to_string();
+    let reason = said.or(error.split(". See ").next()).unwrap_or_default();
     CliError::failed(format!(
         "the agent does not start ({reason}); 'journalctl -u weft' shows more"
     ))
