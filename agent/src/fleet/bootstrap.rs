@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use futures_util::future::join_all;
 
 use super::enrol::{Task, enrol};
-use super::host::{Host, State};
-use super::network::{self, Network};
+use super::host::{Host, HostState};
+use super::network::{self, ClusterSettings};
 use super::package::Package;
 use super::plan::{self, Candidate};
 use super::request::Request;
@@ -69,7 +69,7 @@ impl Work for Request {
         }
         out.flush()?;
         let mut failed = enrol(&tasks, &network).await;
-        let is_member = |host: &&Host<'_>| host.is(&State::New) || host.before.node().is_some();
+        let is_member = |host: &&Host<'_>| host.is(&HostState::New) || host.before.node().is_some();
         let members: Vec<&Host<'_>> = hosts.iter().filter(is_member).collect();
         let (nodes, unsettled) = settle(&members).await;
         failed.extend(unsettled);
@@ -97,7 +97,7 @@ impl Work for Request {
 async fn make_plan<'a>(
     request: &Request,
     hosts: &'a [Host<'a>],
-) -> Result<(Vec<Task<'a>>, Network, Option<Finding>), Vec<Finding>> {
+) -> Result<(Vec<Task<'a>>, ClusterSettings, Option<Finding>), Vec<Finding>> {
     let candidates = hosts.iter().map(|host| Candidate {
         name: &host.name,
         destination: host.destination,

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use futures_util::future::join_all;
 
-use super::host::{Host, State};
-use super::network::Network;
+use super::host::{Host, HostState};
+use super::network::ClusterSettings;
 use super::plan::Action;
 use super::step::Step;
 use crate::api::types::{InitRequest, JoinRequest, Role, Token};
@@ -36,7 +36,8 @@ impl Task<'_> {
 
     /// Reverts the host after a failure. Returns the problem, unless only the answer was lost.
     async fn give_up(&self, what: &str, reason: &str, remedy: &str) -> Option<Finding> {
-        let has_joined = self.host.revert().await == State::New && self.action != Action::Create;
+        let has_joined =
+            self.host.revert().await == HostState::New && self.action != Action::Create;
         (!has_joined).then(|| {
             self.host
                 .problem("install", format!("{what}: {reason}"), remedy)
@@ -44,17 +45,17 @@ impl Task<'_> {
     }
 }
 
-/// Returns the problems. Hosts that are still [`State::Changing`] have nothing to join.
-pub(super) async fn enrol(tasks: &[Task<'_>], network: &Network) -> Vec<Finding> {
+/// Returns the problems. Hosts that are still [`HostState::Changing`] have nothing to join.
+pub(super) async fn enrol(tasks: &[Task<'_>], network: &ClusterSettings) -> Vec<Finding> {
     let installed = tasks.iter().filter(|task| task.is_new()).map(install);
     let mut problems: Vec<Finding> = join_all(installed).await.into_iter().flatten().collect();
     let creator = tasks.iter().find(|task| task.action == Action::Create);
     if let Some(creator) = creator {
         let others = tasks
             .iter()
-            .filter(|task| task.host.is(&State::Changing))
+            .filter(|task| task.host.is(&HostState::Changing))
             .count();
-        if !creator.host.is(&State::Changing) || (others == 1 && tasks.len() > 1) {
+        if !creator.host.is(&HostState::Changing) || (others == 1 && tasks.len() > 1) {
             return problems;
         }
         if let Some(problem) = create(creator, network).await {
@@ -74,7 +75,8 @@ pub(super) async fn enrol(tasks: &[Task<'_>], network: &Network) -> Vec<Finding>
             REPEAT,
         )),
     }
-    let has_joined = |task: &Task<'_>| task.action != Action::Create && task.host.is(&State::New);
+    let has_joined =
+        |task: &Task<'_>| task.action != Action::Create && task.host.is(&HostState::New);
     if !problems.is_empty() {
         remove_failed(manager, tasks).await;
         // The next attempt may need another address or port.
@@ -97,7 +99,7 @@ async fn install(task: &Task<'_>) -> Option<Finding> {
     )
 }
 
-async fn create(task: &Task<'_>, network: &Network) -> Option<Finding> {
+async fn create(task: &Task<'_>, network: &ClusterSettings) -> Option<Finding> {
     let request = InitRequest {
         advertise_addr: task.advertise_addr(),
         data_path_port: network.port,
@@ -109,7 +111,7 @@ async fn create(task: &Task<'_>, network: &Network) -> Option<Finding> {
             .give_up("cannot create the cluster", &reason, REPEAT)
             .await;
     }
-    task.host.state.replace(State::New);
+    task.host.state.replace(HostState::New);
     task.host.progress("created the cluster");
     None
 }
@@ -118,7 +120,7 @@ async fn create(task: &Task<'_>, network: &Network) -> Option<Finding> {
 async fn add(
     manager: &Host<'_>,
     tasks: &[Task<'_>],
-    network: &Network,
+    network: &ClusterSettings,
 ) -> Result<Vec<Finding>, String> {
     let mut tokens: Vec<Token> = Vec::new();
     for role in [Role::Manager, Role::Worker] {
@@ -127,7 +129,7 @@ async fn add(
         }
     }
     let added = tasks.iter().map(async |task| match task.action {
-        Action::Join(role) if task.host.is(&State::Changing) => {
+        Action::Join(role) if task.host.is(&HostState::Changing) => {
             join(
                 task,
                 tokens.iter().find(|token| token.role == role)?,
@@ -139,7 +141,7 @@ async fn add(
             let node = task.host.before.node()?.to_owned();
             let reason = manager.perform::<()>(&Step::Promote(node)).await.err();
             if reason.is_none() {
-                task.host.state.replace(State::New);
+                task.host.state.replace(HostState::New);
                 task.host.progress("promoted");
             }
             Some(
@@ -152,7 +154,7 @@ async fn add(
     Ok(join_all(added).await.into_iter().flatten().collect())
 }
 
-async fn join(task: &Task<'_>, token: &Token, network: &Network) -> Option<Finding> {
+async fn join(task: &Task<'_>, token: &Token, network: &ClusterSettings) -> Option<Finding> {
     let remotes = token.managers.iter().take(REMOTES_MAX);
     let request = JoinRequest {
         token: token.token.clone(),
@@ -161,7 +163,7 @@ async fn join(task: &Task<'_>, token: &Token, network: &Network) -> Option<Findi
         ..JoinRequest::default()
     };
     let Err(reason) = task.host.perform::<()>(&Step::Join(request)).await else {
-        task.host.state.replace(State::New);
+        task.host.state.replace(HostState::New);
         task.host.progress("joined");
         return None;
     };
@@ -185,7 +187,9 @@ async fn join(task: &Task<'_>, token: &Token, network: &Network) -> Option<Findi
 
 /// Removes the nodes that the cluster has admitted for hosts which then failed and were reverted.
 async fn remove_failed(manager: &Host<'_>, tasks: &[Task<'_>]) {
-    let reverted = tasks.iter().filter(|task| task.host.is(&State::Earlier));
+    let reverted = tasks
+        .iter()
+        .filter(|task| task.host.is(&HostState::Earlier));
     let own = reverted.flat_map(|task| &task.host.before.interfaces);
     let addresses: BTreeSet<IpAddr> = own.map(|(_, net)| net.addr()).collect();
     let nodes = manager.report().await.map(|report| report.nodes);

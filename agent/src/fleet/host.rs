@@ -27,7 +27,7 @@ const RECONNECT: [Duration; 3] = [
 
 /// State of a host, in relation to the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum HostState {
     Unchanged,
     /// A change has begun.
     Changing,
@@ -48,7 +48,7 @@ pub(super) struct Host<'a> {
     pub(super) before: HostReport,
     /// Difference to this machine's clock in milliseconds.
     pub(super) clock_ahead_ms: i64,
-    pub(super) state: RefCell<State>,
+    pub(super) state: RefCell<HostState>,
     /// What the operator should know after a success.
     pub(super) warnings: RefCell<Vec<Finding>>,
     transport: &'a dyn Transport,
@@ -71,7 +71,7 @@ impl<'a> Host<'a> {
             destination,
             before: HostReport::default(),
             clock_ahead_ms: 0,
-            state: RefCell::new(State::Unchanged),
+            state: RefCell::new(HostState::Unchanged),
             warnings: RefCell::default(),
             transport,
             connection: Mutex::default(),
@@ -153,7 +153,7 @@ impl<'a> Host<'a> {
 
     /// Installs the package and starts its agent, which `protocol` limits.
     pub(super) async fn install(&self, protocol: Option<u16>) -> Result<(), String> {
-        self.state.replace(State::Changing);
+        self.state.replace(HostState::Changing);
         let warnings: Vec<String> = self.perform(&self.installation(protocol)).await?;
         self.warnings
             .borrow_mut()
@@ -170,25 +170,25 @@ impl<'a> Host<'a> {
     }
 
     /// Undoes the changes, and determines the host's state from a new examination.
-    pub(super) async fn revert(&self) -> State {
-        self.state.replace(State::Changing);
+    pub(super) async fn revert(&self) -> HostState {
+        self.state.replace(HostState::Changing);
         let is_upgrade = self.before.node().is_some();
         let program = self.before.installed.program.clone().filter(|_| is_upgrade);
         let reverted: Result<(), String> = self.perform(&Step::Revert { program }).await;
         let state = match (self.report().await, reverted) {
-            (Ok(now), _) if now.is_current && now.node().is_some() => State::New,
-            (Ok(now), Ok(())) if now.installed == self.before.installed => State::Earlier,
-            (Ok(_), Ok(())) => {
-                State::Other("its program, unit or configuration differs from before".to_owned())
-            }
+            (Ok(now), _) if now.is_current && now.node().is_some() => HostState::New,
+            (Ok(now), Ok(())) if now.installed == self.before.installed => HostState::Earlier,
+            (Ok(_), Ok(())) => HostState::Other(
+                "its program, unit or configuration differs from before".to_owned(),
+            ),
             (Ok(_), Err(reason)) => {
-                State::Other(format!("its previous state cannot be restored: {reason}"))
+                HostState::Other(format!("its previous state cannot be restored: {reason}"))
             }
-            (Err(reason), _) => State::Other(format!(
+            (Err(reason), _) => HostState::Other(format!(
                 "its state is unknown ({reason}); a host undoes an unfinished change by itself"
             )),
         };
-        self.progress(if state == State::Earlier {
+        self.progress(if state == HostState::Earlier {
             "reverted"
         } else {
             "not reverted"
@@ -218,7 +218,7 @@ impl<'a> Host<'a> {
         }
     }
 
-    pub(super) fn is(&self, state: &State) -> bool {
+    pub(super) fn is(&self, state: &HostState) -> bool {
         *self.state.borrow() == *state
     }
 

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use self::host::{Host, State};
+use self::host::{Host, HostState};
 use self::transport::Transport;
 use crate::doctor::Finding;
 use crate::exit::CliError;
@@ -52,7 +52,7 @@ const RETRY: Duration = Duration::from_millis(200);
 
 /// What a command does with examined hosts.
 trait Work {
-    /// Descriptions of [`State::New`] and [`State::Earlier`].
+    /// Descriptions of [`HostState::New`] and [`HostState::Earlier`].
     const NEW: &'static str;
     const EARLIER: &'static str;
 
@@ -86,7 +86,7 @@ async fn run<W: Work>(
         } => result,
     };
     let finish = async {
-        let unfinished = hosts.iter().filter(|host| host.is(&State::Changing));
+        let unfinished = hosts.iter().filter(|host| host.is(&HostState::Changing));
         join_all(unfinished.map(Host::revert)).await;
         if result.is_err() {
             // The terminal may be gone.
@@ -115,10 +115,10 @@ async fn examine(hosts: &mut [Host<'_>], out: &mut dyn Write) -> Result<(), CliE
 
 /// Prints one line for each state, with its hosts, unless all are unchanged.
 fn print_states<W: Work>(hosts: &[Host<'_>], out: &mut dyn Write) -> io::Result<()> {
-    if hosts.iter().all(|host| host.is(&State::Unchanged)) {
+    if hosts.iter().all(|host| host.is(&HostState::Unchanged)) {
         return Ok(());
     }
-    let mut groups: Vec<(State, Vec<&str>)> = Vec::new();
+    let mut groups: Vec<(HostState, Vec<&str>)> = Vec::new();
     for host in hosts {
         match groups.iter_mut().find(|(state, _)| host.is(state)) {
             Some((_, names)) => names.push(&host.name),
@@ -127,10 +127,10 @@ fn print_states<W: Work>(hosts: &[Host<'_>], out: &mut dyn Write) -> io::Result<
     }
     for (state, names) in &groups {
         let text = match state {
-            State::Unchanged | State::Changing => "unchanged",
-            State::New => W::NEW,
-            State::Earlier => W::EARLIER,
-            State::Other(reason) => reason,
+            HostState::Unchanged | HostState::Changing => "unchanged",
+            HostState::New => W::NEW,
+            HostState::Earlier => W::EARLIER,
+            HostState::Other(reason) => reason,
         };
         writeln!(out, "{}: {}", names.join(", "), terminal::line(text))?;
     }

@@ -15,7 +15,7 @@ use crate::doctor::{Finding, PortSurvey, Severity, Survey};
 
 /// Settings of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Network {
+pub(super) struct ClusterSettings {
     /// `None` if an older agent does not tell it.
     pub(super) port: Option<u16>,
     /// Empty for the default, and for an existing cluster.
@@ -48,7 +48,7 @@ pub(super) fn select(
     member: Option<&Candidate<'_>>,
     hosts: &[Surveyed<'_>],
     request: &Request,
-) -> Result<Network, Vec<Finding>> {
+) -> Result<ClusterSettings, Vec<Finding>> {
     let mut network = match member {
         Some(member) => existing(member, hosts, request)?,
         None => new(hosts, request)?,
@@ -68,7 +68,7 @@ fn existing(
     member: &Candidate<'_>,
     hosts: &[Surveyed<'_>],
     request: &Request,
-) -> Result<Network, Vec<Finding>> {
+) -> Result<ClusterSettings, Vec<Finding>> {
     let port = member.report.data_path_port;
     if let Some((wanted, port)) = request
         .args
@@ -98,14 +98,14 @@ fn existing(
             "omit --default-addr-pool",
         )
     });
-    Ok(Network {
+    Ok(ClusterSettings {
         port,
         warnings: ignored.into_iter().collect(),
-        ..Network::default()
+        ..ClusterSettings::default()
     })
 }
 
-fn new(hosts: &[Surveyed<'_>], request: &Request) -> Result<Network, Vec<Finding>> {
+fn new(hosts: &[Surveyed<'_>], request: &Request) -> Result<ClusterSettings, Vec<Finding>> {
     let ports = ports(None, request);
     let (first, mut notes) = (ports[0], Vec::new());
     let free = ports
@@ -151,11 +151,11 @@ fn new(hosts: &[Surveyed<'_>], request: &Request) -> Result<Network, Vec<Finding
         ));
         pools.push(pool);
     }
-    Ok(Network {
+    Ok(ClusterSettings {
         port: Some(port),
         pools,
         notes,
-        ..Network::default()
+        ..ClusterSettings::default()
     })
 }
 
@@ -254,7 +254,7 @@ mod tests {
         existing: Option<u16>,
         swarm: Option<Swarm>,
         line: &str,
-    ) -> Result<Network, String> {
+    ) -> Result<ClusterSettings, String> {
         let mut reports = [member("n1", &["n1"]), report()];
         reports[0].data_path_port = existing;
         reports[1].routes = vec!["192.168.0.0/16".parse().unwrap()];

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use tokio::time::{Instant, sleep};
 
-use super::host::{Host, State};
+use super::host::{Host, HostState};
 use super::package::Package;
 use super::signals::Signals;
 use super::ssh::{LOCALHOST, Ssh};
@@ -168,13 +168,13 @@ async fn change(host: &Host<'_>, limit: Option<u16>) -> Result<(), Vec<Finding>>
     host.install(limit).await.map_err(failed)?;
     check(host, true).await?;
     host.perform::<()>(&Step::Keep).await.map_err(failed)?;
-    host.state.replace(State::New);
+    host.state.replace(HostState::New);
     Ok(())
 }
 
 /// Returns a host to its previous version. Returns what does not work as before.
 async fn revert(host: &Host<'_>) -> Vec<Finding> {
-    if host.revert().await != State::Earlier {
+    if host.revert().await != HostState::Earlier {
         return Vec::new();
     }
     check(host, false).await.err().unwrap_or_default()

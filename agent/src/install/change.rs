@@ -11,7 +11,7 @@ use super::journal::Journal;
 use super::layout::{self, FORMER_SETTINGS, LIMIT, SUDO_LINK, UNIT, previous};
 use super::program::{THIS_PROGRAM, executable};
 use super::service::{self, Service};
-use super::unit::{self, Found};
+use super::unit::{self, UnitKind};
 use super::{Program, changing, deb, files, former_settings, purge, run};
 use crate::config::{Config, DEFAULT_FILE};
 use crate::daemon;
@@ -156,12 +156,12 @@ impl Change {
         let found = unit::read(path, program);
         let keep = |copy: &Path| files::link(path, copy);
         match found {
-            Found::Current | Found::Edited => {
+            UnitKind::Current | UnitKind::Edited => {
                 if is_upgrade {
                     // It belongs to the program before the previous one.
                     self.journal.change(&previous(path), files::remove)?;
                 }
-                if is_upgrade && found == Found::Edited {
+                if is_upgrade && found == UnitKind::Edited {
                     self.warnings.push(format!(
                         "{UNIT} has your changes and stays; with 'systemctl edit weft' instead, you also get \
                          the units of new versions"
@@ -169,9 +169,9 @@ impl Change {
                 }
                 return Ok(());
             }
-            Found::Missing => {}
-            Found::Released => self.journal.change(&previous(path), keep)?,
-            Found::Unfit => {
+            UnitKind::Missing => {}
+            UnitKind::Released => self.journal.change(&previous(path), keep)?,
+            UnitKind::Unfit => {
                 self.journal.change(&previous(path), keep)?;
                 self.journal.change(&unit::aside(path), keep)?;
                 self.warnings.push(format!(

@@ -12,7 +12,7 @@ use crate::exit::CliError;
 
 /// The earlier state of a path.
 #[derive(Debug)]
-enum Entry {
+enum EarlierPath {
     /// The file is at [`saved`].
     Existed(PathBuf),
     NoFile(PathBuf),
@@ -21,7 +21,7 @@ enum Entry {
 
 /// Earlier states, in the order of the changes.
 #[derive(Debug, Default)]
-pub(super) struct Journal(Vec<Entry>);
+pub(super) struct Journal(Vec<EarlierPath>);
 
 /// Returns the second name of a file while its change can be undone.
 pub(super) fn saved(path: &Path) -> PathBuf {
@@ -31,10 +31,10 @@ pub(super) fn saved(path: &Path) -> PathBuf {
 impl Journal {
     /// Records a file, or that it and its directories do not exist. Only the first call for a path counts.
     pub(super) fn save(&mut self, path: &Path) -> Result<(), CliError> {
-        let is_known = |entry: &Entry| match entry {
-            Entry::Existed(known) | Entry::NoFile(known) | Entry::NoDirectory(known) => {
-                known == path
-            }
+        let is_known = |entry: &EarlierPath| match entry {
+            EarlierPath::Existed(known)
+            | EarlierPath::NoFile(known)
+            | EarlierPath::NoDirectory(known) => known == path,
         };
         // weft does not replace a directory.
         if self.0.iter().any(is_known) || path.is_dir() {
@@ -42,14 +42,14 @@ impl Journal {
         }
         if files::exists(path) {
             files::link(path, &saved(path)).map_err(changing(path))?;
-            self.0.push(Entry::Existed(path.to_owned()));
+            self.0.push(EarlierPath::Existed(path.to_owned()));
             return Ok(());
         }
         let missing = path.ancestors().skip(1).take_while(|dir| !dir.exists());
         let missing: Vec<&Path> = missing.collect();
         let directories = missing.into_iter().rev().map(Path::to_owned);
-        self.0.extend(directories.map(Entry::NoDirectory));
-        self.0.push(Entry::NoFile(path.to_owned()));
+        self.0.extend(directories.map(EarlierPath::NoDirectory));
+        self.0.push(EarlierPath::NoFile(path.to_owned()));
         Ok(())
     }
 
@@ -57,7 +57,7 @@ impl Journal {
     pub(super) fn save_program(&mut self, path: &Path, program: &Path) -> Result<(), CliError> {
         let copied = File::open(program).and_then(|file| files::put(&saved(path), file, 0o755));
         copied.map_err(changing(path))?;
-        self.0.push(Entry::Existed(path.to_owned()));
+        self.0.push(EarlierPath::Existed(path.to_owned()));
         Ok(())
     }
 
@@ -74,12 +74,12 @@ impl Journal {
     /// Undoes as much as possible, the last change first. Directories with other files remain.
     pub(super) fn revert(self) -> Result<(), CliError> {
         let undone = self.0.iter().rev().map(|entry| match entry {
-            Entry::Existed(path) => fs::rename(saved(path), path)
+            EarlierPath::Existed(path) => fs::rename(saved(path), path)
                 // Both names remain if the file has not changed.
                 .and_then(|()| files::remove(&saved(path)).map(drop))
                 .map_err(changing(path)),
-            Entry::NoFile(path) => files::remove(path).map(drop).map_err(changing(path)),
-            Entry::NoDirectory(path) => {
+            EarlierPath::NoFile(path) => files::remove(path).map(drop).map_err(changing(path)),
+            EarlierPath::NoDirectory(path) => {
                 let _ = fs::remove_dir(path);
                 Ok(())
             }
@@ -90,7 +90,7 @@ impl Journal {
     /// Keeps the changes.
     pub(super) fn commit(self) {
         for entry in self.0 {
-            if let Entry::Existed(path) = entry {
+            if let EarlierPath::Existed(path) = entry {
                 // The next change of the file replaces a leftover.
                 let _ = fs::remove_file(saved(&path));
             }

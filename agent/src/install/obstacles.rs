@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access};
 
 use super::layout::{self, OPT_PROGRAM, PACKAGED_PROGRAM, PROGRAM, UNIT, nearest};
-use super::unit::{self, Found};
+use super::unit::{self, UnitKind};
 use super::{Program, files, settings};
 use crate::config::{Config, DEFAULT_FILE, Overrides};
 use crate::daemon;
@@ -76,7 +76,7 @@ fn unit_obstacle(program: &Program) -> Option<Finding> {
         let message = "weft.service is masked".to_owned();
         return Some(finding(message, "run 'systemctl unmask weft'"));
     }
-    let is_replaced = unit::read(Path::new(UNIT), layout::program()) == Found::Unfit;
+    let is_replaced = unit::read(Path::new(UNIT), layout::program()) == UnitKind::Unfit;
     let paths = |text: &str| Overrides {
         file: settings::of_unit(text)
             .file

@@ -20,14 +20,14 @@ pub(super) const LIST: &str = "/var/lib/weft/purge.list";
 const BACKUPS: &str = "/var/backups";
 
 /// A copy of a manager's state.
-enum Copy {
+enum StateCopy {
     /// A file for `weft restore`.
     Backup(Vec<u8>),
     /// An archive of the data directory, for a manager that cannot make a complete backup.
     Files(Vec<u8>),
 }
 
-impl Copy {
+impl StateCopy {
     async fn read(config: &Config, accepts_backup: bool) -> Result<Self, CliError> {
         let dir = &config.data_dir;
         let backup = if accepts_backup {
@@ -71,11 +71,13 @@ fn archive(dir: &Path) -> io::Result<Vec<u8>> {
 /// Saves the state of a manager below [`BACKUPS`]. Returns a line that says where.
 pub(super) async fn keep_backup(config: &Config) -> Result<String, CliError> {
     let saved = async {
-        let copy = Copy::read(config, true).await?;
+        let copy = StateCopy::read(config, true).await?;
         let path = copy.write(&Path::new(BACKUPS).join(format!("weft-{}", now_ms() / 1000)))?;
         let recovery = match copy {
-            Copy::Backup(_) => format!("'weft restore {}' continues the cluster", path.display()),
-            Copy::Files(_) => format!(
+            StateCopy::Backup(_) => {
+                format!("'weft restore {}' continues the cluster", path.display())
+            }
+            StateCopy::Files(_) => format!(
                 "unpack it in {} to get the manager back",
                 config.data_dir.display()
             ),
@@ -103,7 +105,8 @@ pub(crate) fn prepare_purge() -> Result<ExitCode, CliError> {
     forget(&config)?;
     if DataDir(dir).has_state() {
         // The file stays after a mere removal, and a backup would bypass the unlock key.
-        block_on(Copy::read(&config, !DataDir(dir).is_locked()))??.write(&dir.join("purge"))?;
+        block_on(StateCopy::read(&config, !DataDir(dir).is_locked()))??
+            .write(&dir.join("purge"))?;
     }
     let paths = [dir.clone()].into_iter().chain(daemon::data_files(dir));
     let lines: String = paths.map(|path| format!("{}\n", path.display())).collect();

@@ -20,7 +20,7 @@ pub(crate) fn replace_installation() -> Result<ExitCode, CliError> {
     let (program, unit) = (layout::program(), Path::new(UNIT));
     purge::forget(&settings::config()?)?;
     // `systemctl edit --full` also writes this file for the package's unit.
-    if unit::read(unit, Path::new(PACKAGED_PROGRAM)) != unit::Found::Edited {
+    if unit::read(unit, Path::new(PACKAGED_PROGRAM)) != unit::UnitKind::Edited {
         if let Some(kept) = unit::remove(unit, program).map_err(changing(unit))? {
             say(&format_args!("Moved {UNIT} to {}", kept.display()))?;
         }

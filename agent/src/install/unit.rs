@@ -22,7 +22,7 @@ const ALLOWING: [&str; 3] = [
 
 /// How an existing unit relates to this version's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum UnitKind {
     Missing,
     Current,
     /// The unit of an earlier release.
@@ -39,12 +39,12 @@ pub(super) fn text(program: &Path) -> String {
 }
 
 /// Reads a unit that should run `program`.
-pub(super) fn read(unit: &Path, program: &Path) -> Found {
+pub(super) fn read(unit: &Path, program: &Path) -> UnitKind {
     let found = fs::read(unit).map(|bytes| classify(&String::from_utf8_lossy(&bytes), program));
-    found.unwrap_or(Found::Missing)
+    found.unwrap_or(UnitKind::Missing)
 }
 
-fn classify(unit: &str, program: &Path) -> Found {
+fn classify(unit: &str, program: &Path) -> UnitKind {
     let digest = files::digest_of(unit.replace(OPT_PROGRAM, PROGRAM).as_bytes());
     let values = |unit: &'_ str, key: &str| -> Vec<String> {
         let lines = unit.lines().filter_map(|line| line.strip_prefix(key));
@@ -58,13 +58,13 @@ fn classify(unit: &str, program: &Path) -> Found {
     let command = values(unit, "ExecStart=");
     let runs = command.iter().any(|word| Path::new(word) == program);
     if unit == text(program) {
-        Found::Current
+        UnitKind::Current
     } else if digest.is_ok_and(|digest| RELEASED.contains(&&*digest)) {
-        Found::Released
+        UnitKind::Released
     } else if runs && ALLOWING.iter().all(allows) {
-        Found::Edited
+        UnitKind::Edited
     } else {
-        Found::Unfit
+        UnitKind::Unfit
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn remove(unit: &Path, program: &Path) -> io::Result<Option<PathBuf>>
     if !fs::symlink_metadata(unit).is_ok_and(|found| found.is_file()) {
         return Ok(None);
     }
-    if matches!(read(unit, program), Found::Current | Found::Released) {
+    if matches!(read(unit, program), UnitKind::Current | UnitKind::Released) {
         return files::remove(unit).map(|_| None);
     }
     fs::rename(unit, aside(unit))?;
@@ -94,12 +94,12 @@ mod tests {
     #[test]
     fn edited_unit_stays_if_the_agent_can_run() {
         let found = |unit: &str| classify(unit, Path::new(PROGRAM));
-        assert_eq!(found(TEXT), Found::Current);
-        assert_eq!(found(&TEXT.replace("Sec=1", "Sec=5")), Found::Edited);
+        assert_eq!(found(TEXT), UnitKind::Current);
+        assert_eq!(found(&TEXT.replace("Sec=1", "Sec=5")), UnitKind::Edited);
         let bare = format!("[Service]\nExecStart={PROGRAM} agent\n");
-        assert_eq!(found(&bare), Found::Edited);
-        assert_eq!(found(&TEXT.replace(" AF_PACKET", "")), Found::Unfit);
-        assert_eq!(found(&TEXT.replace(PROGRAM, "/srv/weft")), Found::Unfit);
+        assert_eq!(found(&bare), UnitKind::Edited);
+        assert_eq!(found(&TEXT.replace(" AF_PACKET", "")), UnitKind::Unfit);
+        assert_eq!(found(&TEXT.replace(PROGRAM, "/srv/weft")), UnitKind::Unfit);
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub struct BootstrapArgs {
     /// UDP port of VXLAN [default: 4789, or a free one]
     #[arg(long, value_name = "PORT", value_parser = value::data_path_port)]
     pub data_path_port: Option<u16>,
-    /// Range of subnets; repeatable [default: 10.0.0.0/8, or a free one]
+    /// Range of subnets; repeatable [default: 10.0.0.0/8 if free]
     #[arg(long, value_name = "CIDR", value_parser = value::pool)]
     pub default_addr_pool: Vec<Ipv4Net>,
     /// Where hosts reach each other [default: a private network]

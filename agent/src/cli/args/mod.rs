@@ -293,7 +293,7 @@ pub enum InternalCommand {
         /// As for `ssh`.
         destination: String,
     },
-    /// Saves a manager's state, and lists the data that a purge of the package deletes.
+    /// Saves a manager's state, and lists what a purge deletes.
     PreparePurge,
     /// See [`crate::container::internal`].
     Container {
