@@ -25,6 +25,7 @@ OWN_FILES = {
     "/srv/data/database/table": "rows\n",
 }
 UNIT = "/etc/systemd/system/weft.service"
+LIMIT = "/run/systemd/system/weft.service.d/upgrade.conf"
 STATE = f"""
 cd /usr/local/bin; sha256sum weft* {UNIT}* $(find /etc/weft /srv/data/database -type f) 2>/dev/null || true
 systemctl is-enabled weft || true
@@ -63,6 +64,10 @@ def each_call_fails(desk, command, host, earlier, says):
         run = desk.try_to(command)
         if run.returncode == 0:
             return call - 1
+        if "with the new protocol" in run.stdout:
+            # Only an upgrade from a real earlier version gets here. It must complete when it is repeated.
+            desk.sh(command)
+            return call
         if "Failed on request" not in run.stdout or not any(says in line for line in states(run.stdout, host)):
             raise Failure(f"call {call}: {run.stdout}{run.stderr}")
         for one in earlier:
@@ -156,6 +161,15 @@ def failed_upgrade(weft):
     if failures < 4 or int(h2.sh("cat /run/fail")) > 0:
         raise Failure(f"only {failures} steps have failed")
     fresh.report(f"upgraded after {failures} failed steps")
+
+    h2.sh(f"printf '[Service]\\nEnvironment=WEFT_PROTOCOL=12\\n' | install -D /dev/stdin {LIMIT}")
+    h2.sh("systemctl daemon-reload; systemctl restart weft")
+    plant(h2, 2, FAIL)
+    desk.refused(command, "cannot start the agent with the new protocol")
+    desk.sh(command)
+    for host in fresh.hosts:
+        host.sh(f"! grep -q WEFT_PROTOCOL /proc/$(systemctl show --value --property MainPID weft)/environ {LIMIT}")
+    fresh.report("the limit of an interrupted upgrade is lifted")
 
 
 def require_own_files(host):

@@ -265,20 +265,26 @@ fn was_at(executable: &Path, path: &Path) -> bool {
 
 /// Removes the limit of [`Change::limit`] and restarts the agent. Returns whether there was a limit.
 pub(crate) fn lift_limit() -> Result<bool, CliError> {
-    let is_limited = remove_limit()?;
-    if is_limited {
-        service::reload()?;
-        service::restart()?;
+    let mut journal = Journal::default();
+    if !journal.change(Path::new(LIMIT), files::remove)? {
+        return Ok(false);
     }
-    Ok(is_limited)
+    if let Err(error) = service::reload().and_then(|()| service::restart()) {
+        // The agent has worked with the limit, and the next attempt must find it.
+        journal.revert()?;
+        service::reload()?;
+        return Err(error);
+    }
+    journal.commit();
+    remove_limit().map(|()| true)
 }
 
-fn remove_limit() -> Result<bool, CliError> {
+fn remove_limit() -> Result<(), CliError> {
     let limit = Path::new(LIMIT);
-    let existed = files::remove(limit).map_err(changing(limit))?;
+    files::remove(limit).map_err(changing(limit))?;
     // It may have other drop-ins.
-    let _ = limit.parent().filter(|_| existed).map(fs::remove_dir);
-    Ok(existed)
+    let _ = limit.parent().map(fs::remove_dir);
+    Ok(())
 }
 
 /// Returns to the program and the unit that the last installation replaced. With `digest`, only to that program.

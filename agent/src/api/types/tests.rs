@@ -165,7 +165,7 @@ fn status_has_documented_fields() {
         json!({
             "node": "aaaaaaaaaaaaaaaa", "name": "h1", "cluster": "dddddddddddddddd",
             "removed_from": null, "locked": false, "role": "manager", "leader": "eeeeeeeeeeeeeeee", "pid": 4711, "version": "0.1.0",
-            "revision": 42, "applied": 41,
+            "data_path_port": 4789, "revision": 42, "applied": 41,
             "managers": {"total": 3, "reachable": 2, "needed": 2},
             "peers": [{
                 "node": "eeeeeeeeeeeeeeee", "name": "h2", "addr": "192.0.2.2:2377",
