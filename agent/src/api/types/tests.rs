@@ -160,49 +160,49 @@ fn service_has_documented_fields() {
 
 #[test]
 fn status_has_documented_fields() {
-    is(
-        &a_status(),
-        json!({
-            "node": "aaaaaaaaaaaaaaaa", "name": "h1", "cluster": "dddddddddddddddd",
-            "removed_from": null, "locked": false, "role": "manager", "leader": "eeeeeeeeeeeeeeee", "pid": 4711, "version": "0.1.0",
-            "data_path_port": 4789, "revision": 42, "applied": 41,
-            "managers": {"total": 3, "reachable": 2, "needed": 2},
+    let mut expected = json!({
+        "node": "aaaaaaaaaaaaaaaa", "name": "h1", "cluster": "dddddddddddddddd",
+        "removed_from": null, "locked": false, "role": "manager", "leader": "eeeeeeeeeeeeeeee", "pid": 4711, "version": "0.1.0",
+        "revision": 42, "applied": 41,
+        "managers": {"total": 3, "reachable": 2, "needed": 2},
+        "peers": [{
+            "node": "eeeeeeeeeeeeeeee", "name": "h2", "addr": "192.0.2.2:2377",
+            "role": "manager", "reachable": true, "rtt_us": 1234, "applied": null,
+        }],
+        "features": [{
+            "name": "vxlan", "present": false, "hint": "load the module: modprobe vxlan",
+        }],
+        "problems": [{"object": "network web", "message": "no vxlan"}],
+        "warnings": ["a firewall"],
+        "drops": {"control.malformed": 3},
+        "certificate": {"not_after": 2, "expires_in_s": 7_000_000},
+        "dataplane": {
+            "pid": 4712,
+            "version": "0.1.0",
+            "connections": 5,
+            "refused": 1,
+            "unreachable": 2,
+            "lost": 3,
+        },
+        "encryption": {
+            "path": "userspace", "form": "port", "error": null,
             "peers": [{
-                "node": "eeeeeeeeeeeeeeee", "name": "h2", "addr": "192.0.2.2:2377",
-                "role": "manager", "reachable": true, "rtt_us": 1234, "applied": null,
+                "node": "eeeeeeeeeeeeeeee", "name": "h2", "vtep": "192.0.2.2",
+                "remote": "192.0.2.2:4500", "state": "protected", "reason": null,
+                "epoch_out": 3, "epoch_in": 4, "age_s": 600,
+                "packets_out": 10, "bytes_out": 1000, "packets_in": 20, "bytes_in": 2000,
+                "drops": {"replayed": 1}, "last_received_ms": 15,
             }],
-            "features": [{
-                "name": "vxlan", "present": false, "hint": "load the module: modprobe vxlan",
-            }],
-            "problems": [{"object": "network web", "message": "no vxlan"}],
-            "warnings": ["a firewall"],
-            "drops": {"control.malformed": 3},
-            "certificate": {"not_after": 2, "expires_in_s": 7_000_000},
-            "dataplane": {
-                "pid": 4712,
-                "version": "0.1.0",
-                "connections": 5,
-                "refused": 1,
-                "unreachable": 2,
-                "lost": 3,
-            },
-            "encryption": {
-                "path": "userspace", "form": "port", "error": null,
-                "peers": [{
-                    "node": "eeeeeeeeeeeeeeee", "name": "h2", "vtep": "192.0.2.2",
-                    "remote": "192.0.2.2:4500", "state": "protected", "reason": null,
-                    "epoch_out": 3, "epoch_in": 4, "age_s": 600,
-                    "packets_out": 10, "bytes_out": 1000, "packets_in": 20, "bytes_in": 2000,
-                    "drops": {"replayed": 1}, "last_received_ms": 15,
-                }],
-                "strays": {"unknown_spi": 2}, "clear_dropped_in": 4, "clear_dropped_out": 0,
-            },
-            "dns": {
-                "serving": 2, "failed": 1, "upstreams": ["192.0.2.53"], "error": null,
-                "queries": {"answered": 7},
-            },
-        }),
-    );
+            "strays": {"unknown_spi": 2}, "clear_dropped_in": 4, "clear_dropped_out": 0,
+        },
+        "dns": {
+            "serving": 2, "failed": 1, "upstreams": ["192.0.2.53"], "error": null,
+            "queries": {"answered": 7},
+        },
+    });
+    // The macro has reached its limit of fields.
+    expected["data_path_port"] = json!(4789);
+    is(&a_status(), expected);
 }
 
 #[test]
