@@ -1,4 +1,4 @@
-//! Finds a container's private networks: those of Docker's other drivers.
+//! Finds a container's private networks: those of Docker's other drivers, except Swarm's overlays.
 
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressScope};
-use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::sys::Socket;
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use weft_lb::dns::ContainerZones;
@@ -49,7 +49,7 @@ impl ContainerLinks {
                 })
             });
             let own: Vec<IpNet> = own.collect();
-            if !own.is_empty() && ![LEG, "lo"].contains(&&*link.name) && !link.is_nameless(host)? {
+            if !own.is_empty() && ![LEG, "lo"].contains(&&*link.name) && link.is_private(host)? {
                 links.push(own);
             }
         }
@@ -70,6 +70,7 @@ struct Link {
     name: String,
     peer: Option<u32>,
     bridge: Option<u32>,
+    is_veth: bool,
 }
 
 impl Link {
@@ -83,22 +84,29 @@ impl Link {
                 LinkAttribute::IfName(name) => link.name = name,
                 LinkAttribute::Link(peer) => link.peer = Some(peer),
                 LinkAttribute::Controller(bridge) => link.bridge = Some(bridge),
+                LinkAttribute::LinkInfo(info) => {
+                    link.is_veth = info.contains(&LinkInfo::Kind(InfoKind::Veth))
+                }
                 _ => {}
             }
         }
         link
     }
 
-    /// Whether this link of a container leads to a bridge of the host that has no names.
-    fn is_nameless(&self, host: &mut Rtnl) -> Result<bool, RtnlError> {
+    /// Whether Docker's names on this link of a container precede weft's.
+    fn is_private(&self, host: &mut Rtnl) -> Result<bool, RtnlError> {
         let mut at = |index: Option<u32>| match index.filter(|index| *index != 0) {
             Some(index) => host.link_at(index).map(|link| link.map(Self::of)),
             None => Ok(None),
         };
         // The peer may be in another namespace, and an unrelated link of the host may have its index.
         let peer = at(self.peer)?.filter(|peer| peer.peer == Some(self.index));
+        if self.is_veth && peer.is_none() {
+            // An overlay of Swarm. Its services must yield to their successors during a migration.
+            return Ok(false);
+        }
         let bridge = at(peer.and_then(|peer| peer.bridge))?;
-        Ok(bridge.is_some_and(|bridge| NAMELESS.contains(&&*bridge.name)))
+        Ok(bridge.is_none_or(|bridge| !NAMELESS.contains(&&*bridge.name)))
     }
 }
 
