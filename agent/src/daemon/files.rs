@@ -4,21 +4,16 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use weft_encrypt::kernel::LEDGER_FILE;
 use weft_raft::control::DataDir;
 
 use super::api::former;
+use super::node::applied_revision;
 use super::node::reconcile::GATEWAY_HUB;
 use super::{SEGMENTS, run_lock};
 use crate::config::Config;
+use crate::dataplane::DataplanePaths;
 use crate::{container, docker, install};
-
-/// Files in the run directory, besides those with a constant here. All releases use these names.
-const RUN_FILES: [&str; 4] = [
-    "applied",
-    "dataplane.lock",
-    "dataplane.sock",
-    "esp-kernel.json",
-];
 
 /// Returns the files that a data directory may contain.
 pub(crate) fn data_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
@@ -31,7 +26,13 @@ pub(crate) fn data_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
 pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
     let dir = &config.run_dir;
     container::remove_files(dir)?;
-    let names = RUN_FILES.into_iter().chain([run_lock::FILE, GATEWAY_HUB]);
+    let names = [
+        applied_revision::FILE,
+        run_lock::FILE,
+        GATEWAY_HUB,
+        LEDGER_FILE,
+    ];
+    let names = names.into_iter().chain(DataplanePaths::FILES);
     let socket_lock = config.socket.with_added_extension("lock");
     for file in with_temporary(names.map(|name| dir.join(name))).chain([socket_lock]) {
         install::remove_file(&file)?;

@@ -27,6 +27,9 @@ pub(crate) struct DataplanePaths {
 }
 
 impl DataplanePaths {
+    /// Names of the files that may remain after the last process.
+    pub(crate) const FILES: [&str; 2] = [LOCK, CURRENT];
+
     pub(crate) fn new(run_dir: &Path) -> Self {
         let dir = run_dir.to_owned();
         Self { dir }

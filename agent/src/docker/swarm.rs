@@ -16,12 +16,12 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// A stopped Docker with this file resumes its swarm at the next start.
 const STATE: &str = "/var/lib/docker/swarm/docker-state.json";
 
-/// What a node of a swarm knows about it.
+/// A swarm's port and address ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Swarm {
-    /// UDP port of its tunnels. Workers do not tell it.
+    /// UDP port of its tunnels. Unknown on workers.
     pub(crate) port: Option<u16>,
-    /// Its address pools, which workers do not tell either.
+    /// Its address pools. Empty on workers.
     pub(crate) pools: Vec<IpNet>,
     /// Subnets of Docker's networks.
     pub(crate) subnets: Vec<IpNet>,

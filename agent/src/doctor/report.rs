@@ -50,7 +50,7 @@ pub(crate) struct HostReport {
     pub(crate) routes: Vec<IpNet>,
     /// The address at which `ssh` has reached it.
     pub(crate) ssh_address: Option<IpAddr>,
-    /// The data-path port of its cluster. Agents before 0.3.0 tell it only if they have a peer.
+    /// The data-path port of its cluster. Agents before 0.3.0 report it only if they have a peer.
     pub(crate) data_path_port: Option<u16>,
 }
 

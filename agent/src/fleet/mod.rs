@@ -7,7 +7,7 @@
 //! - [`plan`], [`addresses`], [`network`], [`verify`] and [`rolling`] decide from the hosts' reports and do nothing
 //!   else.
 //! - A host keeps the record of its changes, and undoes unfinished ones when the connection ends.
-//! - What a host says is data. It reaches other hosts only as a value of a [`step`].
+//! - Answers of hosts are data. They reach other hosts only as values of a [`step`].
 
 mod addresses;
 mod bootstrap;

@@ -16,7 +16,7 @@ use crate::doctor::{Finding, PortSurvey, Severity, Survey};
 /// Settings of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClusterSettings {
-    /// `None` if an older agent does not tell it.
+    /// `None` if an older agent does not report it.
     pub(super) port: Option<u16>,
     /// Empty for the default, and for an existing cluster.
     pub(super) pools: Vec<Ipv4Net>,
@@ -28,7 +28,7 @@ pub(super) struct ClusterSettings {
     pub(super) alternative: Option<String>,
 }
 
-/// A new host and what it can use.
+/// A new host and its survey.
 pub(super) type Surveyed<'a> = (&'a Candidate<'a>, Survey);
 
 /// Returns the ports to survey. `member` belongs to the existing cluster.

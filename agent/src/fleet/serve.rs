@@ -166,8 +166,9 @@ impl Server {
         timeout(STATUS, self.client.status()).await.ok()?.ok()
     }
 
-    async fn installed(&self) -> Installed {
-        Installed::read(&self.config, self.status().await.map(|status| status.pid))
+    /// Returns the digest of the host's program.
+    fn program(&self, agent: Option<&Status>) -> Option<String> {
+        Installed::read(&self.config, agent.map(|status| status.pid)).program
     }
 
     async fn install(
@@ -176,14 +177,14 @@ impl Server {
         protocol: Option<u16>,
     ) -> Result<Vec<String>, CliError> {
         let lock = InstallLock::acquire()?;
-        if self.installed().await.program != replaces {
+        let status = self.status().await;
+        if self.program(status.as_ref()) != replaces {
             return Err(CliError::failed(
                 "the host's program has changed since the examination",
             ));
         }
         self.fetch_key().await?;
         let mut change = Change::begin(&self.config)?;
-        let status = self.status().await;
         change.was_member |= status.is_some_and(|status| status.cluster.is_some());
         let (change, _) = self.change.insert((change, lock));
         if let Some(protocol) = protocol {
@@ -217,20 +218,18 @@ impl Server {
     }
 
     async fn revert(&mut self, program: Option<&str>) -> Result<(), CliError> {
+        let status = self.status().await;
         let Some((change, _)) = &self.change else {
-            if program.is_some() && self.installed().await.program.as_deref() != program {
+            if program.is_some() && self.program(status.as_ref()).as_deref() != program {
                 let _lock = InstallLock::acquire()?;
                 self.fetch_key().await?;
                 install::restore_previous(program)?;
             }
             return Ok(());
         };
-        let status = self
-            .status()
-            .await
-            .filter(|status| status.cluster.is_some());
+        let status = status.filter(|status| status.cluster.is_some());
         let has_entered =
-            !change.was_member && (status.is_some() || self.installed().await.is_member);
+            !change.was_member && (status.is_some() || DataDir(&self.config.data_dir).is_member());
         if has_entered {
             let is_alone = status.is_some_and(|status| status.peers.is_empty());
             if self.stage != Stage::Created || !is_alone {

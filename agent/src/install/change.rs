@@ -233,9 +233,7 @@ impl Change {
         let mut results = Vec::new();
         let has_unit = layout::unit().is_some();
         if has_unit && !self.before.is_started {
-            results.push(service::apply("stop"));
-            // This fails for a unit that systemd has not loaded, which has no failure either.
-            let _ = service::apply("reset-failed");
+            results.push(service::stop());
         }
         if has_unit && !self.before.is_enabled {
             results.push(service::apply("disable"));

@@ -1,4 +1,4 @@
-//! Finds what would make an installation fail, before it changes anything.
+//! Checks the preconditions of an installation.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -14,7 +14,7 @@ use crate::daemon;
 use crate::doctor::now_ms;
 use crate::exit::CliError;
 
-/// Tells the package's `postrm`, which runs without program and configuration, what to delete: the data directory,
+/// Deletion list for the package's `postrm`, which runs without program and configuration: the data directory,
 /// then one file per line.
 pub(super) const LIST: &str = "/var/lib/weft/purge.list";
 const BACKUPS: &str = "/var/backups";

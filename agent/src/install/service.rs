@@ -54,6 +54,14 @@ pub(super) fn apply(verb: &str) -> Result<(), CliError> {
     systemctl(&["--quiet", verb, NAME]).map(drop)
 }
 
+/// Stops the agent, and clears the unit's failure.
+pub(super) fn stop() -> Result<(), CliError> {
+    let stopped = apply("stop");
+    // This fails for a unit that systemd has not loaded, which has no failure either.
+    let _ = apply("reset-failed");
+    stopped
+}
+
 /// Starts or restarts the agent, and returns once it is ready. The result is a warning.
 pub(super) fn restart() -> Result<Option<String>, CliError> {
     let warning = (!is_online()).then(|| {

@@ -43,9 +43,7 @@ pub(crate) fn uninstall(args: UninstallArgs) -> Result<ExitCode, CliError> {
     block_on(leave(&config, args))??;
     if layout::unit().is_some() {
         service::apply("disable")?;
-        service::apply("stop")?;
-        // This fails for a unit that systemd has not loaded, which has no failure either.
-        let _ = service::apply("reset-failed");
+        service::stop()?;
     }
     remove::remove(&config)?;
     remove_files(&config, program)?;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::datapath::SaName;
 
 /// Name of the file in the run directory. It contains no keys.
-const FILE: &str = "esp-kernel.json";
+pub const FILE: &str = "esp-kernel.json";
 /// Limit for the length of a valid file: an entry takes about 150 bytes.
 const LONGEST: u64 = 64 << 20;
 

@@ -48,6 +48,7 @@ use crate::sa::KeyLimits;
 use crate::userspace::sys;
 use crate::{InboundCounters, OutboundCounters};
 
+pub use self::ledger::FILE as LEDGER_FILE;
 use ledger::{Ledger, RecordedSa};
 pub use link::XfrmError;
 use link::{Mappings, XfrmSocket};

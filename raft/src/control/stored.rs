@@ -1,4 +1,4 @@
-//! Reads what a data directory contains, without locking or changing it.
+//! Inspects a data directory without locking or changing it.
 
 use std::path::{Path, PathBuf};
 

@@ -6,6 +6,9 @@ use weft_raft::model::{ClusterId, Revision};
 
 use crate::private::replace_file;
 
+/// Name of the file in the run directory.
+pub(in crate::daemon) const FILE: &str = "applied";
+
 /// Last revision applied to this host's kernel. Stored in the run directory, so that it survives restarts of
 /// the agent but, like the kernel state, not of the host.
 ///
@@ -20,7 +23,7 @@ pub(super) struct Marker {
 impl Marker {
     /// Reads the file of an earlier agent, if any.
     pub(super) fn new(run_dir: &Path) -> Self {
-        let path = run_dir.join("applied");
+        let path = run_dir.join(FILE);
         let reached = fs::read_to_string(&path).ok().and_then(|text| parse(&text));
         Self { path, reached }
     }

@@ -1,6 +1,6 @@
 //! Keeps this node's kernel as the cluster's state requires, and reports this host's state to the cluster.
 
-mod applied_revision;
+pub(super) mod applied_revision;
 pub(super) mod dataplane;
 mod drift;
 pub(super) mod encryption;
