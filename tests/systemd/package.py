@@ -81,7 +81,10 @@ def package(weft):
     host.require("/root/weft install", "Restarted weft.service")
     host.require("/root/weft install", "is installed and running")
     require_program(host, "/root/weft")
+    unit = "/etc/systemd/system/weft.service"
+    host.sh(f"cp {unit} {unit}.previous; echo '# edited' >>{unit}")
     host.require("weft install --revert", "Restored")
+    host.sh(f"grep -q '# edited' {unit}.old; rm {unit}.old; ! grep -q '# edited' {unit}")
     require_program(host, "/root/earlier")
     steps.done("upgraded and reverted")
     said = host.sh("DEBIAN_FRONTEND=noninteractive dpkg --install /root/weft.deb 2>&1", login=True)

@@ -295,6 +295,11 @@ pub(crate) fn restore_previous(digest: Option<&str>) -> Result<(), CliError> {
             previous(program).display()
         )));
     };
+    if previous(unit).exists()
+        && let Some(kept) = unit::remove(unit, program).map_err(changing(unit))?
+    {
+        crate::cli::warn(&format!("your edited {UNIT} is now {}", kept.display()));
+    }
     for path in [program, unit] {
         if previous(path).exists() {
             fs::rename(previous(path), path).map_err(changing(path))?;
