@@ -72,7 +72,7 @@ class Cluster:
             host.write(f"/etc/systemd/system/{name}.service", unit.replace(f"--name {name}", f"--name {own}"))
             host.write(f"/usr/local/bin/{name}-server", "#!/bin/sh\nexec sleep infinity\n", 0o755)
             self.containers[own] = (host, name)
-        host.sh("systemctl daemon-reload; systemctl enable --quiet --now api db")
+        host.sh("systemctl daemon-reload; systemctl enable --now api db")
 
     def settle(self, step, stated=None):
         """Waits until everything works after a step. Nothing may be lost, and the journal has only stated warnings."""

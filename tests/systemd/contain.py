@@ -87,6 +87,7 @@ class Suite:
             self.run(names[0], weft)
         except hosts.Failure as failure:
             print(f"FAILED: {failure}", flush=True)
+            hosts.print_journals()
             sys.exit(1)
         finally:
             if HOLD:

@@ -59,6 +59,13 @@ def hold():
     subprocess.run(["bash"], env={**os.environ, "PATH": f"{RUN}:{os.environ['PATH']}"}, check=False)
 
 
+def print_journals():
+    """Prints the latest entries of all hosts. systemctl does not report why a unit failed."""
+    files = [f"--file={file}" for file in RUN.glob("m*/root/var/log/journal/*/system.journal")]
+    if files:
+        subprocess.run(["journalctl", *files, "--lines=20", "--output=short-precise", "--no-pager"], check=False)
+
+
 class Host:
     """A machine with a disk of its own, which outlives reboots."""
 
