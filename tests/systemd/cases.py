@@ -47,6 +47,16 @@ def restart(cluster):
     cluster.settle("agents stopped and started")
 
 
+def slow_start(cluster):
+    """Starts a documented unit whose process enters its namespace late, as on a busy host."""
+    h3 = cluster.hosts[2]
+    # Only the main process reads credentials, and it does so before it enters the namespace.
+    h3.write("/etc/systemd/system/db.service.d/slow.conf", "[Service]\nLoadCredential=late:/run/late\n")
+    h3.sh("mkfifo /run/late; systemctl daemon-reload; systemctl stop db")
+    h3.sh("(sleep 1; echo >/run/late) >/dev/null 2>&1 & systemctl start db")
+    eventually("containers reach each other", cluster.require_connected)
+
+
 def reboot(cluster):
     """Reboots a worker, the manager, then all hosts at once."""
     h1, h2, h3 = cluster.hosts
@@ -155,7 +165,7 @@ def restrictions(cluster):
     cluster.settle("restrictions do not matter")
 
 
-IN_CLUSTER = {case.__name__: case for case in (reboot, address, roles, clone, restart, remove, restrictions)}
+IN_CLUSTER = {case.__name__: case for case in (reboot, address, roles, clone, restart, remove, restrictions, slow_start)}
 # Cases that install their hosts themselves.
 OWN_HOSTS = {**readme.ALL, **package.ALL, **bootstrap.ALL, **failures.ALL, **unusual.ALL}
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
