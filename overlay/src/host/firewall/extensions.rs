@@ -1,5 +1,6 @@
 //! Evaluates the match extensions of iptables.
 
+use super::fields::{u16_at, u32_at};
 use super::judge::MatchResult;
 use super::packet::{PacketProperties, TrackedState};
 
@@ -111,12 +112,4 @@ fn local_destination(info: &[u8]) -> Option<bool> {
     let (source, destination, flags) = (u16_at(info, 0)?, u16_at(info, 2)?, u32_at(info, 4)?);
     let is_known = info.len() == ADDRTYPE_LEN && source == 0 && flags & !INVERTED_TYPE == 0;
     is_known.then_some((destination & TYPE_LOCAL != 0) == (flags == 0))
-}
-
-fn u16_at(info: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_ne_bytes(*info.get(at..)?.first_chunk()?))
-}
-
-fn u32_at(info: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_ne_bytes(*info.get(at..)?.first_chunk()?))
 }

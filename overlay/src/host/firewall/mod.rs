@@ -9,6 +9,7 @@
 mod chain;
 mod dbus;
 mod extensions;
+mod fields;
 mod filter;
 mod firewalld;
 mod judge;

@@ -10,6 +10,7 @@ use weft_netns::{Family, IFNAME_MAX};
 
 use super::table::{COUNTER_LEN, invalid};
 use crate::host::firewall::chain::{DeviceRule, device_bytes};
+use crate::host::firewall::fields::u16_at;
 
 const DEVICE_LEN: usize = IFNAME_MAX + 1;
 /// Size of the header of a match or target: its length, name and revision.
@@ -84,8 +85,8 @@ impl Entry {
     /// Reads the entry at the start of `bytes`, without its counters.
     pub(super) fn read(family: Family, bytes: &[u8], position: usize) -> io::Result<Self> {
         let layout = layout(family);
-        let target = u16_at(bytes, layout.offsets).ok_or_else(invalid)?;
-        let len = u16_at(bytes, layout.offsets + 2).ok_or_else(invalid)?;
+        let target = usize::from(u16_at(bytes, layout.offsets).ok_or_else(invalid)?);
+        let len = usize::from(u16_at(bytes, layout.offsets + 2).ok_or_else(invalid)?);
         if target < layout.len || target + EXTENSION_LEN > len {
             return Err(invalid());
         }
@@ -219,7 +220,7 @@ impl Entry {
             steps.push(RuleStep::Native(Expr::Other("address".to_owned())));
         }
         let mut matches = &self.bytes[layout.len..self.target];
-        while let Some(len @ EXTENSION_LEN..) = u16_at(matches, 0)
+        while let Some(len @ EXTENSION_LEN..) = u16_at(matches, 0).map(usize::from)
             && let Some((first, rest)) = matches.split_at_checked(len)
         {
             let (name, info) = extension(first);
@@ -251,8 +252,4 @@ impl Entry {
 fn extension(bytes: &[u8]) -> (String, &[u8]) {
     let (header, data) = bytes.split_at(EXTENSION_LEN);
     (device_name(&header[2..EXTENSION_LEN - 1]), data)
-}
-
-fn u16_at(bytes: &[u8], at: usize) -> Option<usize> {
-    Some(u16::from_ne_bytes(*bytes.get(at..)?.first_chunk()?).into())
 }

@@ -15,6 +15,7 @@ use weft_netns::nft::{BaseChain, Chain, ForeignSet, Hook, NftError, RuleStep, pr
 
 use super::entry::{Destination, Entry};
 use crate::host::firewall::chain::{CHAIN, ChainChange, DeviceRule, FORWARD, TABLE};
+use crate::host::firewall::fields;
 use crate::host::firewall::judge::Rules;
 
 pub(super) const HOOKS: usize = 5;
@@ -221,8 +222,7 @@ impl Rules for LegacyTable {
 }
 
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> io::Result<usize> {
-    let field = bytes.get(at..).and_then(<[u8]>::first_chunk);
-    Ok(u32::from_ne_bytes(*field.ok_or_else(invalid)?) as usize)
+    Ok(fields::u32_at(bytes, at).ok_or_else(invalid)? as usize)
 }
 
 pub(super) fn invalid() -> io::Error {
