@@ -31,6 +31,7 @@ pub(crate) use self::api::diagnosis::disk;
 pub(crate) use self::api::member::CONTROL_PORT;
 pub(crate) use self::api::status::features;
 pub(crate) use self::files::{data_files, remove_run_files};
+pub(crate) use self::node::host_info::moved::is_public;
 pub(crate) use self::node::host_info::other_overlay::{
     DATA_PATH_PORT, OTHER_PORTS, first_taken_vni,
 };

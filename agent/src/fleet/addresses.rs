@@ -2,20 +2,15 @@
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 
 use super::plan::Candidate;
 use super::request::Request;
 use crate::cli::args::Advertise;
+use crate::daemon::is_public;
 use crate::doctor::{Finding, Severity};
-
-/// Ranges that the internet does not route, besides those of RFC 1918: RFC 6598 and RFC 2544.
-const UNROUTED: [Ipv4Net; 2] = [
-    Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10),
-    Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 15),
-];
 
 /// How an address reaches another one, the best way last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -272,15 +267,6 @@ pub(super) fn warning(hosts: &[Candidate<'_>], addresses: &[Option<IpAddr>]) -> 
             "create networks with --encrypted, and admit only the cluster's hosts to its UDP ports",
         )
     })
-}
-
-fn is_public(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => {
-            !address.is_private() && !UNROUTED.iter().any(|net| net.contains(&address))
-        }
-        IpAddr::V6(address) => !address.is_unique_local(),
-    }
 }
 
 #[cfg(test)]

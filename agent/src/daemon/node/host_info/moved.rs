@@ -93,7 +93,7 @@ fn on_interface(facts: &HostFacts, name: &str, lost: IpAddr, patient: bool) -> O
 }
 
 /// Whether an address may be routed on the internet.
-fn is_public(ip: IpAddr) -> bool {
+pub(crate) fn is_public(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => {
             // Shared (RFC 6598) and benchmarking addresses (RFC 2544).
