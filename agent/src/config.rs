@@ -1,6 +1,7 @@
 //! The agent's configuration. Precedence: command-line flag, environment, file, default.
 
 mod file;
+mod timing;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,6 +18,7 @@ use weft_raft::codec;
 use self::file::File;
 pub use self::file::{gateway_subnet, metrics_addr};
 use crate::duration;
+pub use weft_raft::control::Timing;
 
 /// Configuration file unless another is given; it need not exist.
 pub const DEFAULT_FILE: &str = "/etc/weft/weft.toml";
@@ -109,19 +111,6 @@ pub enum EncryptionPath {
     UserspacePort,
 }
 
-/// Control-plane timing, identical on all nodes of a cluster. The defaults suit a LAN.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Interval between the leader's heartbeats.
-    pub heartbeat: Duration,
-    /// Minimum election timeout: time without a heartbeat after which a manager starts an election.
-    pub election_min: Duration,
-    /// Maximum election timeout.
-    pub election_max: Duration,
-    /// Time without reports after which a node is marked down.
-    pub detection: Duration,
-}
-
 /// How log lines are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -192,17 +181,6 @@ pub enum ConfigError {
     /// The values are inconsistent.
     #[error("{0}")]
     Invalid(String),
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            heartbeat: Duration::from_millis(50),
-            election_min: Duration::from_millis(150),
-            election_max: Duration::from_millis(300),
-            detection: Duration::from_secs(1),
-        }
-    }
 }
 
 impl Default for Docker {
@@ -328,7 +306,7 @@ impl Config {
                 .map_err(|why| ConfigError::Invalid(format!("docker.networks: {why}")))?;
         }
         self.encryption.check().map_err(ConfigError::Invalid)?;
-        self.timing.check().map_err(ConfigError::Invalid)
+        timing::check(&self.timing).map_err(ConfigError::Invalid)
     }
 }
 
@@ -343,34 +321,6 @@ impl Encryption {
                 MAX_REKEY.as_secs() / 3600
             )),
         }
-    }
-}
-
-impl Timing {
-    fn check(&self) -> Result<(), String> {
-        let millis = |duration: Duration| duration.as_millis();
-        if self.heartbeat < Duration::from_millis(5) {
-            return Err("timing.heartbeat is too short; the minimum is 5ms".to_owned());
-        }
-        if self.election_min < self.heartbeat * 2 {
-            return Err(format!(
-                "timing.election-min must be at least twice timing.heartbeat ({}ms)",
-                millis(self.heartbeat)
-            ));
-        }
-        if self.election_max <= self.election_min {
-            return Err(format!(
-                "timing.election-max must be longer than timing.election-min ({}ms)",
-                millis(self.election_min)
-            ));
-        }
-        if self.detection < self.election_max {
-            return Err(format!(
-                "timing.detection must not be shorter than timing.election-max ({}ms)",
-                millis(self.election_max)
-            ));
-        }
-        Ok(())
     }
 }
 

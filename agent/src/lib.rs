@@ -33,6 +33,7 @@ mod released;
 mod runtime;
 mod supervision;
 mod terminal;
+mod tick;
 mod translate;
 mod version;
 

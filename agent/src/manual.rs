@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use weft_raft::control::ControlProblem;
+
 const PAGE: &str = include_str!("../../docs/reference.md");
 const CONFIGURATION: &str = include_str!("../../deploy/config/weft.toml");
 
@@ -77,12 +79,13 @@ fn status_is_documented() {
         let (object, rest) = rest.split_once('"')?;
         rest.starts_with(".to_owned()").then_some(object)
     });
-    for object in objects {
+    for object in objects.chain(ControlProblem::OBJECTS) {
         assert!(page.contains(object), "`{object}` is missing");
     }
     for entry in page {
         let text = entry.trim_end_matches(" NAME");
-        assert!(sources.contains(text), "`{entry}` is obsolete");
+        let is_used = sources.contains(text) || ControlProblem::OBJECTS.contains(&text);
+        assert!(is_used, "`{entry}` is obsolete");
     }
 }
 

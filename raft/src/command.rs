@@ -19,9 +19,9 @@ use crate::model::{
     Affinity, Attachment, Availability, BackendState, Cluster, Driver, Endpoint, EndpointId,
     EndpointKind, EndpointMode, HealthCheck, Hold, Labels, Listener, MacAddr, Network, NetworkId,
     NetworkSettings, NetworkSettingsChange, Node, NodeCertificate, NodeId, NodeStatus, Notice,
-    PublishedPort, Revision, Role, Route, Scheduler, Service, ServiceId, Vni,
+    PublishedPort, Revision, Role, Route, Scheduler, Service, ServiceId, ServiceNetwork, Vni,
 };
-use crate::state::{ADDRESS_RANGES, HOST_PORTS, REPLICAS, WRITTEN_NAMES};
+use crate::state::{ADDRESS_RANGES, HISTORIES, HOST_PORTS, REPLICAS, WRITTEN_NAMES};
 
 /// Idempotent command. If `request` was applied before, the state machine returns the first outcome and
 /// changes nothing, so a client that lost the response can retry.
@@ -149,6 +149,14 @@ pub enum Command {
     SetUnlockKey(#[serde(serialize_with = "since::always::<8, _, _>")] Option<UnlockSecret>),
     /// Removes a service with `ends_with_endpoints` that has no endpoints. Has no effect otherwise.
     ExpireService(#[serde(serialize_with = "since::always::<12, _, _>")] ServiceId),
+    /// Like [`Command::CreateService`], with the virtual IPs that the service had before the cluster lost it.
+    RestoreService(
+        #[serde(serialize_with = "since::always::<12, _, _>")] Box<ServiceSpec>,
+        Vec<ServiceNetwork>,
+    ),
+    /// Creates the endpoint that a host had on a network before the cluster lost it. Has no effect if the host
+    /// has one there.
+    RestoreHost(#[serde(serialize_with = "since::always::<12, _, _>")] Box<EndpointSpec>),
 }
 
 impl Command {
@@ -184,6 +192,7 @@ impl Command {
         let needs_host_ports = match self {
             Self::SetUnlockKey(_) => return 8,
             Self::ExpireService(_) => return REPLICAS,
+            Self::RestoreService(..) | Self::RestoreHost(_) => return HISTORIES,
             Self::CreateNetwork(spec) => return codec::required_version(&spec.settings),
             Self::UpdateNetwork { change, .. } => return codec::required_version(change),
             Self::UpdateNode { change, .. }

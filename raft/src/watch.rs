@@ -30,8 +30,8 @@ use ring::Ring;
 /// it the follower gets a snapshot, which can be sent in pieces.
 const MOST_AT_ONCE: usize = 2 << 20;
 
-/// Update for a subscriber. Revisions strictly increase, except that a snapshot of another cluster starts
-/// again.
+/// Update for a subscriber. Revisions strictly increase, except that a snapshot of another cluster or
+/// history may have any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchItem {
     /// The complete view; replaces the subscriber's copy.
@@ -99,7 +99,7 @@ struct HubState {
     part: Option<(NodeId, EndpointFilter)>,
     managers: ManagerAddresses,
     ring: Ring,
-    // Counts clusters, so that a revision of the previous one is never used as a position in the ring.
+    // Counts clusters and histories, so that a revision of the previous one is never used as a position in the ring.
     epoch: u64,
 }
 
@@ -161,22 +161,29 @@ impl WatchHub {
     /// Every subscriber that is behind gets the new view. Returns whether it was replaced: within one
     /// cluster, a view that is not newer is ignored unless the current one is partial.
     pub fn reset(&self, view: View) -> bool {
-        self.replace(view, None)
+        self.replace(view, None, false)
     }
 
     /// Like [`Self::reset`], with a view that has only the endpoints relevant to `node`. A view of the
     /// current revision is accepted too, because it determines which changes follow.
     pub(crate) fn reset_part(&self, view: View, node: NodeId) -> bool {
         let part = EndpointFilter::of(&view, node);
-        self.replace(view, Some((node, part)))
+        self.replace(view, Some((node, part)), false)
     }
 
-    fn replace(&self, view: View, part: Option<(NodeId, EndpointFilter)>) -> bool {
+    /// Replaces the view by one of another history, whatever its revision. `part` is the node whose endpoints it
+    /// has, unless it is complete.
+    pub(crate) fn change_history(&self, view: View, part: Option<NodeId>) {
+        let part = part.map(|node| (node, EndpointFilter::of(&view, node)));
+        self.replace(view, part, true);
+    }
+
+    fn replace(&self, view: View, part: Option<(NodeId, EndpointFilter)>, unrelated: bool) -> bool {
         {
             let mut shared = self.write();
             let cluster = |view: &View| view.cluster.as_ref().map(|cluster| cluster.id);
             let again = part.is_some() || shared.part.is_some();
-            if cluster(&view) != cluster(&shared.view) {
+            if unrelated || cluster(&view) != cluster(&shared.view) {
                 shared.epoch += 1;
             } else if view.revision < shared.view.revision
                 || (view.revision == shared.view.revision && !again)
@@ -314,7 +321,8 @@ impl Subscription {
             .await
     }
 
-    async fn next_that(&mut self, concerns: impl Fn(&Change) -> bool) -> Option<()> {
+    /// Waits for a snapshot or a change that `concerns` accepts; `None` if the hub is gone. Cancel-safe.
+    pub(crate) async fn next_that(&mut self, concerns: impl Fn(&Change) -> bool) -> Option<()> {
         loop {
             let told = match self.next().await? {
                 WatchItem::Snapshot(_) => true,

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::codec::since;
 use crate::command::{Outcome, Proposal, Refusal};
 use crate::consensus::RaftId;
 use crate::consensus::frozen::{
     AppendRequest, AppendResponse, SnapshotMeta, TransferRequest, Vote, VoteRequest, VoteResponse,
 };
+use crate::consensus::history::Position;
 use crate::control::{NumbersOf, Quorum};
 use crate::model::{Availability, Change, NodeId, Revision, Role, ServiceId};
 use crate::watch::EndpointFilter;
@@ -58,6 +60,46 @@ pub(crate) enum Request {
     Votes(RaftId),
     /// Asks for test packets through the receiver's tunnel to the caller, and whether the caller's arrive.
     TestTunnel,
+    /// Asks a manager whether its history contains the caller's position.
+    Verify(#[serde(serialize_with = "since::always::<12, _, _>")] Position),
+    /// Like [`Request::Probe`], for the leader, which first confirms with a quorum that its revision is current.
+    Confirm(#[serde(serialize_with = "since::always::<12, _, _>")] ()),
+    /// Like [`Request::Propose`], but only for a leader of the sender's history.
+    ProposeIn(
+        #[serde(serialize_with = "since::always::<12, _, _>")] ProposalOrigin,
+        Arc<Proposal>,
+    ),
+    /// Reports to the leader that this node has registered its endpoints again, and asks whether all have.
+    Registered(
+        #[serde(serialize_with = "since::always::<12, _, _>")] NodeId,
+        ProgressReport,
+    ),
+    /// An encoded request of this worker for the leader. A follower forwards it.
+    Relay(
+        #[serde(serialize_with = "since::always::<12, _, _>")] NodeId,
+        Blob,
+    ),
+}
+
+impl Request {
+    /// Returns the proposal, if this request has one.
+    pub(crate) fn proposal_mut(&mut self) -> Option<&mut Arc<Proposal>> {
+        match self {
+            Self::Propose(proposal) | Self::ProposeIn(_, proposal) => Some(proposal),
+            _ => None,
+        }
+    }
+}
+
+/// See [`Request::ProposeIn`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ProposalOrigin {
+    /// Number of the history.
+    pub(crate) history: u64,
+    /// A position that it must contain.
+    pub(crate) position: Option<Position>,
+    /// Whether the command registers a row of a former history again.
+    pub(crate) is_claim: bool,
 }
 
 /// Answer to a [`Request`].
@@ -95,6 +137,15 @@ pub(crate) enum Response {
     Votes(bool),
     /// To [`Request::TestTunnel`]; `None` if unknown.
     TunnelTested(Option<bool>),
+    /// To [`Request::Verify`].
+    Verified {
+        /// Whether the manager's history lacks the position.
+        diverged: bool,
+        /// The manager's state.
+        state: ProbeAnswer,
+    },
+    /// To [`Request::Registered`].
+    AllRegistered(bool),
 }
 
 /// Reason for a failed request.
@@ -215,7 +266,7 @@ pub(crate) struct ProgressReport {
 /// See [`Request::Probe`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ProbeAnswer {
-    /// The leader, as far as known.
+    /// The leader, while this node is in contact with it. Releases before protocol 12 name the last one.
     pub(crate) leader: Option<Leader>,
     /// Revision of the local view.
     pub(crate) revision: Revision,
@@ -257,13 +308,15 @@ pub(crate) enum ManagerFrame {
     Alive {
         /// The leader, as far as the manager knows.
         leader: Option<Leader>,
-        /// Whether the manager reaches a quorum.
+        /// Whether the manager is in contact with a leader.
         quorum: bool,
     },
     /// The manager rejects the session.
     Refused(Failure),
     /// Managers that the sender reaches, itself included. Sent to partial watches whenever the set changes.
     Managers(BTreeSet<NodeId>),
+    /// Position that the next snapshot and changes lead to.
+    Position(#[serde(serialize_with = "since::always::<12, _, _>")] Position),
 }
 
 /// Frames of a watch session, node to manager.
@@ -343,6 +396,8 @@ mod tests {
         assert_eq!(place(&Request::Renew(Blob(Vec::new()))), 15);
         assert_eq!(place(&Request::Votes(0)), 16);
         assert_eq!(place(&Request::TestTunnel), 17);
+        assert_eq!(place(&Request::Confirm(())), 19);
+        assert_eq!(place(&Response::AllRegistered(true)), 17);
         assert_eq!(place(&Response::TunnelTested(None)), 15);
         assert_eq!(place(&Response::SnapshotTaken(0)), 3);
         assert_eq!(place(&Response::Applied(BTreeMap::new())), 6);

@@ -497,6 +497,8 @@ pub(crate) fn a_status() -> Status {
 
 fn a_joined() -> Joined {
     Joined {
+        discarded_managers: Vec::new(),
+        discarded_revisions: None,
         node: "aaaaaaaaaaaaaaaa".into(),
         name: "h1".into(),
         cluster: "dddddddddddddddd".into(),

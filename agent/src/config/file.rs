@@ -11,7 +11,7 @@ use serde::Deserialize;
 use weft_overlay::gateway::PREFIXES as GATEWAY_PREFIXES;
 use weft_raft::state::reserved_range;
 
-use super::{ConfigError, DEFAULT_FILE, Docker, Encryption, EncryptionPath, LogFormat, Timing};
+use super::{ConfigError, DEFAULT_FILE, Docker, Encryption, EncryptionPath, LogFormat};
 use crate::duration;
 
 /// Maximum file size; a configuration has only a few lines.
@@ -171,19 +171,6 @@ pub fn gateway_subnet(text: &str) -> Result<Ipv4Net, String> {
             "gateway subnet {wanted} overlaps {range}, which is reserved ({purpose}); choose a private \
              range, such as 172.30.0.0/20"
         )),
-    }
-}
-
-impl FileTiming {
-    pub(super) fn into_timing(self) -> Timing {
-        let default = Timing::default();
-        let or = |span: Option<ConfigDuration>, default| span.map_or(default, |span| span.0);
-        Timing {
-            heartbeat: or(self.heartbeat, default.heartbeat),
-            election_min: or(self.election_min, default.election_min),
-            election_max: or(self.election_max, default.election_max),
-            detection: or(self.detection, default.detection),
-        }
     }
 }
 

@@ -49,6 +49,9 @@ fn example_lists_all_keys_with_defaults() {
     let text = text.replace("\n# protocol =", "\nprotocol =");
     let text = text.replace("\n# gateway-subnet =", "\ngateway-subnet =");
     let text = text.replace("\n# networks =", "\nnetworks =");
+    let text = text.replace("\n# heartbeat =", "\nheartbeat =");
+    let text = text.replace("\n# election-", "\nelection-");
+    let text = text.replace("\n# detection =", "\ndetection =");
     // Destructure all fields: a new key does not compile until this test covers it.
     let File {
         data_dir,
@@ -85,8 +88,40 @@ fn example_lists_all_keys_with_defaults() {
         election_max,
         detection,
     } = timing.unwrap();
-    for span in [heartbeat, election_min, election_max, detection] {
-        assert!(span.is_some());
+    let shown = [heartbeat, election_min, election_max, detection].map(|span| span.unwrap().0);
+    assert_eq!(shown, values(Timing::default()));
+}
+
+fn values(timing: Timing) -> [Duration; 4] {
+    [
+        timing.heartbeat,
+        timing.election_min,
+        timing.election_max,
+        timing.detection,
+    ]
+}
+
+#[test]
+fn earlier_timing_defaults_count_as_unset() {
+    let keys = ["heartbeat", "election-min", "election-max", "detection"];
+    for (written, expected) in [
+        ([50, 150, 300, 1000], [250, 800, 1200, 2000]),
+        ([50, 150, 300, 5000], [250, 800, 1200, 5000]),
+        ([200, 600, 1200, 4000], [200, 600, 1200, 4000]),
+        // Files that 0.2.0 accepts stay valid.
+        ([50, 192, 400, 1000], [60, 192, 400, 2000]),
+        ([50, 150, 300, 600], [125, 400, 600, 600]),
+        ([70, 150, 200, 1000], [70, 140, 200, 2000]),
+    ] {
+        let lines = keys
+            .iter()
+            .zip(written)
+            .map(|(key, ms)| format!("{key} = '{ms}ms'\n"));
+        let text = format!("[timing]\n{}", lines.collect::<String>());
+        let file = File::parse(Path::new("weft.toml"), &text).unwrap();
+        let timing = file.timing.unwrap().into_timing();
+        assert_eq!(values(timing), expected.map(Duration::from_millis));
+        assert_eq!(timing::check(&timing), Ok(()));
     }
 }
 

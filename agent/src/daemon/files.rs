@@ -10,7 +10,7 @@ use weft_raft::control::DataDir;
 use super::api::former;
 use super::node::applied_revision;
 use super::node::reconcile::GATEWAY_HUB;
-use super::{SEGMENTS, run_lock};
+use super::{SEGMENTS, VIEW_FILE, run_lock};
 use crate::config::Config;
 use crate::dataplane::DataplanePaths;
 use crate::{container, docker, install};
@@ -30,6 +30,7 @@ pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
         applied_revision::FILE,
         run_lock::FILE,
         GATEWAY_HUB,
+        VIEW_FILE,
         LEDGER_FILE,
     ];
     let names = names.into_iter().chain(DataplanePaths::FILES);

@@ -24,7 +24,7 @@ use tracing::{error, info, warn};
 use weft_overlay::segment::SegmentReconciler;
 use weft_overlay::{Overlay, OverlayConfig, host};
 use weft_raft::codec;
-use weft_raft::control::{self, ControlConfig, ControlPlane};
+use weft_raft::control::{ControlConfig, ControlPlane};
 use weft_raft::model::Role;
 
 pub(crate) use self::api::diagnosis::disk;
@@ -61,6 +61,8 @@ use crate::task::{self, Failures};
 
 /// Directory in the run directory for the namespaces of networks on interfaces of the host.
 const SEGMENTS: &str = "segments";
+/// File in the run directory with this node's last view of the cluster.
+const VIEW_FILE: &str = "view";
 /// Data directory in the run directory while weft is removed.
 const REMOVAL_DIR: &str = "removal";
 /// Number of threads for the control plane and the API. Packets need none, because they stay in the kernel.
@@ -153,7 +155,8 @@ async fn serve(config: Config, purpose: Purpose) -> Result<(), anyhow::Error> {
     // Lock both directories before any change: the run directory here, the data directory when it is opened.
     let _claim = RunClaim::acquire(&config.run_dir)?;
     let mut control_config = ControlConfig::new(&config.data_dir, env!("CARGO_PKG_VERSION"));
-    control_config.timing = timing(&config.timing);
+    control_config.timing = config.timing;
+    control_config.view_file = Some(config.run_dir.join(VIEW_FILE));
     let failures = Failures::subscribe();
     let control = ControlPlane::open(control_config).await?;
     let result = with_control(&config, &control, purpose, failures).await;
@@ -292,17 +295,6 @@ async fn with_control(
     supervision::wind_down(ended.is_err(), tasks.join()).await;
     problem_tasks.iter().for_each(JoinHandle::abort);
     ended
-}
-
-fn timing(config: &crate::config::Timing) -> control::Timing {
-    control::Timing {
-        heartbeat: config.heartbeat,
-        election_min: config.election_min,
-        election_max: config.election_max,
-        detection: config.detection,
-        // A node is marked down only after four lost reports.
-        report: config.detection / 5,
-    }
 }
 
 fn make_dir(path: &Path, mode: u32) -> Result<(), anyhow::Error> {

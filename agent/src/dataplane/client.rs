@@ -12,6 +12,7 @@ use nix::unistd::Pid;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
+use tracing::warn;
 use weft_encrypt::datapath::PathState;
 use weft_lb::relay::RelaySpec;
 
@@ -25,6 +26,8 @@ use super::{descriptors, process};
 
 /// Timeout for a response, which normally takes milliseconds.
 const ANSWER: Duration = Duration::from_secs(10);
+/// Timeout of a second request before a process is killed. The first may have expired while the whole host paused.
+const LAST_CHANCE: Duration = Duration::from_secs(1);
 
 /// A connection to a data-plane process.
 #[derive(Debug)]
@@ -57,6 +60,18 @@ impl DataplaneClient {
         timeout(limit, call(&mut stream, &hello)).await.err()?;
         // The ID of a process in another PID namespace is zero.
         u32::try_from(pid).ok().filter(|pid| *pid > 0)
+    }
+
+    /// Kills the process that listens on `path` unless it answers now. Call it after a request has timed out.
+    /// Returns whether the process was killed.
+    pub(crate) async fn kill_if_stalled(path: &Path) -> bool {
+        let Some(pid) = Self::stalled(path, LAST_CHANCE).await else {
+            return false;
+        };
+        warn!(pid, "a data-plane process does not respond; killing it");
+        // It may have ended already.
+        let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
+        true
     }
 
     /// Returns the identity of the process.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 use weft_raft::model::{Change, EndpointId, EndpointKind, Revision};
 use weft_raft::watch::WatchItem;
@@ -93,7 +93,7 @@ impl Synchroniser {
                 self.reservations.remove_expired(&self.driver.daemon).await;
                 expiry = Instant::now() + EXPIRY_INTERVAL;
             }
-            sleep(CONNECT_INTERVAL).await;
+            crate::tick::sleep(CONNECT_INTERVAL).await;
         }
     }
 
@@ -194,7 +194,7 @@ impl Synchroniser {
     fn has_state(&self) -> bool {
         let control = &self.driver.daemon.control;
         match control.membership() {
-            Some(_) => self.driver.daemon.kernel.borrow().seen > 0,
+            Some(_) => self.driver.daemon.kernel.borrow().seen > 0 && !control.is_view_pending(),
             None => !control.status().locked,
         }
     }

@@ -7,6 +7,7 @@ mod installation;
 mod paths;
 #[cfg(test)]
 mod tests;
+mod underlay;
 
 pub(super) use self::installation::invalid_config;
 use super::Facts;
@@ -22,6 +23,7 @@ pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
         Ok(status) => {
             findings.extend(cluster::examine(facts, status));
             findings.extend(paths::examine(facts, status));
+            underlay::explain(facts, status, &mut findings);
         }
         Err(why) => findings.extend(installation::examine(&facts.installation, why)),
     }

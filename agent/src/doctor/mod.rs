@@ -6,6 +6,7 @@
 //! - [`HostReport`] contains both for `weft bootstrap` and `weft upgrade`, which examine hosts over `ssh`.
 
 mod checks;
+mod conntrack;
 mod finding;
 mod installation;
 mod neighbours;
@@ -20,10 +21,12 @@ use std::io::{self, Write};
 use weft_overlay::host::HostFacts;
 
 pub(crate) use self::checks::SYNCHRONISE;
+pub(crate) use self::conntrack::conntrack_warning;
 pub(crate) use self::finding::{Finding, Severity};
 pub(crate) use self::report::{HostReport, now_ms, report};
 pub(crate) use self::survey::{PortSurvey, Survey};
 
+use self::conntrack::ConntrackUsage;
 use self::installation::Installation;
 use self::neighbours::FullTable;
 use self::saved::SavedTables;
@@ -50,6 +53,7 @@ struct Facts {
     saved: Vec<SavedTables>,
     /// Neighbour tables of the kernel that were full.
     neighbours: Vec<FullTable>,
+    conntrack: Option<ConntrackUsage>,
     /// Facts that matter before the agent starts.
     installation: Installation,
     /// Seconds since the Unix epoch.

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::timeout;
 use weft_overlay::host;
 
+use super::conntrack::ConntrackUsage;
 use super::installation::{Installation, Silence};
 use super::{Facts, installation, neighbours, next_start, saved};
 use crate::api::client::Client;
@@ -61,6 +62,7 @@ pub(super) async fn facts(client: &Client, port: Option<u16>) -> Facts {
         host,
         saved: saved::find(),
         neighbours: neighbours::full(),
+        conntrack: ConntrackUsage::read(),
         installation,
         now_s: now.map_or(0, |now| now.as_secs()),
     }

@@ -10,12 +10,12 @@ use std::net::IpAddr;
 use weft_lb::dns::{SrvTarget, Zone};
 use weft_netns::NamespaceIdentity;
 use weft_raft::model::{
-    Change, Endpoint, EndpointKind, EndpointMode, Network, NetworkId, Node, NodeId, NodeStatus,
-    Service, ServiceId, View,
+    Change, Endpoint, EndpointKind, EndpointMode, Network, NetworkId, Node, NodeId, Service,
+    ServiceId, View,
 };
 
 pub(crate) use self::current::{ContainerDns, ExpectedEndpoints, container_key};
-use super::services::{LocalNode, weight};
+use super::services::{LocalNode, weight, weights};
 use super::{EndpointIndex, netns};
 use crate::dataplane::dns::PlaceSpec;
 use crate::name::{to_label, to_name};
@@ -127,7 +127,8 @@ fn names_of(row: &Endpoint) -> impl Iterator<Item = String> {
 }
 
 /// Sets the record of a name that these endpoints have, or removes it if there are none. Endpoints on a node that is
-/// down have no address. An endpoint that is not a ready backend of its service resolves only by its own name.
+/// down count only if the name has no others. An endpoint that is not a ready backend of its service resolves only
+/// by its own name.
 fn set_name(view: &View, name: &String, rows: &[&Endpoint], zone: &mut Zone) {
     set_converted(name, !rows.is_empty(), zone);
     let records = if name.contains('.') {
@@ -140,13 +141,16 @@ fn set_name(view: &View, name: &String, rows: &[&Endpoint], zone: &mut Zone) {
     }
     let has_owner = rows.iter().any(|row| !is_substitute(row, name));
     let resolves = |row: &&&Endpoint| {
-        let node = view.nodes.get(&row.node);
         let is_own = row.name.eq_ignore_ascii_case(name);
-        node.is_some_and(|node| node.status != NodeStatus::Down)
-            && (is_own || row.service.is_none() || share(view, row).is_some())
+        let is_ready = || weight(view, row).is_some_and(|weight| weight > 0);
+        view.nodes.contains_key(&row.node)
+            && (is_own || row.service.is_none() || is_ready())
             && !(has_owner && is_substitute(row, name))
     };
-    let addresses = rows.iter().filter(resolves).flat_map(|row| row.addresses());
+    let rows = rows.iter().filter(resolves);
+    let all_down = rows.clone().all(|row| view.is_down(row.node));
+    let rows = rows.filter(|row| all_down || !view.is_down(row.node));
+    let addresses = rows.flat_map(|row| row.addresses());
     records.insert(name.clone(), addresses.collect());
 }
 
@@ -186,10 +190,8 @@ fn service(view: &View, network: &Network, row: &Service, members: &[&Endpoint],
     let Some(on) = row.networks.iter().find(|on| on.network == network.id) else {
         return;
     };
-    let ready: Vec<(&Endpoint, u16)> = members
-        .iter()
-        .filter_map(|member| Some((*member, share(view, member)?)))
-        .collect();
+    let mut ready = weights(view, members.iter().copied());
+    ready.retain(|(_, weight)| *weight > 0);
     let own = row.name.to_ascii_lowercase();
     let tasks = format!("tasks.{own}");
     let all = ready.iter().flat_map(|(member, _)| member.addresses());
@@ -227,12 +229,6 @@ fn service(view: &View, network: &Network, row: &Service, members: &[&Endpoint],
     set_converted(&own, true, zone);
     zone.names.insert(own, of_service);
     zone.names.insert(tasks, all);
-}
-
-/// Returns an endpoint's weight in its service; `None` if it receives no new flows.
-fn share(view: &View, row: &Endpoint) -> Option<u16> {
-    let node = view.nodes.get(&row.node)?;
-    weight(row, node).filter(|weight| *weight > 0)
 }
 
 #[cfg(test)]

@@ -17,6 +17,8 @@ use nix::sys::stat::Mode;
 use crate::{Netns, NetnsError};
 
 const ROOT: &str = "/proc/sys/net";
+/// Maximum length of a value in bytes.
+const LONGEST: usize = 4000;
 
 /// Accesses the sysctls of one network namespace. Looks up each directory directly below `/proc/sys/net` only
 /// once. Every call must come from a thread in the same namespace.
@@ -44,10 +46,13 @@ impl Sysctls {
     /// # Errors
     /// If the value cannot be read.
     pub fn read(&mut self, name: &str) -> Result<Option<String>, NetnsError> {
-        let mut value = String::new();
+        // The first read returns the value, or as much as fits: numeric sysctls ignore further reads.
+        let mut value = [0; LONGEST];
         let read = self.open(name, OFlag::O_RDONLY);
-        match read.and_then(|mut file| file.read_to_string(&mut value)) {
-            Ok(_) => Ok(Some(value.trim().to_owned())),
+        match read.and_then(|mut file| file.read(&mut value)) {
+            Ok(length) => Ok(Some(
+                String::from_utf8_lossy(&value[..length]).trim().to_owned(),
+            )),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(NetnsError::Inside {
                 doing: format!("read net/{name}"),

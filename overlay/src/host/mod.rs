@@ -2,7 +2,7 @@
 //! network namespace of the calling thread; notifications of changes; and measured path MTUs to other
 //! hosts ([`PathSearch`], [`EchoSocket`]).
 //!
-//! Reading ([`facts`], [`mtu_to`]) and choosing ([`HostFacts::pick_advertise`] and its siblings)
+//! Reading ([`facts`], [`mtus_to`]) and choosing ([`HostFacts::pick_advertise`] and its siblings)
 //! are apart: choosing is pure and works on any [`HostFacts`].
 
 mod echo;
@@ -23,7 +23,7 @@ pub(crate) use monitor::link_name;
 pub use monitor::{HostMonitor, monitor};
 pub use pick::{PickError, Purpose};
 pub use read::facts;
-pub use route::{RejectingRoute, mtu_to, unrouted};
+pub use route::{RejectingRoute, mtus_to, unrouted};
 pub use routes::ROUTES_MAX;
-pub use search::PathSearch;
+pub use search::{PathSearch, SearchTurns};
 pub use vxlan::taken_vni;

@@ -77,20 +77,32 @@ async fn rejecting_routes(
     collect("routes", found).await
 }
 
-/// Returns the MTU in bytes toward `peer`: the device's, or the route's if that is smaller (its `mtu`
-/// attribute, or the result of path MTU discovery, RFC 1191 and 8201). `None` if there is no route. For an
-/// address of this host, returns the loopback device's MTU. Call this inside a tokio runtime.
+/// Returns the MTU in bytes toward each peer that has a route: the device's, or the route's if that is smaller
+/// (its `mtu` attribute, or the result of path MTU discovery, RFC 1191 and 8201). For an address of this host,
+/// returns the loopback device's MTU. Call this inside a tokio runtime.
 ///
 /// # Errors
-/// If the netlink socket cannot be opened, or the lookup fails for a reason other than a missing route.
-pub async fn mtu_to(peer: IpAddr) -> Result<Option<u32>, HostError> {
+/// If the netlink socket cannot be opened, or a lookup fails for a reason other than a missing route.
+pub async fn mtus_to(peers: &BTreeSet<IpAddr>) -> Result<BTreeMap<IpAddr, u32>, HostError> {
     let socket = RouteSocket::open()?;
-    let Some(route) = look_up(&socket, peer).await? else {
-        return Ok(None);
-    };
-    let Some(device) = device(&route) else {
-        return Ok(None);
-    };
+    let (mut devices, mut mtus) = (BTreeMap::new(), BTreeMap::new());
+    for peer in peers {
+        let route = look_up(&socket, *peer).await?;
+        let Some((device, route)) = route.and_then(|route| Some((device(&route)?, route))) else {
+            continue;
+        };
+        let of_device = match devices.get(&device) {
+            Some(known) => *known,
+            None => device_mtu(&socket, device).await?,
+        };
+        devices.insert(device, of_device);
+        let least = of_device.into_iter().chain(route_mtu(&route)).min();
+        mtus.extend(least.map(|mtu| (*peer, mtu)));
+    }
+    Ok(mtus)
+}
+
+async fn device_mtu(socket: &RouteSocket, device: u32) -> Result<Option<u32>, HostError> {
     let request = socket.handle.link().get().match_index(device);
     let links: Vec<_> = request
         .execute()
@@ -100,14 +112,14 @@ pub async fn mtu_to(peer: IpAddr) -> Result<Option<u32>, HostError> {
             item: "links",
             source: io_error(error),
         })?;
-    let device_mtu = links
+    let mtu = links
         .iter()
         .flat_map(|link| &link.attributes)
         .find_map(|a| match a {
             LinkAttribute::Mtu(mtu) => Some(*mtu),
             _ => None,
         });
-    Ok(device_mtu.into_iter().chain(route_mtu(&route)).min())
+    Ok(mtu)
 }
 
 /// Returns the kernel's route; `None` if there is none, or if the route rejects packets.

@@ -12,13 +12,16 @@
 //!                       Ladder: probe sizes between the largest answered and the smallest
 //!                         |     unanswered one; repeat while there are any
 //!                         v
-//!                       path MTU: largest answered size --> Rest, then directly to the ladder
+//!                       path MTU: largest answered size --> Rest, then probe it and the next size
 //! ```
 
 use std::time::Duration;
 
-/// Interval between probes.
+/// Minimum interval between the searches along one path.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum interval between repeated searches of one host, whatever its number of peers. Otherwise the probes of a
+/// cluster would grow with the square of its size.
+const SPACING: Duration = Duration::from_secs(2);
 /// Time limit for responses. Each size is requested twice within it.
 const ROUND: Duration = Duration::from_secs(1);
 /// Delay before a size is requested again.
@@ -55,12 +58,58 @@ enum SearchState {
         /// Lower end of the round, also requested. No larger size is known to pass.
         low: u32,
         high: u32,
-        /// Whether the round is part of a ladder.
-        ladder: bool,
+        kind: RoundKind,
         again: Option<Moment>,
         end: Moment,
         best: u32,
     },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RoundKind {
+    /// Tests the largest size.
+    Ends,
+    /// Tests whether a reduced path MTU still applies.
+    Confirm,
+    Ladder,
+}
+
+/// Lets the repeated searches of a host take turns. First searches, and those in progress, do not wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SearchTurns {
+    /// Earliest start of the next repeated search.
+    free: Moment,
+}
+
+impl SearchTurns {
+    /// Time at which [`SearchTurns::poll`] is due; `None` without searches.
+    pub fn next<'a>(&self, searches: impl Iterator<Item = &'a PathSearch>) -> Option<Moment> {
+        let due = |search: &PathSearch| match search.awaits_turn() {
+            true => search.next().max(self.free),
+            false => search.next(),
+        };
+        searches.map(due).min()
+    }
+
+    /// Returns the requests to send now: the peer and the size.
+    pub fn poll<'a, P: Copy>(
+        &mut self,
+        now: Moment,
+        searches: impl Iterator<Item = (P, &'a mut PathSearch)>,
+    ) -> Vec<(P, u32)> {
+        let due = searches.filter(|(_, search)| search.next() <= now);
+        let (waiting, mut running): (Vec<_>, Vec<_>) = due.partition(|(_, it)| it.awaits_turn());
+        let longest = waiting.into_iter().min_by_key(|(_, search)| search.next());
+        if let Some(turn) = longest.filter(|_| now >= self.free) {
+            self.free = now + SPACING;
+            running.push(turn);
+        }
+        let mut requests = Vec::new();
+        for (peer, search) in running {
+            requests.extend(search.poll(now).into_iter().map(|size| (peer, size)));
+        }
+        requests
+    }
 }
 
 impl PathSearch {
@@ -87,6 +136,11 @@ impl PathSearch {
     /// Returns the path MTU; `None` until the peer responds, and permanently if it answers no echo requests.
     pub fn found(&self) -> Option<u32> {
         self.found
+    }
+
+    /// Whether a search has ended, with or without a result, and the next one has not begun.
+    pub fn awaits_turn(&self) -> bool {
+        matches!(self.state, SearchState::Rest { until } if until > Moment::ZERO)
     }
 
     /// Time at which [`PathSearch::poll`] is due.
@@ -126,18 +180,23 @@ impl PathSearch {
     }
 
     fn look(&mut self, now: Moment) -> Vec<u32> {
-        match self.found.filter(|found| *found < self.top) {
+        match self.found {
             // The path MTU may have increased, or decreased further.
-            Some(found) => self.round(now, found, self.top, true),
-            None => self.round(now, self.base, self.top, false),
+            Some(found) if found < self.top => self.round(now, found, self.top, RoundKind::Confirm),
+            // Almost always, this one request is answered. The repetition has both sizes.
+            Some(_) => {
+                self.round(now, self.base, self.top, RoundKind::Ends);
+                vec![self.top]
+            }
+            None => self.round(now, self.base, self.top, RoundKind::Ends),
         }
     }
 
-    fn round(&mut self, now: Moment, low: u32, high: u32, ladder: bool) -> Vec<u32> {
+    fn round(&mut self, now: Moment, low: u32, high: u32, kind: RoundKind) -> Vec<u32> {
         self.state = SearchState::Round {
             low,
             high,
-            ladder,
+            kind,
             again: Some(now + AGAIN),
             end: now + ROUND,
             best: 0,
@@ -148,16 +207,20 @@ impl PathSearch {
     /// Sizes of the current round: the lower end, the steps above it, and the upper end.
     fn sizes(&self) -> Vec<u32> {
         let SearchState::Round {
-            low, high, ladder, ..
+            low, high, kind, ..
         } = self.state
         else {
             return Vec::new();
         };
         let mut sizes = vec![self.base, low];
-        if ladder {
-            let steps = (1..STEPS).map(|step| low + (high - low) * step / STEPS);
-            sizes.extend(steps);
-            sizes.push(high.saturating_sub(1).max(low));
+        match kind {
+            RoundKind::Ends => {}
+            RoundKind::Confirm => sizes.push(low + 1),
+            RoundKind::Ladder => {
+                let steps = (1..STEPS).map(|step| low + (high - low) * step / STEPS);
+                sizes.extend(steps);
+                sizes.push(high.saturating_sub(1).max(low));
+            }
         }
         sizes.push(self.top);
         sizes.sort_unstable();
@@ -170,7 +233,7 @@ impl PathSearch {
         let SearchState::Round {
             low,
             high,
-            ladder,
+            kind,
             best,
             ..
         } = self.state
@@ -182,18 +245,18 @@ impl PathSearch {
             self.rest(now);
             return Vec::new();
         }
-        if !ladder {
+        if kind == RoundKind::Ends {
             self.strikes += 1;
             return match self.strikes < STRIKES {
-                true => self.round(now, self.base, self.top, false),
-                false => self.round(now, self.base, self.top, true),
+                true => self.round(now, self.base, self.top, RoundKind::Ends),
+                false => self.round(now, self.base, self.top, RoundKind::Ladder),
             };
         }
         if best < low {
             // The path MTU has decreased.
             self.found = None;
             self.strikes = 0;
-            return self.round(now, self.base, self.top, false);
+            return self.round(now, self.base, self.top, RoundKind::Ends);
         }
         // The smallest requested size without a response.
         let above = self.sizes().into_iter().find(|size| *size > best);
@@ -203,7 +266,7 @@ impl PathSearch {
                 self.settle(now, best);
                 Vec::new()
             }
-            _ => self.round(now, best, high, true),
+            _ => self.round(now, best, high, RoundKind::Ladder),
         }
     }
 

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use netlink_packet_route::route::{RouteAttribute, RouteMetric, RouteType};
 use rtnetlink::{LinkUnspec, LinkVeth, RouteMessageBuilder};
 use serde_json::Value;
-use weft_overlay::host::{HostFacts, facts, monitor, mtu_to};
+use weft_overlay::host::{HostFacts, facts, monitor, mtus_to};
 
 use super::ns::{DEADLINE, Ns, add_address, index_of, ip, join, set_up};
 use super::readers::ip_json;
@@ -159,7 +159,8 @@ fn only_foreign_main_routes_are_listed() {
 
 fn path_mtu(ns: &Ns, peer: &str) -> Option<u32> {
     let peer: IpAddr = ip(peer);
-    ns.wait_for(move || mtu_to(peer)).unwrap()
+    let found = ns.wait_for(move || async move { mtus_to(&[peer].into()).await });
+    found.unwrap().remove(&peer)
 }
 
 fn path_mtu_is_minimum_of_device_and_route() {

@@ -122,6 +122,11 @@ fn switches() {
     assert_eq!(read(&one), [Some("2".to_owned()), None]);
     assert_eq!(read(&two), [Some("1".to_owned()), None]);
     assert!(one.set_sysctls(&[(SWITCH, "nonsense")]).is_err());
+    // The kernel returns this list in a single read.
+    const LIST: &str = "ipv4/ip_local_reserved_ports";
+    let ports = "40000,40002,40004,40006,40008,40010,40012,40014";
+    one.set_sysctl(LIST, ports).unwrap();
+    assert_eq!(one.sysctl(LIST).unwrap().as_deref(), Some(ports));
 }
 
 fn sockets() {

@@ -13,7 +13,7 @@ use crate::model::{
     Affinity, Attachment, Availability, BackendState, Change, Driver, EndpointKind, EndpointMode,
     HealthCheck, Ipvlan, IpvlanMode, MacAddr, Macvlan, MacvlanMode, NetworkSettings,
     NetworkSettingsChange, NodeCertificate, NodeStatus, Notice, Probe, Protocol, PublishMode,
-    PublishedPort, Role, Route, Scheduler, SourceMode, Vlan, Vni,
+    PublishedPort, Role, Route, Scheduler, ServiceNetwork, SourceMode, Vlan, Vni,
 };
 use crate::state::State;
 use crate::state::testing::{
@@ -272,6 +272,15 @@ fn commands() -> Vec<Command> {
                 hold: None,
             }),
         },
+        Command::RestoreService(
+            Box::new(service_spec(1, &[1], "web")),
+            vec![ServiceNetwork {
+                network: network_id(1),
+                vip: Some([10, 0, 1, 2].into()),
+                vip6: None,
+            }],
+        ),
+        Command::RestoreHost(Box::new(endpoint_spec(1, 1, "host-h1"))),
     ]
 }
 
@@ -300,6 +309,8 @@ fn name(command: &Command) -> &'static str {
         Command::SetUnlockKey(_) => "SetUnlockKey",
         Command::RejoinManager { .. } => "RejoinManager",
         Command::ExpireService(_) => "ExpireService",
+        Command::RestoreService(..) => "RestoreService",
+        Command::RestoreHost(_) => "RestoreHost",
     }
 }
 

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -8,19 +8,20 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::network::RPCOption;
 use openraft::{
-    ChangeMembers, Config, Instant as _, RaftMetrics, RaftNetworkFactory as _, RaftNetworkV2 as _,
-    ReadPolicy, SnapshotPolicy,
+    ChangeMembers, Instant as _, RaftMetrics, RaftNetworkFactory as _, RaftNetworkV2 as _,
+    ReadPolicy,
 };
 
-use super::history;
 use super::machine::{Machine, Replica, Snapshot};
 use super::network::RaftTransport;
-use super::{Payload, RaftId, RaftMember, TypeConfig, VoteRequest, frozen};
+use super::reversion::ReversionChecks;
+use super::timers::settings;
+use super::{AppendResponse, Payload, RaftId, RaftMember, TypeConfig, VoteRequest, frozen};
 use crate::codec;
 use crate::command::{Outcome, Proposal};
 use crate::control::{Compaction, Locator, StoreStatus, Timing};
-use crate::model::{Node, NodeId, Role};
-use crate::store::Store;
+use crate::model::{Node, NodeId, Revision, Role};
+use crate::store::{FlushTimes, Store};
 use crate::transport::Transport;
 use crate::watch::WatchHub;
 use crate::wire::{Failure, Request, Response, SnapshotPiece};
@@ -28,23 +29,14 @@ use crate::wire::{Failure, Request, Response, SnapshotPiece};
 type Raft = openraft::Raft<TypeConfig, Machine>;
 type Metrics = RaftMetrics<TypeConfig>;
 
-/// Maximum number of log entries per replication request; the log limits their bytes.
-const ENTRIES_PER_REQUEST: u64 = 512;
-/// Lag after which a follower receives a snapshot instead of log entries, in multiples of the snapshot
-/// interval.
-const LAG_SNAPSHOTS: u64 = 2;
 /// Maximum lag, in entries, at which a new manager becomes a voter.
 const CAUGHT_UP: u64 = 64;
 /// Time within which a demoted manager ends its Raft group.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for which a membership change waits for the start of a new manager.
-const START_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval at which the leader asks whether a new manager has started.
 const START_POLL: Duration = Duration::from_millis(10);
 /// Timeout for a membership change, which takes two writes to the quorum's disks.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time since its last acknowledgement during which a voter counts as reachable.
-const THERE: Duration = Duration::from_secs(1);
 /// Interval at which a new manager checks whether it is a voter.
 const VOTING_POLL: Duration = Duration::from_millis(10);
 
@@ -55,7 +47,7 @@ pub(crate) const LEFT_BEHIND: &str = "the cluster was recovered without this man
 
 /// One manager's membership of the Raft group.
 pub(crate) struct RaftGroup {
-    raft: Raft,
+    pub(super) raft: Raft,
     replica: Replica,
     store: Store,
     network: RaftTransport,
@@ -64,6 +56,9 @@ pub(crate) struct RaftGroup {
     incoming: tokio::sync::Mutex<Incoming>,
     /// Whether other managers' requests are refused, because openraft stops.
     stopping: AtomicBool,
+    pub(super) checks: ReversionChecks,
+    /// A revision by which the leader's membership had dropped this manager, if no log entry has said so.
+    pub(crate) released: OnceLock<Revision>,
 }
 
 /// Snapshot that is being received.
@@ -104,6 +99,7 @@ impl RaftGroup {
             transport: config.transport,
             locator: config.locator,
             replica: replica.clone(),
+            timing: config.timing,
         };
         let settings = settings(&config.timing, &config.compaction)?;
         let id = store.header.raft_id;
@@ -128,9 +124,12 @@ impl RaftGroup {
             store,
             network,
             awaited: Mutex::default(),
+            released: OnceLock::new(),
             incoming: tokio::sync::Mutex::default(),
             stopping: AtomicBool::new(false),
+            checks: ReversionChecks::default(),
         };
+        group.renew_checkpoint();
         let metrics = group.metrics();
         if metrics.membership_config.voter_ids().eq([id]) {
             // There is no other voter to wait for.
@@ -189,6 +188,14 @@ impl RaftGroup {
         &self.replica
     }
 
+    pub(super) fn timing(&self) -> &Timing {
+        &self.network.timing
+    }
+
+    pub(crate) fn flush_times(&self) -> FlushTimes {
+        self.store.flush_times()
+    }
+
     /// Returns a copy of the metrics, because a borrowed reference would block openraft.
     pub(crate) fn metrics(&self) -> Metrics {
         self.raft.metrics().borrow_watched().clone()
@@ -210,13 +217,14 @@ impl RaftGroup {
         let metrics = metrics.borrow_watched();
         let alone = metrics.membership_config.voter_ids().eq([metrics.id]);
         let heard = metrics.last_quorum_acked;
-        metrics.state.is_leader() && (alone || heard.is_some_and(|at| at.elapsed() < THERE))
+        let is_followed = heard.is_some_and(|at| at.elapsed() < self.timing().contact());
+        metrics.state.is_leader() && (alone || is_followed)
     }
 
     /// Confirms with a quorum that this manager leads, so that its state is current.
     pub(crate) async fn confirm_leadership(&self) -> bool {
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        let confirmed = tokio::time::timeout(THERE, confirmed).await;
+        let confirmed = tokio::time::timeout(self.timing().contact(), confirmed).await;
         matches!(confirmed, Ok(Ok(_)))
     }
 
@@ -257,14 +265,9 @@ impl RaftGroup {
         }
     }
 
-    /// Returns whether a request comes from a manager with an obsolete history of the cluster.
-    fn is_over(&self, request: &Request) -> bool {
-        history::is_over(request, self.metrics().last_log_index.unwrap_or(0))
-    }
-
     /// Handles another manager's Raft request; returns `None` for other requests.
     pub(crate) async fn answer(&self, request: Request) -> Option<Response> {
-        if self.is_over(&request) || self.replica.is_left_behind() {
+        if self.replica.is_left_behind() {
             return Some(Response::Failed(Failure::LeftBehind));
         }
         let stopping = self.stopping.load(Ordering::Relaxed);
@@ -278,11 +281,7 @@ impl RaftGroup {
             {
                 other("this manager is shutting down")
             }
-            Request::Append(request) => self
-                .raft
-                .append_entries(request.into())
-                .await
-                .map_or_else(other, |response| Response::Append(response.into())),
+            Request::Append(request) => self.append(request).await,
             Request::Vote(request) => self
                 .raft
                 .vote(request.into())
@@ -304,7 +303,9 @@ impl RaftGroup {
             Request::Removed(id) => {
                 let metrics = self.metrics();
                 let gone = metrics.committed_membership_config.get_node(&id).is_none();
-                Response::Removed(self.is_leader() && gone)
+                // A new manager is in the state before it is in the membership.
+                let is_wanted = self.replica.with(|state| state.raft_node(id).is_some());
+                Response::Removed(self.is_leader() && gone && !is_wanted)
             }
             Request::Votes(id) => {
                 let metrics = self.metrics();
@@ -315,6 +316,21 @@ impl RaftGroup {
             }
             _ => return None,
         })
+    }
+
+    async fn append(&self, request: frozen::AppendRequest) -> Response {
+        let request = request.into();
+        if self.contradicts_applied(&request).await {
+            return other("the entries contradict this manager's committed ones");
+        }
+        let response = match self.raft.append_entries(request).await {
+            Ok(response) => response,
+            Err(error) => return other(error),
+        };
+        if !matches!(response, AppendResponse::HigherVote(_)) {
+            self.replica.note_contact();
+        }
+        Response::Append(response.into())
     }
 
     async fn take_piece(&self, piece: SnapshotPiece) -> Response {
@@ -370,7 +386,7 @@ impl RaftGroup {
                 .collect::<BTreeMap<_, _>>()
         });
         let metrics = self.metrics();
-        let Some(step) = next_step(&wanted, &metrics) else {
+        let Some(step) = next_step(&wanted, &metrics, self.timing().contact()) else {
             return Ok(false);
         };
         if let MembershipStep::Learn(id, peer) = &step
@@ -379,14 +395,14 @@ impl RaftGroup {
             return Ok(false);
         }
         tracing::info!(?step, "changing the Raft membership");
+        let timeout = self.timing().scaled(MEMBERSHIP_TIMEOUT);
         let done = match step {
             MembershipStep::Learn(id, peer) => {
-                tokio::time::timeout(MEMBERSHIP_TIMEOUT, self.raft.add_learner(id, peer, false))
-                    .await
+                tokio::time::timeout(timeout, self.raft.add_learner(id, peer, false)).await
             }
             MembershipStep::Change(change) => {
                 let change = self.raft.change_membership(change, false);
-                tokio::time::timeout(MEMBERSHIP_TIMEOUT, change).await
+                tokio::time::timeout(timeout, change).await
             }
         };
         match done {
@@ -407,18 +423,36 @@ impl RaftGroup {
             }
         };
         let mut client = self.network.clone().new_client(id, peer).await;
-        let deadline = Instant::now() + START_TIMEOUT;
+        // A manager that is too far away for this timeout could not take part in elections either.
+        let timeout = self.timing().acknowledgement();
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             let question = VoteRequest::new(self.metrics().vote, None);
-            let answer = client.pre_vote(question, RPCOption::new(START_TIMEOUT));
+            let answer = client.pre_vote(question, RPCOption::new(timeout));
             match answer.await {
                 Ok(answer) if answer.last_log_id.is_none() => return true,
                 // A former leader may have sent entries to the new group before it lost its leadership.
-                Ok(_) if since.elapsed() > END_TIMEOUT => return true,
+                Ok(_) if since.elapsed() > self.timing().scaled(END_TIMEOUT) => return true,
                 _ => tokio::time::sleep(START_POLL).await,
             }
         }
         false
+    }
+
+    /// Shows the last committed entry to a manager of a later history, whose answer may leave this one behind. An
+    /// election would show the last entry of the log, which may never have been committed.
+    pub(crate) async fn ask_if_left_behind(&self, node: NodeId) {
+        let metrics = self.metrics();
+        let mut members = metrics.membership_config.nodes();
+        let Some((id, peer)) = members.find(|(_, peer)| peer.node == node) else {
+            return;
+        };
+        let mut client = self.network.clone().new_client(*id, peer).await;
+        let question = VoteRequest::new(metrics.vote, metrics.last_applied);
+        // The client records the answer.
+        let _ = client
+            .pre_vote(question, RPCOption::new(self.timing().contact()))
+            .await;
     }
 
     /// Returns why this manager no longer takes part in consensus, if so.
@@ -438,18 +472,12 @@ impl RaftGroup {
 
     /// Resolves when openraft has stopped.
     pub(crate) async fn failed(&self) {
-        let mut metrics = self.raft.metrics();
-        loop {
-            if metrics.borrow_watched().running_state.is_err() {
-                return;
-            }
-            if metrics.changed().await.is_err() {
-                // It publishes the reason of every end except a panic.
-                if metrics.borrow_watched().running_state.is_ok() {
-                    crate::task::TaskFailure::ended("Raft").report();
-                }
-                return;
-            }
+        // These metrics rarely change, and their channel closes with openraft.
+        let mut metrics = self.raft.server_metrics();
+        while metrics.changed().await.is_ok() {}
+        // It publishes the reason of every end except a panic.
+        if self.metrics().running_state.is_ok() {
+            crate::task::TaskFailure::ended("Raft").report();
         }
     }
 
@@ -476,7 +504,12 @@ enum MembershipStep {
     Change(ChangeMembers<RaftId, RaftMember>),
 }
 
-fn next_step(wanted: &BTreeMap<RaftId, RaftMember>, metrics: &Metrics) -> Option<MembershipStep> {
+/// A voter counts as reachable for the time `contact` after its last acknowledgement.
+fn next_step(
+    wanted: &BTreeMap<RaftId, RaftMember>,
+    metrics: &Metrics,
+    contact: Duration,
+) -> Option<MembershipStep> {
     // An empty state has not been loaded yet; it does not mean a cluster without managers.
     if wanted.is_empty() || !metrics.state.is_leader() {
         return None;
@@ -517,7 +550,7 @@ fn next_step(wanted: &BTreeMap<RaftId, RaftMember>, metrics: &Metrics) -> Option
     }
     let gone = voters
         .iter()
-        .find(|id| !wanted.contains_key(id) && goes_on_without(**id, &voters, metrics));
+        .find(|id| !wanted.contains_key(id) && goes_on_without(**id, &voters, metrics, contact));
     if let Some(id) = gone {
         return Some(MembershipStep::Change(ChangeMembers::RemoveVoters(
             BTreeSet::from([*id]),
@@ -532,47 +565,19 @@ fn next_step(wanted: &BTreeMap<RaftId, RaftMember>, metrics: &Metrics) -> Option
 
 /// Returns whether enough other voters are reachable to commit entries without the vote of `gone`,
 /// starting with the end of this membership change. If not, `gone` stays a voter until more are back.
-fn goes_on_without(gone: RaftId, voters: &BTreeSet<RaftId>, metrics: &Metrics) -> bool {
+fn goes_on_without(
+    gone: RaftId,
+    voters: &BTreeSet<RaftId>,
+    metrics: &Metrics,
+    contact: Duration,
+) -> bool {
     let Some(heartbeats) = metrics.heartbeat.as_ref() else {
         return false;
     };
     let is_there = |id: &RaftId| {
         let heard = heartbeats.get(id).copied().flatten();
-        *id == metrics.id || heard.is_some_and(|at| at.elapsed() < THERE)
+        *id == metrics.id || heard.is_some_and(|at| at.elapsed() < contact)
     };
     let left: Vec<_> = voters.iter().filter(|id| **id != gone).collect();
     left.iter().filter(|id| is_there(id)).count() > left.len() / 2
-}
-
-/// Converts election timeouts for openraft, which waits for its lease (as long as its maximum election
-/// timeout) and then for a random election timeout. Their sum must be between `election_min` and
-/// `election_max`.
-fn elections(timing: &Timing) -> (Duration, Duration) {
-    let longest = timing.election_max / 2;
-    let least = timing.heartbeat + timing.heartbeat / 2;
-    let shortest = timing.election_min.saturating_sub(longest).max(least);
-    (shortest, longest)
-}
-
-fn settings(timing: &Timing, compaction: &Compaction) -> Result<Config, String> {
-    let (shortest, longest) = elections(timing);
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let config = Config {
-        cluster_name: "weft".to_owned(),
-        heartbeat_interval: millis(timing.heartbeat),
-        election_timeout_min: millis(shortest),
-        election_timeout_max: millis(longest),
-        enable_pre_vote: Some(true),
-        // The commit index is written with a delay, so a restarted leader must contact the other
-        // managers.
-        enable_leader_restore: Some(false),
-        max_payload_entries: ENTRIES_PER_REQUEST,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(compaction.snapshot_every),
-        max_in_snapshot_log_to_keep: compaction.keep,
-        purge_batch_size: 64,
-        replication_lag_threshold: compaction.snapshot_every.saturating_mul(LAG_SNAPSHOTS),
-        install_snapshot_timeout: 60_000,
-        ..Config::default()
-    };
-    config.validate().map_err(|error| error.to_string())
 }

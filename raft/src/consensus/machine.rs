@@ -1,14 +1,18 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use tokio::sync::watch;
 
+use super::history::{self, Position, Positions};
 use super::{Entry, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::codec;
+use crate::model::Revision;
 use crate::state::State;
 use crate::store::SnapshotStore;
 use crate::watch::WatchHub;
@@ -22,8 +26,6 @@ pub(crate) struct Machine {
     replica: Replica,
     hub: WatchHub,
     snapshots: SnapshotStore,
-    /// Last log entry in the snapshot on disk.
-    saved: Option<LogId>,
 }
 
 /// Shared read access to the state.
@@ -32,6 +34,10 @@ pub(crate) struct Replica {
     inner: Arc<RwLock<AppliedState>>,
     /// Whether the cluster was recovered without this manager's history, see [`super::history`].
     left_behind: Arc<AtomicBool>,
+    /// Whether the leader's log lacks entries that this manager has applied.
+    diverged: watch::Sender<bool>,
+    /// Last time that this manager led a quorum or accepted a message of a leader.
+    contact: Arc<Mutex<Option<Instant>>>,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +45,7 @@ struct AppliedState {
     state: State,
     applied: Option<LogId>,
     membership: StoredMembership,
+    positions: Positions,
 }
 
 impl Replica {
@@ -51,6 +58,60 @@ impl Replica {
     pub(crate) fn copy(&self) -> (State, Option<LogId>) {
         let inner = self.read();
         (inner.state.clone(), inner.applied)
+    }
+
+    /// Returns the position of a revision; `None` if it is not applied yet, or too old.
+    pub(crate) fn position(&self, revision: Revision) -> Option<Position> {
+        let inner = self.read();
+        let is_applied = revision <= inner.state.view().revision;
+        inner.positions.at(revision).filter(|_| is_applied)
+    }
+
+    /// Whether the applied entries include a position, as far as they are remembered; `None` if it is ahead.
+    pub(crate) fn contains(&self, position: Position) -> Option<bool> {
+        let inner = self.read();
+        let revision = inner.state.view().revision;
+        let own = inner.positions.at(position.revision);
+        let is_same = history::number(revision) == history::number(position.revision);
+        (position.revision <= revision).then(|| is_same && own.is_none_or(|own| own == position))
+    }
+
+    /// Returns the last applied entry.
+    pub(super) fn applied(&self) -> Option<LogId> {
+        self.read().applied
+    }
+
+    /// Records that the leader's log lacks entries that this manager has applied.
+    pub(crate) fn note_divergence(&self) {
+        self.diverged.send_replace(true);
+    }
+
+    pub(crate) fn has_diverged(&self) -> bool {
+        *self.diverged.borrow()
+    }
+
+    /// Resolves after [`Self::note_divergence`].
+    pub(crate) async fn diverged(&self) {
+        // Cannot fail, because this value holds a sender.
+        let _ = self
+            .diverged
+            .subscribe()
+            .wait_for(|diverged| *diverged)
+            .await;
+    }
+
+    pub(super) fn note_contact(&self) {
+        *self.contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// Returns when this manager last led a quorum or accepted a message of a leader.
+    pub(crate) fn last_contact(&self) -> Option<Instant> {
+        *self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether [`Self::last_contact`] is younger than `age`.
+    pub(crate) fn was_led_within(&self, age: Duration) -> bool {
+        self.last_contact().is_some_and(|at| at.elapsed() < age)
     }
 
     /// Records that the cluster was recovered without this manager, as another manager reported.
@@ -81,7 +142,6 @@ impl Machine {
             replica,
             hub,
             snapshots,
-            saved: None,
         }
     }
 
@@ -104,6 +164,8 @@ impl Machine {
                 (Reply(None), Vec::new())
             }
         };
+        let applied = &mut *inner;
+        applied.positions.push(&applied.state);
         drop(inner);
         self.hub.publish(index, changes.into());
         reply
@@ -156,10 +218,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
         if known.is_none_or(|(known, _)| known.last_log_id != meta.last_log_id) {
             self.snapshots.save(meta, data).await?;
         }
-        self.saved = meta.last_log_id;
         let view = state.view().clone();
         {
             let mut inner = self.replica.write();
+            inner.positions = Positions::default();
+            inner.positions.push(&state);
             inner.state = state;
             inner.applied = meta.last_log_id;
             inner.membership = meta.last_membership.clone();

@@ -5,6 +5,8 @@ mod group;
 pub(crate) mod history;
 mod machine;
 mod network;
+mod reversion;
+mod timers;
 mod types;
 
 pub(crate) use group::{GroupConfig, LEFT_BEHIND, RaftGroup, WriteError};

@@ -10,16 +10,16 @@ use openraft::{RaftNetworkFactory, RaftNetworkV2};
 
 use super::machine::{Replica, Snapshot};
 use super::{
-    AppendRequest, AppendResponse, RaftId, RaftMember, TransferLeaderRequest, TypeConfig, Vote,
-    VoteRequest, VoteResponse, frozen,
+    AppendRequest, AppendResponse, LogId, RaftId, RaftMember, TransferLeaderRequest, TypeConfig,
+    Vote, VoteRequest, VoteResponse, frozen,
 };
 use crate::codec;
-use crate::control::Locator;
+use crate::control::{Locator, Timing};
 use crate::transport::{CallError, Transport};
 use crate::wire::{Blob, Failure, Request, Response, SnapshotPiece};
 
-/// Longer than a heartbeat, because the follower writes entries to disk.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longer than a heartbeat, because the entries may be large and the follower writes them to disk.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of a snapshot per request.
 const SNAPSHOT_PIECE: usize = 1 << 20;
 /// Time limit per piece; the last one includes installing the snapshot.
@@ -33,6 +33,7 @@ pub(crate) struct RaftTransport {
     pub(super) transport: Transport,
     pub(super) replica: Replica,
     pub(super) locator: Locator,
+    pub(super) timing: Timing,
 }
 
 impl RaftNetworkFactory<TypeConfig> for RaftTransport {
@@ -43,6 +44,7 @@ impl RaftNetworkFactory<TypeConfig> for RaftTransport {
             network: self.clone(),
             target,
             peer: *peer,
+            acknowledged: None,
         }
     }
 }
@@ -52,6 +54,8 @@ pub(crate) struct RaftClient {
     network: RaftTransport,
     target: RaftId,
     peer: RaftMember,
+    /// Last log entry that the manager has confirmed to this client.
+    acknowledged: Option<LogId>,
 }
 
 impl RaftClient {
@@ -87,10 +91,38 @@ impl RaftClient {
             })?;
         let answer =
             codec::decode(&answer).map_err(|error| Failed::Unreachable(error.to_string()))?;
-        if let Response::Failed(Failure::LeftBehind) = &answer {
-            self.network.replica.leave_behind();
+        // A group that has a leader has continued, and only the operator may give it up. Appends do not count,
+        // because a new leader's first ones may show less of its log than it has.
+        let RaftTransport {
+            replica, timing, ..
+        } = &self.network;
+        if matches!(answer, Response::Failed(Failure::LeftBehind))
+            && matches!(request, Request::PreVote(_))
+            && !replica.was_led_within(timing.detection)
+        {
+            replica.leave_behind();
         }
         Ok(answer)
+    }
+
+    /// Logs a follower that lacks entries which it has confirmed.
+    fn check_reversion(
+        &mut self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+        response: &AppendResponse,
+    ) {
+        match response {
+            AppendResponse::Success => self.acknowledged = last,
+            AppendResponse::Conflict if previous <= self.acknowledged => {
+                self.acknowledged = None;
+                tracing::warn!(
+                    node = %self.peer.node,
+                    "a manager has returned with an older disk; sending it the lost changes"
+                );
+            }
+            _ => {}
+        }
     }
 }
 
@@ -132,12 +164,23 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         request: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
-        let timeout = match request.entries.is_empty() {
-            true => option.hard_ttl(),
-            false => APPEND_TIMEOUT,
+        let timeout = if request.entries.is_empty() {
+            option.hard_ttl()
+        } else {
+            self.network.timing.scaled(APPEND_TIMEOUT)
         };
+        let previous = request.prev_log_id;
+        let last = request
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(previous);
         match self.ask(&Request::Append(request.into()), timeout).await? {
-            Response::Append(response) => Ok(response.into()),
+            Response::Append(response) => {
+                let response = response.into();
+                self.check_reversion(previous, last, &response);
+                Ok(response)
+            }
             other => Err(Failed::unexpected(&other).into()),
         }
     }
@@ -226,7 +269,10 @@ async fn send_snapshot(link: &RaftClient, vote: Vote, snapshot: &Snapshot) -> Re
             offset,
             data: Blob(piece.to_vec()),
         }));
-        match link.ask(&request, SNAPSHOT_TIMEOUT).await? {
+        match link
+            .ask(&request, link.network.timing.scaled(SNAPSHOT_TIMEOUT))
+            .await?
+        {
             Response::SnapshotTaken(taken) if taken > offset && taken < total => offset = taken,
             // The receiver lost its data: start again.
             Response::SnapshotTaken(0) if offset > 0 => offset = 0,

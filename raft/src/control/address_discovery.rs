@@ -126,7 +126,9 @@ impl ActiveMembership {
         let Ok(body) = codec::encode(&Request::Probe) else {
             return false;
         };
-        let answer = self.transport.call(place, Some(node), body, PROBE_TIMEOUT);
+        let answer =
+            self.transport
+                .call(place, Some(node), body, self.timing.scaled(PROBE_TIMEOUT));
         answer.await.is_ok()
     }
 

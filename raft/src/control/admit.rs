@@ -20,7 +20,7 @@ impl ActiveMembership {
     pub(super) async fn take_join(&self, ask: JoinAsk) -> Response {
         let request = Request::RelayedJoin(Box::new(ask));
         match self
-            .ask_leader(&request, Instant::now() + RELAY_TIMEOUT)
+            .ask_leader(&request, Instant::now() + self.timing.scaled(RELAY_TIMEOUT))
             .await
         {
             Ok(response) => response,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::command::{Command, Proposal};
+use crate::command::Command;
 use crate::identity::PeerIdentity;
 use crate::model::{HealthCheck, NodeId, Probe, Role, View};
 use crate::wire::Request;
@@ -61,13 +61,20 @@ pub(super) fn check(
             manager(current).map_err(AuthorisationError::Role)?;
             member(node, view).map_err(AuthorisationError::Unknown)
         }
-        Request::Propose(proposal) => {
+        Request::Propose(proposal) | Request::ProposeIn(_, proposal) => {
             member(node, view).map_err(AuthorisationError::Unknown)?;
             command(node, current, &proposal.command, view).map_err(AuthorisationError::Role)
         }
         // Workers can only query managers; otherwise one worker could make all nodes work.
-        Request::Applied | Request::Probe | Request::ServiceNumbers(_) | Request::Renew(_) => {
-            member(node, view).map_err(AuthorisationError::Unknown)
+        Request::Verify(_)
+        | Request::Confirm(())
+        | Request::Applied
+        | Request::Probe
+        | Request::ServiceNumbers(_)
+        | Request::Renew(_) => member(node, view).map_err(AuthorisationError::Unknown),
+        Request::Registered(of, _) | Request::Relay(of, _) => {
+            member(node, view).map_err(AuthorisationError::Unknown)?;
+            own(node, current, *of, view).map_err(AuthorisationError::Role)
         }
         // Costs the receiver only a few packets to the caller.
         Request::TestTunnel => member(node, view).map_err(AuthorisationError::Unknown),
@@ -121,7 +128,7 @@ pub(super) fn command(
             false => Err("a manager may do this only for itself".to_owned()),
         },
         Command::UpdateNode { id, .. } | Command::RemoveNode { id } => own(node, role, *id, view),
-        Command::CreateEndpoint(spec) => {
+        Command::CreateEndpoint(spec) | Command::RestoreHost(spec) => {
             own(node, role, spec.node, view)?;
             let made = spec.new_service.as_ref();
             health_check(role, made.and_then(|service| service.health.as_ref()), view)
@@ -135,7 +142,9 @@ pub(super) fn command(
         Command::SetBackends(heard) => (heard.iter())
             .filter_map(|(id, _)| view.endpoints.get(id))
             .try_for_each(|endpoint| own(node, role, endpoint.node, view)),
-        Command::CreateService(spec) => health_check(role, spec.health.as_ref(), view),
+        Command::CreateService(spec) | Command::RestoreService(spec, _) => {
+            health_check(role, spec.health.as_ref(), view)
+        }
         Command::UpdateService { change, .. } => {
             health_check(role, change.health.as_ref().and_then(Option::as_ref), view)
         }
@@ -156,22 +165,15 @@ pub(super) fn command(
 
 /// Sets the requesting worker in its proposal, whatever the worker sent. The state machine checks the
 /// worker's permissions.
-pub(super) fn signed(caller: &PeerIdentity, request: Request, view: &View) -> Request {
-    let (PeerIdentity::Member { node, role, .. }, Request::Propose(proposal)) = (caller, &request)
-    else {
-        return request;
-    };
-    let known = view.nodes.get(node).map(|row| row.role);
-    let is_worker = known.unwrap_or(*role) == Role::Worker;
-    let holds = (view.cluster.as_ref()).is_some_and(|cluster| cluster.protocol >= PERMISSIONS);
-    let by = (is_worker && holds).then_some(*node);
-    match proposal.by == by {
-        true => request,
-        false => Request::Propose(Arc::new(Proposal {
-            by,
-            ..Proposal::clone(proposal)
-        })),
+pub(super) fn signed(caller: &PeerIdentity, mut request: Request, view: &View) -> Request {
+    if let (PeerIdentity::Member { node, role, .. }, Some(proposal)) =
+        (caller, request.proposal_mut())
+    {
+        let known = view.nodes.get(node).map(|row| row.role);
+        let is_worker = known.unwrap_or(*role) == Role::Worker;
+        Arc::make_mut(proposal).by = (is_worker && view.is_at(PERMISSIONS)).then_some(*node);
     }
+    request
 }
 
 /// Rejects commands that some node's version cannot decode, because the log goes to every manager.

@@ -4,6 +4,7 @@ use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+use super::{Inner, now_ms};
 use crate::codec::{self, CodecError};
 use crate::consensus::{LogId, RaftId, frozen};
 use crate::model::Revision;
@@ -129,5 +130,35 @@ impl fmt::Debug for Backup {
 impl fmt::Debug for BackupFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "BackupFile(revision {}, ..)", self.revision)
+    }
+}
+
+impl Inner {
+    /// Creates a backup from which a new host can continue as this manager, with all acknowledged changes.
+    pub(super) async fn backup(&self) -> Result<BackupFile, BackupError> {
+        let running = self.running().ok_or(BackupError::NotMember)?;
+        let Some(group) = running.group() else {
+            return Err(running.outage().map_or(BackupError::Worker, |outage| {
+                BackupError::Unwritten(outage.why().to_owned())
+            }));
+        };
+        let complete = running.catch_up().await;
+        let (state, last) = group.replica().copy();
+        let last = last.ok_or(BackupError::NotMember)?;
+        let identity = running.transport.identity().ok_or(BackupError::NotMember)?;
+        let backup = Backup {
+            made_ms: now_ms(),
+            key: identity.key().to_der(),
+            raft_id: group.id(),
+            last,
+            state,
+        };
+        let written = tokio::task::spawn_blocking(move || backup.write()).await;
+        let bytes = written.map_err(|error| BackupError::Unwritten(error.to_string()))??;
+        Ok(BackupFile {
+            bytes,
+            revision: last.index,
+            complete,
+        })
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
-use super::running::ActiveMembership;
+use super::running::{ActiveMembership, lock};
 use super::{ProposeError, RenewError, random};
 use crate::command::{Command, CommandResult, NewCa, NodeChange, Secrets};
 use crate::consensus::RaftGroup;
@@ -56,6 +56,18 @@ impl ActiveMembership {
         Ok(self.transport.set_identity(Arc::new(identity))?)
     }
 
+    /// Like [`Self::use_certificate`], for the same role. If the disk is full or read-only, the certificate is
+    /// saved later: an agent that restarts with the former one can still renew that.
+    fn use_renewal(&self, identity: Identity) -> Result<(), RenewError> {
+        self.save_renewal(&identity);
+        Ok(self.transport.set_identity(Arc::new(identity))?)
+    }
+
+    fn save_renewal(&self, identity: &Identity) {
+        let failure = self.vault.save(identity).err();
+        *lock(&self.unsaved_certificate) = failure.map(|error| error.to_string());
+    }
+
     /// Keeps this node's certificate valid, signed by the cluster's current CA and published to the
     /// other nodes, for as long as the membership lasts.
     pub(super) async fn keep_certified(&self) {
@@ -67,6 +79,9 @@ impl ActiveMembership {
             let Some(own) = self.transport.identity() else {
                 return;
             };
+            if lock(&self.unsaved_certificate).is_some() {
+                self.save_renewal(&own);
+            }
             let wait = match self.tend(&own, seed).await {
                 Ok(wait) => {
                     failures = 0;
@@ -114,7 +129,7 @@ impl ActiveMembership {
         };
         let trust = trust(&cluster)?;
         if trust != *own.trust() {
-            self.use_certificate(own.renewed(own.cert_der(), own.ca_der())?.trusting(trust))?;
+            self.use_renewal(own.renewed(own.cert_der(), own.ca_der())?.trusting(trust))?;
         }
         let said = NodeCertificate {
             ca: own.ca_digest(),
@@ -139,7 +154,9 @@ impl ActiveMembership {
             id: self.node,
             change: Box::new(change),
         };
-        self.propose(command, ASK_TIMEOUT).await.map(drop)
+        self.propose(command, self.timing.scaled(ASK_TIMEOUT))
+            .await
+            .map(drop)
     }
 
     /// Resolves when the cluster's settings or this node's row have changed.
@@ -166,7 +183,7 @@ impl ActiveMembership {
         }
         let lasts = renewed.not_after.duration_since(SystemTime::now());
         let lasts_s = lasts.unwrap_or_default().as_secs();
-        self.use_certificate(renewed)?;
+        self.use_renewal(renewed)?;
         tracing::info!(lasts_s, "renewed this node's certificate");
         Ok(())
     }
@@ -204,7 +221,7 @@ impl ActiveMembership {
             },
         };
         let command = Command::RotateCa(Box::new(new));
-        self.propose(command, ASK_TIMEOUT).await
+        self.propose(command, self.timing.scaled(ASK_TIMEOUT)).await
     }
 
     /// Issues this node's certificate locally on a manager, which holds the CA key.
@@ -217,7 +234,7 @@ impl ActiveMembership {
 
     async fn ask_for_certificate(&self, csr: Vec<u8>) -> Result<Issued, ProposeError> {
         let request = Request::Renew(Blob(csr));
-        let deadline = Instant::now() + ASK_TIMEOUT;
+        let deadline = Instant::now() + self.timing.scaled(ASK_TIMEOUT);
         match self.ask_leader(&request, deadline).await? {
             Response::Issued(issued) => Ok(*issued),
             other => Err(self.unexpected(other)),

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::duplicate;
 use super::local::{self, Local};
 use super::running::{ActiveMembership, MembershipParts};
+use super::saved_view::SavedView;
 use super::storage_failure::{RaftParticipation, StorageFailure};
 use super::{InitError, InitRequest, Inner, Member, OpenError, now_ms, random};
 use crate::codec;
@@ -49,6 +50,7 @@ impl Inner {
             return Ok(None);
         }
         let Some(identity) = self.vault.load()? else {
+            SavedView::discard(self.config.view_file.as_deref());
             return match Store::is_present(dir) {
                 true => Err(without_identity(dir)),
                 false => Ok(None),

@@ -1,17 +1,22 @@
 //! Watch client: picks a manager, keeps a watch session and applies its updates.
 
+mod updates;
+
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::running::ActiveMembership;
-use crate::codec::{self, CodecError};
-use crate::model::{Change, NodeId, Revision, View};
-use crate::transport::{FrameReceiver, FrameSender, PeerActivity, StreamError};
-use crate::watch::WatchHub;
-use crate::wire::{Failure, ManagerFrame, NodeFrame, Opening, ProbeAnswer, Request, Response};
+use self::updates::{ENDED, WatchSession};
+use super::contact::LeaderContact;
+use super::lineage::PositionSlot;
+use super::running::{ActiveMembership, lock};
+use crate::codec;
+use crate::consensus::history::Position;
+use crate::model::{NodeId, Revision, View};
+use crate::transport::{FrameSender, PeerActivity};
+use crate::watch::{WatchHub, WatchLimits};
+use crate::wire::{NodeFrame, Opening, Request, Response};
 
 /// Consecutive reports without an acknowledgement after which a node switches to another manager.
 const UNANSWERED: u32 = 3;
@@ -20,13 +25,13 @@ const UNANSWERED: u32 = 3;
 /// timeout repeats the handshake and adds to that load. An unreachable manager may be back a moment later.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(700);
 const LONGEST_OPEN_TIMEOUT: Duration = Duration::from_millis(2800);
+/// Timeout for a view of another history.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Sessions shorter than this count as failed attempts and are retried after a pause.
 const SHORT: Duration = Duration::from_millis(1400);
 /// Pause between attempts to find a manager: doubled after each failure, up to the maximum.
 const PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// How long a node stays with a manager that has no quorum.
-const LOST_PATIENCE: Duration = Duration::from_millis(1000);
 /// Interval at which a node checks whether a manager that it prefers is back: the minimum, plus a share
 /// of the spread derived from the node ID, so that nodes do not all move at once.
 const HOME_PERIOD: Duration = Duration::from_secs(5);
@@ -36,9 +41,20 @@ const HOME_SPREAD: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatchTarget<'a> {
     hub: &'a WatchHub,
-    /// Whether this is the node's own view. That session carries the node's reports, and a worker
-    /// receives only the part of the state that concerns it.
+    position: &'a PositionSlot,
+    /// Whether this is the node's own view. That session carries the node's reports.
     own: bool,
+    /// Whether a worker receives only the part of the state that concerns it.
+    part: bool,
+}
+
+/// Records the loss of the leader when a session ends.
+struct ContactGuard<'a>(&'a LeaderContact);
+
+impl Drop for ContactGuard<'_> {
+    fn drop(&mut self) {
+        self.0.set_led(false, None);
+    }
 }
 
 /// First message of a session, and whether it requests only part of the state.
@@ -53,7 +69,9 @@ impl ActiveMembership {
     pub(super) async fn follow_until_caught_up(&self) {
         let own = WatchTarget {
             hub: &self.hub,
+            position: &self.lineage.position,
             own: true,
+            part: true,
         };
         let Some(group) = self.group() else {
             return self.keep_following(own).await;
@@ -76,7 +94,40 @@ impl ActiveMembership {
 
     /// Follows the complete state into `hub`, in addition to the node's own session.
     pub(super) async fn follow_all(&self, hub: &WatchHub) {
-        self.keep_following(WatchTarget { hub, own: false }).await;
+        let target = WatchTarget {
+            hub,
+            position: &PositionSlot::default(),
+            own: false,
+            part: false,
+        };
+        self.keep_following(target).await;
+    }
+
+    /// Receives this node's part of a manager's state, of at least `revision`, without applying it.
+    pub(super) async fn fetch_view(
+        &self,
+        manager: (NodeId, SocketAddr),
+        revision: Revision,
+    ) -> Result<(View, Option<Position>), String> {
+        let hub = WatchHub::new(View::default(), WatchLimits::default());
+        let position = PositionSlot::default();
+        let target = WatchTarget {
+            hub: &hub,
+            position: &position,
+            own: false,
+            part: true,
+        };
+        let (timeout, mut older) = (self.timing.scaled(LONGEST_OPEN_TIMEOUT), BTreeSet::new());
+        tokio::select! {
+            biased;
+            () = hub.wait_revision(revision.max(1)) => {}
+            ended = self.follow(target, manager, timeout, &mut older) => {
+                return Err(ended.unwrap_or_else(|reason| reason));
+            }
+            () = tokio::time::sleep(FETCH_TIMEOUT) => return Err("the manager sent no view".to_owned()),
+        }
+        let position = *lock(&position);
+        Ok((hub.with_view(View::clone), position))
     }
 
     /// Follows the state, switching managers whenever a session ends.
@@ -87,20 +138,24 @@ impl ActiveMembership {
         let mut older = BTreeSet::new();
         loop {
             let managers = self.managers_by_choice();
-            let place = turn.checked_rem(managers.len()).unwrap_or_default();
+            let place = self.next_choice(&managers, turn, pause == LONGEST_PAUSE);
             let Some((node, addr)) = managers.get(place).copied() else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
             let began = Instant::now();
             let better = managers.get(..place).unwrap_or_default();
-            let ended = tokio::select! {
-                ended = self.follow(target, (node, addr), timeout, &mut older) => ended,
-                () = self.one_is_back(better) => {
-                    tracing::debug!("a preferred manager is reachable again");
-                    turn = 0;
-                    continue;
-                }
+            let limit = self.timing.scaled(timeout);
+            let ended = match self.align(target, (node, addr), limit).await {
+                Err(reason) => Err(reason),
+                Ok(()) => tokio::select! {
+                    ended = self.follow(target, (node, addr), limit, &mut older) => ended,
+                    () = self.one_is_back(better) => {
+                        tracing::debug!("a preferred manager is reachable again");
+                        turn = 0;
+                        continue;
+                    }
+                },
             };
             turn = place.wrapping_add(1);
             timeout = match &ended {
@@ -118,6 +173,49 @@ impl ActiveMembership {
                     tokio::time::sleep(pause + self.own_turn()).await;
                     pause = (pause * 2).min(LONGEST_PAUSE);
                 }
+            }
+        }
+    }
+
+    /// Returns the index of the manager to try at `turn`. In a long outage, it skips to one that answers probes.
+    fn next_choice(
+        &self,
+        managers: &[(NodeId, SocketAddr)],
+        turn: usize,
+        is_outage: bool,
+    ) -> usize {
+        let place = |turn: usize| turn.checked_rem(managers.len()).unwrap_or_default();
+        let answers = |place: &usize| {
+            let health = managers
+                .get(*place)
+                .and_then(|(node, _)| self.peers.of(*node));
+            is_outage && health.is_some_and(|health| health.reachable)
+        };
+        let mut places = (turn..turn + managers.len()).map(place);
+        places.find(answers).unwrap_or(place(turn))
+    }
+
+    /// Ensures that a manager's changes continue the target's view.
+    async fn align(
+        &self,
+        target: WatchTarget<'_>,
+        manager: (NodeId, SocketAddr),
+        timeout: Duration,
+    ) -> Result<(), String> {
+        if self.hub.revision() == 0 {
+            return Ok(());
+        }
+        let position = *lock(target.position);
+        match self.other_history_at(manager, position, timeout).await? {
+            None => Ok(()),
+            Some(state) if target.own => self.change_history(manager, state).await,
+            Some(state) if self.is_other_history(&state) => {
+                Err("the manager has another history".to_owned())
+            }
+            Some(_) => {
+                *lock(target.position) = None;
+                target.hub.change_history(View::default(), None);
+                Ok(())
             }
         }
     }
@@ -140,11 +238,13 @@ impl ActiveMembership {
         loop {
             tokio::time::sleep(HOME_PERIOD + HOME_SPREAD.mul_f64(share)).await;
             for (node, addr) in managers {
-                let answer = self.ask(*addr, *node, &Request::Probe, OPEN_TIMEOUT).await;
-                let Ok(Response::Probe(ProbeAnswer { leader, revision })) = answer else {
+                let answer = self.ask(*addr, *node, &Request::Probe, self.timing.contact());
+                let Ok(Response::Probe(state)) = answer.await else {
                     continue;
                 };
-                if leader.is_some() && revision >= self.hub.revision() {
+                let is_current =
+                    state.revision >= self.hub.revision() && !self.is_other_history(&state);
+                if state.leader.is_some() && is_current {
                     return;
                 }
             }
@@ -173,9 +273,12 @@ impl ActiveMembership {
             manager: node,
             part,
             heard: false,
+            position: None,
         };
         // A guard, because a promotion cancels this future.
-        let _forgetting = target.own.then(|| self.peers.forget_later(node));
+        let _forgetting = target
+            .own
+            .then(|| (self.peers.forget_later(node), ContactGuard(&self.contact)));
         let ended = tokio::select! {
             ended = session.take_in(receiver) => ended,
             ended = self.report(target, sender, pulse) => ended,
@@ -191,7 +294,7 @@ impl ActiveMembership {
 
     fn course(&self, target: WatchTarget<'_>, older: bool) -> SessionStart {
         let hub = target.hub;
-        let part = target.own && !older && self.group().is_none();
+        let part = target.part && !older && self.group().is_none();
         let opening = if part {
             let from = hub.part().map(Box::new);
             Opening::WatchPart { from }
@@ -218,14 +321,20 @@ impl ActiveMembership {
         }
         let mut own = self.reports.own_changes();
         let (mut acks, mut unanswered) = (0, 0);
-        let mut due = Instant::now();
+        let (mut due, mut counted) = (Instant::now(), Instant::now());
         loop {
             if due <= Instant::now() {
-                due = Instant::now() + self.paced(self.timing.report);
+                due = Instant::now() + self.paced(self.report_interval());
                 let before = std::mem::replace(&mut acks, pulse.acks());
                 unanswered = if before == acks { unanswered + 1 } else { 0 };
                 if unanswered >= UNANSWERED {
                     return "the manager stopped responding".to_owned();
+                }
+                // Large clusters wait longer, because new sessions add to an overload.
+                if !self.is_down(self.node) {
+                    counted = Instant::now();
+                } else if counted.elapsed() > self.timing.settling() * 2 + self.all_turns() * 4 {
+                    return "the manager does not deliver this node's reports".to_owned();
                 }
             }
             let sent = match codec::encode(&NodeFrame::Report(self.reports.next())) {
@@ -242,128 +351,6 @@ impl ActiveMembership {
                 () = tokio::time::sleep_until(due.into()) => {}
             }
         }
-    }
-}
-
-const ENDED: &str = "closed by the manager";
-const BEHIND: &str = "the manager's revision is behind this node's";
-
-/// Open watch session.
-struct WatchSession<'a> {
-    running: &'a ActiveMembership,
-    target: WatchTarget<'a>,
-    manager: NodeId,
-    /// Whether the manager sends only the part of the state that concerns this node.
-    part: bool,
-    /// Whether the manager has sent anything.
-    heard: bool,
-}
-
-impl WatchSession<'_> {
-    async fn take_in(&mut self, mut receiver: FrameReceiver) -> String {
-        let mut snapshot = Vec::new();
-        let mut lost_since = None;
-        loop {
-            let frame = match receiver.recv().await {
-                Ok(Some(frame)) => frame,
-                Ok(None) | Err(StreamError::Closed) => return ENDED.to_owned(),
-                Err(error) => return error.to_string(),
-            };
-            let frame = match codec::decode::<ManagerFrame>(&frame) {
-                Ok(frame) => frame,
-                Err(error) => return self.unread(&error),
-            };
-            self.heard = true;
-            let taken = match frame {
-                ManagerFrame::Snapshot { more, data } => {
-                    self.take_piece(&mut snapshot, &data.0, more)
-                }
-                ManagerFrame::Changes { revision, changes } => self.take_changes(revision, changes),
-                ManagerFrame::Alive { leader, quorum } => {
-                    if leader.is_some() {
-                        self.running.set_leader_hint(leader);
-                    }
-                    if quorum {
-                        lost_since = None;
-                    } else if lost_since.get_or_insert_with(Instant::now).elapsed() > LOST_PATIENCE
-                    {
-                        return "the manager has lost its quorum".to_owned();
-                    }
-                    Ok(())
-                }
-                ManagerFrame::Managers(answering) => {
-                    self.running.peers.told(self.manager, answering);
-                    Ok(())
-                }
-                ManagerFrame::Refused(failure) => {
-                    if matches!(failure, Failure::Removed) {
-                        self.running.told_removed(self.manager);
-                    }
-                    Err(format!("refused: {failure:?}"))
-                }
-            };
-            if let Err(reason) = taken {
-                return reason;
-            }
-        }
-    }
-
-    fn take_piece(&self, whole: &mut Vec<u8>, piece: &[u8], more: bool) -> Result<(), String> {
-        if whole.len() + piece.len() > codec::MAX_LEN {
-            return Err("the view exceeds the size limit".to_owned());
-        }
-        whole.extend_from_slice(piece);
-        if more {
-            return Ok(());
-        }
-        let view: View =
-            codec::decode(&std::mem::take(whole)).map_err(|error| self.unread(&error))?;
-        tracing::debug!(
-            revision = view.revision,
-            part = self.part,
-            "applied a complete view"
-        );
-        let hub = self.target.hub;
-        let taken = match self.part {
-            true => hub.reset_part(view, self.running.node),
-            // An equal or older view changes nothing, unless the hub had only part of the state.
-            false => hub.reset(view) || !hub.is_part(),
-        };
-        if !taken {
-            // Later changes from this manager would not match this node's state.
-            return Err(BEHIND.to_owned());
-        }
-        if self.target.own {
-            self.running.remember_managers();
-        }
-        Ok(())
-    }
-
-    /// Describes a message that cannot be decoded; logs the first one from a newer version.
-    fn unread(&self, error: &CodecError) -> String {
-        let text = error.to_string();
-        if error.is_of_later_version() && self.running.outdated.set(text.clone()).is_ok() {
-            tracing::error!(manager = %self.manager, "{text}");
-        }
-        text
-    }
-
-    fn take_changes(&self, revision: Revision, changes: Arc<[Change]>) -> Result<(), String> {
-        let nodes = changes
-            .iter()
-            .any(|change| matches!(change, Change::Node(_) | Change::NodeGone(_)));
-        let hub = self.target.hub;
-        match self.part {
-            true => hub.publish_part(revision, changes),
-            false => hub.publish(revision, changes),
-        };
-        if hub.is_part() != self.part {
-            return Err("this node needs a different part of the state now".to_owned());
-        }
-        if nodes && self.target.own {
-            self.running.remember_managers();
-        }
-        Ok(())
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 
 use super::enter::{addresses, close};
 use super::local::{self, Local};
-use super::{Inner, JoinError, JoinRequest, Member, Quorum};
+use super::{ControlConfig, Inner, JoinError, JoinRequest, Member, Quorum};
 use crate::codec::{self, CodecError};
 use crate::consensus::RaftGroup;
 use crate::identity::{Identity, NodeKey};
@@ -25,8 +25,8 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(5);
 const ASK_TIMEOUT: Duration = Duration::from_secs(7);
 /// Pause between rounds of attempts.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Time to wait for the first view after joining; it may also arrive later.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time to wait for the first view after joining, and for a manager's vote; both may also come later.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Inner {
     pub(super) async fn join(&self, request: JoinRequest) -> Result<Member, JoinError> {
@@ -51,7 +51,7 @@ impl Inner {
         let local = addresses(&transport, request.advertise, request.listen);
         let mut asking = JoinSearch::default();
         let joined = match asking
-            .ask(&transport, &request, &key, &local, &self.config.version)
+            .ask(&transport, &request, &key, &local, &self.config)
             .await
         {
             Ok(joined) => joined,
@@ -70,9 +70,13 @@ impl Inner {
                 let running = self.start(&identity, local, transport, group);
                 self.set_running(Some(Arc::clone(&running)));
                 // Not an error if it takes longer: the node is a member.
-                let _ = timeout(VIEW_TIMEOUT, self.hub.wait_revision(revision)).await;
+                let _ = timeout(
+                    self.config.timing.scaled(VIEW_TIMEOUT),
+                    self.hub.wait_revision(revision),
+                )
+                .await;
                 if let Some(group) = running.group() {
-                    let _ = timeout(VIEW_TIMEOUT, group.voting()).await;
+                    let _ = timeout(self.config.timing.scaled(VIEW_TIMEOUT), group.voting()).await;
                 }
                 Ok(running.member())
             }
@@ -159,7 +163,7 @@ impl JoinSearch {
         request: &JoinRequest,
         key: &NodeKey,
         local: &Local,
-        version: &str,
+        config: &ControlConfig,
     ) -> Result<JoinAnswer, JoinError> {
         let facts = &request.facts;
         let ask = Request::Join(Box::new(JoinAsk {
@@ -171,7 +175,7 @@ impl JoinSearch {
             underlay_mtu: facts.underlay_mtu,
             host_routes: facts.host_routes.clone(),
             availability: request.availability,
-            version: version.to_owned(),
+            version: config.version.clone(),
             protocol: codec::newest_version(),
         }));
         let body = codec::encode(&ask).map_err(|error| JoinError::Raft(error.to_string()))?;
@@ -181,7 +185,12 @@ impl JoinSearch {
             for remote in &request.remotes {
                 let pin = &request.token.digest;
                 let answer = transport
-                    .call_pinned(*remote, pin, body.clone(), ASK_TIMEOUT)
+                    .call_pinned(
+                        *remote,
+                        pin,
+                        body.clone(),
+                        config.timing.scaled(ASK_TIMEOUT),
+                    )
                     .await;
                 if let Some(joined) = self.weigh(*remote, answer)? {
                     return Ok(joined);
@@ -194,7 +203,7 @@ impl JoinSearch {
             };
             let is_distrusted = self.clock.is_some() && !self.answered;
             let is_settled = self.other_cluster.is_some() || is_distrusted;
-            if is_settled || began.elapsed() >= patience {
+            if is_settled || began.elapsed() >= config.timing.scaled(patience) {
                 return Err(self.give_up(&request.remotes));
             }
             tokio::time::sleep(PAUSE).await;

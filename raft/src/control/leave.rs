@@ -16,8 +16,6 @@ const TELL_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of checks whether they have.
 const PAUSE: Duration = Duration::from_millis(25);
-/// Time limit for a leadership transfer.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Inner {
     pub(super) async fn leave(&self, force: bool) -> Result<(), LeaveError> {
@@ -56,7 +54,10 @@ impl Inner {
 impl ActiveMembership {
     async fn tell(&self) -> Result<(), ProposeError> {
         let command = Command::RemoveNode { id: self.node };
-        match self.propose(command, TELL_TIMEOUT).await {
+        match self
+            .propose(command, self.timing.scaled(TELL_TIMEOUT))
+            .await
+        {
             Ok(_) => Ok(()),
             // An earlier attempt succeeded, but its answer was lost.
             Err(ProposeError::Refused(refusal)) if refusal.kind == RefusalKind::NotFound => Ok(()),
@@ -90,7 +91,7 @@ impl ActiveMembership {
         let Some(former) = former else {
             return true;
         };
-        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        let deadline = Instant::now() + self.timing.scaled(RELEASE_TIMEOUT);
         while Instant::now() < deadline {
             let request = Request::Removed(former);
             match self.ask_leader(&request, deadline).await {
@@ -121,7 +122,7 @@ impl ActiveMembership {
             }
             group.hand_over(to).await;
             let changed = group.leader_other_than(Some(group.id()));
-            if tokio::time::timeout(HAND_OVER_TIMEOUT, changed)
+            if tokio::time::timeout(self.timing.contact(), changed)
                 .await
                 .is_ok()
             {

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 use super::OpenError;
 use crate::codec;
 use crate::identity::{Identity, IdentityError, NodeKey};
-use crate::model::{ClusterId, NodeId};
+use crate::model::{ClusterId, NodeId, Revision};
 use crate::store::{Padlock, Store, StoreError, files};
 
 /// File that contains [`Local`].
@@ -25,6 +26,8 @@ const LEAVING: &str = "leaving";
 const REMOVED: &str = "removed";
 /// Contains the address of the host from which this directory's identity was copied.
 const ORIGINAL: &str = "original";
+/// Contains the last revision before this manager recovered the cluster.
+const RECOVERED: &str = "recovered";
 /// Maximum size of these files in bytes.
 const LIMIT: u64 = 1 << 20;
 
@@ -42,7 +45,7 @@ pub(super) struct Local {
 }
 
 /// Names of all these files.
-pub(super) const FILES: [&str; 5] = [FILE, JOINING, LEAVING, REMOVED, ORIGINAL];
+pub(super) const FILES: [&str; 6] = [FILE, JOINING, LEAVING, REMOVED, ORIGINAL, RECOVERED];
 
 /// Whether a directory has the file that every member has.
 pub(super) fn is_saved(dir: &Path) -> bool {
@@ -128,8 +131,7 @@ pub(super) fn note_removal(dir: &Path, cluster: Option<ClusterId>) -> Result<(),
 
 /// Returns the cluster recorded by [`note_removal`].
 pub(super) fn removal(dir: &Path) -> Option<ClusterId> {
-    let bytes = files::read(&dir.join(REMOVED), LIMIT).ok()??;
-    String::from_utf8(bytes.to_vec()).ok()?.parse().ok()
+    noted(dir, REMOVED)
 }
 
 /// Records that this directory is a copy of that of a running node at `original`.
@@ -141,8 +143,22 @@ pub(super) fn note_original(dir: &Path, original: SocketAddr) -> Result<(), Mark
 
 /// Returns the address recorded by [`note_original`].
 pub(super) fn original(dir: &Path) -> Option<SocketAddr> {
-    let bytes = files::read(&dir.join(ORIGINAL), LIMIT).ok()??;
-    String::from_utf8(bytes.to_vec()).ok()?.parse().ok()
+    noted(dir, ORIGINAL)
+}
+
+/// Records the revision at which a recovery leaves the former history.
+pub(super) fn note_recovery(dir: &Path, last: Revision) -> io::Result<()> {
+    files::replace(&dir.join(RECOVERED), last.to_string().as_bytes())
+}
+
+/// Returns the revision recorded by [`note_recovery`].
+pub(super) fn recovery(dir: &Path) -> Option<Revision> {
+    noted(dir, RECOVERED)
+}
+
+fn noted<T: FromStr>(dir: &Path, name: &str) -> Option<T> {
+    let bytes = files::read(&dir.join(name), LIMIT).ok()??;
+    String::from_utf8(bytes).ok()?.parse().ok()
 }
 
 /// Completes or reverts an interrupted membership change.
@@ -165,7 +181,7 @@ pub(super) fn recover(dir: &Path) -> Result<(), MarkError> {
 pub(super) fn remove_half_made(dir: &Path) -> Result<(), MarkError> {
     Identity::wipe(dir)?;
     Store::wipe(dir)?;
-    for name in [FILE, Padlock::FILE, ORIGINAL] {
+    for name in [FILE, Padlock::FILE, ORIGINAL, RECOVERED] {
         let path = dir.join(name);
         files::remove(&path).map_err(|source| MarkError::Io { path, source })?;
     }

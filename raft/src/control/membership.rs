@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::running::ActiveMembership;
@@ -8,6 +9,8 @@ use crate::watch::WatchItem;
 /// Interval at which the leader retries without a change: a step may have failed, or a new manager may have
 /// caught up.
 const PERIOD: Duration = Duration::from_millis(200);
+/// The same while the Raft membership matches the state, in case this manager has become the leader.
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// Pause after a step until its result is visible; repeating the step would waste a log entry.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// Delay before disconnecting a removed node, which may still wait for the answer to its own removal.
@@ -35,7 +38,14 @@ impl ActiveMembership {
                 }
             }
             let managers = items.next_node_change();
-            if let Ok(None) = tokio::time::timeout(PERIOD, managers).await {
+            let is_settled = self
+                .managers()
+                .iter()
+                .map(|(node, _)| *node)
+                .collect::<BTreeSet<_>>()
+                == group.voters().into_iter().collect();
+            let period = if is_settled { IDLE_PERIOD } else { PERIOD };
+            if let Ok(None) = tokio::time::timeout(period, managers).await {
                 return;
             }
         }
@@ -66,7 +76,7 @@ impl ActiveMembership {
             if gone.is_empty() {
                 continue;
             }
-            tokio::time::sleep(FAREWELL).await;
+            tokio::time::sleep(self.timing.scaled(FAREWELL)).await;
             for node in gone {
                 self.transport.disconnect(node);
             }

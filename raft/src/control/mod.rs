@@ -6,10 +6,13 @@
 
 mod address_discovery;
 mod admit;
+mod allocation_gate;
 mod authorise;
 mod backup;
 mod certify;
+mod contact;
 mod counters;
+mod divergence;
 mod duplicate;
 mod enter;
 mod error;
@@ -17,22 +20,29 @@ mod follow;
 mod full_view;
 mod join;
 mod leave;
+mod lineage;
 mod local;
 mod membership;
 mod numbers;
 mod peers;
+mod problems;
+mod reclaim;
 mod recover;
+mod relay;
 mod reports;
 mod role;
 mod role_sync;
 mod route;
 mod running;
+mod saved_view;
 mod server;
 mod session;
 mod sessions;
+mod split;
 mod status;
 mod storage_failure;
 mod stored;
+mod timing;
 mod tunnel_test;
 mod types;
 mod unlock;
@@ -52,13 +62,17 @@ pub use backup::{BackupError, BackupFile};
 pub use enter::DEFAULT_POOL;
 pub use error::{InitError, JoinError, LeaveError, OpenError, ProposeError, RenewError, TimedOut};
 pub use full_view::{Everything, ViewExtent};
+pub use lineage::ViewCheck;
 pub use numbers::{BackendNumbers, NumbersOf, NumbersSource};
-pub use recover::{RecoverError, RecoveryAddresses};
+pub use problems::ControlProblem;
+pub use reclaim::Unregistered;
+pub use recover::{RecoverError, Recovered, RecoveryAddresses};
 pub use storage_failure::RejoinError;
 pub use stored::DataDir;
+pub use timing::Timing;
 pub use types::{
     Compaction, ControlConfig, ControlStatus, InitRequest, JoinRequest, Member, NodeFacts,
-    PeerStatus, Quorum, RequestCounters, StoreStatus, Timing,
+    PeerStatus, Quorum, RequestCounters, StoreStatus,
 };
 
 pub use crate::store::{LockError, StoreError};
@@ -66,11 +80,11 @@ pub use crate::store::{LockError, StoreError};
 use crate::codec;
 use crate::command::{Command, CommandResult, JoinSecret, Proposal};
 use crate::identity::{CaDigest, JoinToken, UnlockKey};
-use crate::model::{ClusterId, EndpointIndex, NodeId, Revision, Role, ServiceId, View};
+use crate::model::{ClusterId, Endpoint, EndpointIndex, NodeId, Revision, Role, ServiceId, View};
 use crate::peering::Peering;
 use crate::store::DirLock;
 use crate::watch::{Subscription, WatchHub};
-use crate::wire::{Failure, Request, Response, Secret};
+use crate::wire::{Failure, ProposalOrigin, Request, Response, Secret};
 pub(crate) use address_discovery::Locator;
 use counters::RejectedRequests;
 use numbers::SourceSlot;
@@ -173,8 +187,11 @@ impl ControlPlane {
     /// # Errors
     /// A damaged or incomplete directory is refused with the file's name and the remedy; it is never
     /// replaced by an empty one.
-    pub fn open(config: ControlConfig) -> BoxFuture<'static, Result<Self, OpenError>> {
+    pub fn open(mut config: ControlConfig) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(async move {
+            let limits = &mut config.limits;
+            limits.idle_timeout = config.timing.scaled(limits.idle_timeout);
+            limits.handshake_timeout = config.timing.scaled(limits.handshake_timeout);
             let claim = Arc::new(DirLock::acquire(&config.data_dir)?);
             let vault = Arc::new(Vault::new(&config.data_dir));
             let inner = Inner {
@@ -276,11 +293,11 @@ impl ControlPlane {
     /// state. Its addresses stay the same unless `whereabouts` changes them.
     ///
     /// # Errors
-    /// See [`RecoverError`]; refused while the cluster has a quorum.
+    /// See [`RecoverError`]; refused while any node has a leader.
     pub fn take_over(
         &self,
         whereabouts: Option<RecoveryAddresses>,
-    ) -> BoxFuture<'_, Result<Member, RecoverError>> {
+    ) -> BoxFuture<'_, Result<Recovered, RecoverError>> {
         Box::pin(async move { self.inner.take_over(whereabouts).await })
     }
 
@@ -300,7 +317,7 @@ impl ControlPlane {
         &'a self,
         file: &'a [u8],
         whereabouts: RecoveryAddresses,
-    ) -> BoxFuture<'a, Result<Member, RecoverError>> {
+    ) -> BoxFuture<'a, Result<Recovered, RecoverError>> {
         Box::pin(async move { self.inner.restore(file, whereabouts).await })
     }
 
@@ -388,6 +405,28 @@ impl ControlPlane {
                 None => false,
             }
         })
+    }
+
+    /// Returns whether the local view may be applied to the kernel. Read it before the view.
+    pub fn check_view(&self) -> ViewCheck {
+        let running = self.inner.running();
+        running.map_or(ViewCheck::Continued, |running| running.lineage.check())
+    }
+
+    /// Whether [`Self::check_view`] would return [`ViewCheck::Pending`].
+    pub fn is_view_pending(&self) -> bool {
+        let running = self.inner.running();
+        running.is_some_and(|running| !running.lineage.is_verified())
+    }
+
+    /// Returns the local endpoints that a restored cluster has not accepted again. First gives up those for which
+    /// `runs` is false.
+    pub fn unregistered(&self, runs: impl Fn(&Endpoint) -> bool) -> Vec<Unregistered> {
+        let Some(running) = self.inner.running() else {
+            return Vec::new();
+        };
+        running.claims.retain(runs);
+        running.claims.unregistered()
     }
 
     /// Subscribes to the local view, starting with a snapshot. The subscription survives init, join and
@@ -530,6 +569,18 @@ impl ActiveMembership {
         command: Command,
         timeout: Duration,
     ) -> Result<CommandResult, ProposeError> {
+        self.await_returning_managers(&command).await;
+        let origin = self.is_upgraded().then(|| self.origin());
+        self.propose_from(origin, command, timeout).await
+    }
+
+    /// Proposes a command. Without `origin`, which needs an upgraded cluster, a leader of any history accepts it.
+    async fn propose_from(
+        &self,
+        origin: Option<ProposalOrigin>,
+        command: Command,
+        timeout: Duration,
+    ) -> Result<CommandResult, ProposeError> {
         let Member { node, role, .. } = self.member();
         self.hub
             .with_view(|view| authorise::command(node, role, &command, view))
@@ -551,7 +602,10 @@ impl ActiveMembership {
                 limit: MAX_PROPOSAL,
             });
         }
-        let request = Request::Propose(Arc::new(proposal));
+        let request = match origin {
+            Some(origin) => Request::ProposeIn(origin, Arc::new(proposal)),
+            None => Request::Propose(Arc::new(proposal)),
+        };
         match self.ask_leader(&request, Instant::now() + timeout).await? {
             Response::Outcome(outcome) => outcome.map_err(ProposeError::Refused),
             other => Err(self.unexpected(other)),
@@ -568,7 +622,10 @@ impl ActiveMembership {
             return Err(ProposeError::Forbidden { node, reason });
         }
         match self
-            .ask_leader(&Request::Token(role), Instant::now() + TOKEN_TIMEOUT)
+            .ask_leader(
+                &Request::Token(role),
+                Instant::now() + self.timing.scaled(TOKEN_TIMEOUT),
+            )
             .await?
         {
             Response::Token(secret) => self.written_token(secret),
@@ -582,7 +639,8 @@ impl ActiveMembership {
             role,
             secret: JoinSecret(secret),
         };
-        self.propose(command, TOKEN_TIMEOUT).await?;
+        self.propose(command, self.timing.scaled(TOKEN_TIMEOUT))
+            .await?;
         self.written_token(Secret(secret))
     }
 

@@ -118,7 +118,7 @@ impl ActiveMembership {
 
     /// Collects the statistics of a service's backends from all nodes except one.
     pub(super) async fn gather(&self, service: ServiceId, except: NodeId) -> NumbersOf {
-        let deadline = Instant::now() + ALL_TIMEOUT;
+        let deadline = Instant::now() + self.timing.scaled(ALL_TIMEOUT);
         let members = self.members_elsewhere(service, except);
         let Ok(Ok(_room)) = timeout_at(deadline, self.gatherings.acquire()).await else {
             let busy = "too many statistics requests at once";
@@ -151,7 +151,7 @@ impl ActiveMembership {
         deadline: Instant,
     ) -> Result<NumbersOf, String> {
         let name = &node.name;
-        let deadline = deadline.min(Instant::now() + NODE_TIMEOUT);
+        let deadline = deadline.min(Instant::now() + self.timing.scaled(NODE_TIMEOUT));
         if node.id == self.node {
             let read = timeout_at(deadline, self.own_numbers(service)).await;
             return read.map_err(|_| format!("node {name} did not read its statistics in time"));
@@ -192,7 +192,7 @@ impl ActiveMembership {
 
     /// Asks one manager after another, the leader first.
     async fn ask_a_manager(&self, service: ServiceId, own: NodeId) -> NumbersOf {
-        let deadline = Instant::now() + WORKER_TIMEOUT;
+        let deadline = Instant::now() + self.timing.scaled(WORKER_TIMEOUT);
         let leader = self.leader().map(|leader| (leader.node, leader.addr));
         let others = self.managers().into_iter();
         let others = others.filter(|(node, _)| Some(*node) != leader.map(|(leader, _)| leader));
@@ -203,7 +203,7 @@ impl ActiveMembership {
                 break;
             }
             let request = Request::ServiceNumbers(service);
-            let wait = left.min(MANAGER_TIMEOUT);
+            let wait = left.min(self.timing.scaled(MANAGER_TIMEOUT));
             match self.ask(addr, node, &request, wait).await {
                 Ok(Response::Numbers(numbers)) => {
                     return numbers.into_iter().map(bounded).collect();

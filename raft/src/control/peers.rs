@@ -8,17 +8,15 @@ use tokio::sync::watch;
 
 use super::Quorum;
 use super::running::ActiveMembership;
-use crate::model::{NodeId, Role};
-use crate::wire::{ProbeAnswer, Request, Response};
+use crate::model::{NodeId, NodeStatus, Role};
+use crate::wire::{Failure, Response};
 
-/// Interval of a manager's probes of the other managers.
-const MANAGER_PERIOD: Duration = Duration::from_millis(250);
-/// Interval of a worker's probes, while no watch session reports the managers' status.
-const WORKER_PERIOD: Duration = Duration::from_secs(2);
+/// Interval of probes: of a manager, and of a worker while no watch session reports the managers' status.
+const PERIOD: Duration = Duration::from_secs(2);
+/// Interval of a manager's probes while another does not respond, or there is no leader.
+const OUTAGE_PERIOD: Duration = Duration::from_millis(250);
 /// Idle time after which a worker closes a connection to a manager.
 const UNUSED: Duration = Duration::from_secs(10);
-/// Probe timeout after which a manager counts as unreachable.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Reachability of the managers, probed by this node or reported by the manager that it follows.
 #[derive(Debug, Default)]
@@ -155,13 +153,16 @@ impl ActiveMembership {
             .into_iter()
             .filter(|(node, _)| *node != self.node)
             .collect();
-        let probes = others.iter().map(|(node, addr)| self.probe(*node, *addr));
-        let found = join_all(probes).await;
-        let health = others.iter().zip(found).map(|((node, _), rtt)| {
+        let probes = others.iter().map(|(node, addr)| async {
+            let rtt = self.probe(*node, *addr).await;
             let reachable = rtt.is_some();
-            (*node, ManagerHealth { reachable, rtt })
+            self.peers
+                .lock()
+                .insert(*node, ManagerHealth { reachable, rtt });
         });
-        *self.peers.lock() = health.collect();
+        join_all(probes).await;
+        let is_manager = |node: &NodeId| others.iter().any(|(other, _)| other == node);
+        self.peers.lock().retain(|node, _| is_manager(node));
         if self.role() == Role::Manager {
             self.log_outages();
         }
@@ -206,17 +207,27 @@ impl ActiveMembership {
 
     async fn probe(&self, node: NodeId, addr: SocketAddr) -> Option<Duration> {
         let asked = Instant::now();
-        let answer = self
-            .ask(addr, node, &Request::Probe, PROBE_TIMEOUT)
-            .await
-            .ok()?;
-        let Response::Probe(ProbeAnswer { leader, .. }) = answer else {
+        let answer = self.probe_and_verify(node, addr).await.ok()?;
+        let rtt = asked.elapsed();
+        if self.notice_split(node, &answer).await {
             return None;
-        };
-        if self.group().is_none() && leader.is_some() {
-            self.set_leader_hint(leader);
         }
-        Some(asked.elapsed())
+        match answer {
+            Response::Probe(state) if self.is_other_history(&state) => {}
+            Response::Probe(state) if let Some(group) = self.group() => {
+                group.note_committed(state.revision);
+                if state.leader.is_some_and(|leader| leader.node == node) {
+                    self.contact
+                        .note_revisions(self.hub.revision(), state.revision);
+                }
+                self.notice_release(&group, state).await;
+            }
+            Response::Probe(state) if state.leader.is_some() => self.set_leader_hint(state.leader),
+            Response::Probe(_) => {}
+            Response::Failed(Failure::Unauthorised(_)) => self.sightings.unknown_to.note(node),
+            _ => return None,
+        }
+        Some(rtt)
     }
 
     /// Probes the managers while this node is a member. A worker only does so while no manager reports
@@ -241,12 +252,41 @@ impl ActiveMembership {
                     continue;
                 }
             }
+            let known = self.manager_states();
             self.probe_all().await;
+            let is_outage = self.answering_managers().len() < known.len() || !self.is_led();
             let period = match self.role() {
-                Role::Manager => MANAGER_PERIOD,
-                Role::Worker => WORKER_PERIOD,
+                Role::Manager if is_outage => OUTAGE_PERIOD,
+                Role::Manager | Role::Worker => PERIOD,
             };
-            let _ = tokio::time::timeout(period, told.changed()).await;
+            tokio::select! {
+                _ = tokio::time::timeout(period, told.changed()) => {}
+                () = self.managers_differ_from(&known) => {}
+                () = self.leader_changes() => {}
+            }
+        }
+    }
+
+    async fn leader_changes(&self) {
+        let known = self.group().and_then(|group| group.leader());
+        self.led_by_other_id(known.map(|(id, _)| id)).await;
+    }
+
+    fn manager_states(&self) -> Vec<(NodeId, SocketAddr, Option<NodeStatus>)> {
+        let status = |node| {
+            self.hub
+                .with_view(|view| view.nodes.get(&node).map(|row| row.status))
+        };
+        let managers = self.managers().into_iter();
+        managers
+            .map(|(node, addr)| (node, addr, status(node)))
+            .collect()
+    }
+
+    async fn managers_differ_from(&self, known: &[(NodeId, SocketAddr, Option<NodeStatus>)]) {
+        let mut nodes = self.hub.subscribe(self.hub.revision());
+        while self.manager_states() == known {
+            nodes.next_node_change().await;
         }
     }
 }

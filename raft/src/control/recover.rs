@@ -9,31 +9,26 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use openraft::{EntryPayload, RaftLogReader};
 
-use super::backup::{Backup, BackupError, BackupFile};
+use super::backup::{Backup, BackupError};
 use super::enter::{addresses, close};
 use super::error::LOCKED;
 use super::local::{self, Local, MarkError};
 use super::running::ActiveMembership;
-use super::{Inner, Member, OpenError, Quorum, now_ms};
+use super::split::RecoverySurvey;
+use super::{Inner, Member, OpenError, random};
 use crate::codec;
 use crate::command::Refusal;
 use crate::consensus::{
     LogId, Membership, RaftMember, SnapshotMeta, StoredMembership, Vote, history,
 };
 use crate::identity::{Authority, Identity, IdentityError, NodeKey};
-use crate::model::{ClusterId, Role};
+use crate::model::{ClusterId, Revision, Role, View};
 use crate::state::{State, TakeoverAddresses};
 use crate::store::{Store, StoreError, StoreHeader};
 use crate::transport::{BindError, Transport};
 use crate::wire::{Request, Response};
-
-/// Time limit for finding a live manager of the cluster.
-const SEARCH: Duration = Duration::from_secs(2);
-/// Time limit for this node to catch up with the leader.
-const CATCH_UP: Duration = Duration::from_secs(5);
 
 /// Addresses of the manager that continues the cluster.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +39,17 @@ pub struct RecoveryAddresses {
     pub advertise: SocketAddr,
     /// VTEP.
     pub data_path_addr: IpAddr,
+}
+
+/// Result of a recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recovered {
+    /// This node.
+    pub member: Member,
+    /// Names of the other managers, which have lost their role.
+    pub discarded_managers: Vec<String>,
+    /// Number of later revisions that a responding node has seen.
+    pub discarded_revisions: u64,
 }
 
 /// Reason for a failed recovery. The node is unchanged.
@@ -60,13 +66,12 @@ pub enum RecoverError {
         "this node is a worker and has no copy of the cluster's state; run the command on a manager"
     )]
     Worker,
-    /// The cluster has a quorum.
+    /// The cluster has a leader, which the node with this name follows or is.
     #[error(
-        "the cluster still has a quorum: {} of {} managers reachable, {} needed; remove lost \
-         managers with weft node rm",
-        .0.reachable, .0.total, .0.needed
+        "the cluster still has a quorum: {0} is in contact with a leader; repair the path to the other \
+         managers, or remove lost ones with weft node rm"
     )]
-    Works(Quorum),
+    Works(String),
     /// This node already belongs to a cluster.
     #[error("this node is a member of cluster {0}; leave it first (weft leave --force)")]
     AlreadyMember(ClusterId),
@@ -124,13 +129,29 @@ struct HistoryEnd {
     term: u64,
 }
 
+/// The losses of a recovery.
+struct Discarded {
+    managers: Vec<String>,
+    revisions: u64,
+}
+
+impl Discarded {
+    fn by(self, member: Member) -> Recovered {
+        Recovered {
+            member,
+            discarded_managers: self.managers,
+            discarded_revisions: self.revisions,
+        }
+    }
+}
+
 impl Inner {
     /// Continues the cluster with this manager alone. All entries in its log count as committed, because some
     /// of them may have been acknowledged.
     pub(super) async fn take_over(
         &self,
         wanted: Option<RecoveryAddresses>,
-    ) -> Result<Member, RecoverError> {
+    ) -> Result<Recovered, RecoverError> {
         let _changing = self.change.lock().await;
         let running = match self.running() {
             Some(running) => running,
@@ -141,18 +162,24 @@ impl Inner {
         if member.role == Role::Worker {
             return Err(RecoverError::Worker);
         }
-        let quorum = running.quorum();
-        if quorum.reachable >= quorum.needed {
-            return Err(RecoverError::Works(quorum));
-        }
+        let survey = running.survey_without_leader().await?;
         let place = running.place(wanted);
         self.set_running(None);
         running.stop().await;
         let dir = running.data_dir();
-        let taken = self.seize(dir, place, wanted).await;
+        let taken = self.seize(dir, place, wanted, &survey).await;
         // Whether it succeeded or not, the node resumes from its data directory.
         self.set_running(self.resume().await?);
-        taken.map(|()| member)
+        self.await_nodes(&survey);
+        taken.map(|discarded| discarded.by(member))
+    }
+
+    fn await_nodes(&self, survey: &RecoverySurvey) {
+        if let Some(running) = self.running() {
+            running
+                .gate
+                .after_recovery(survey.alive(Role::Worker).map(|node| node.id));
+        }
     }
 
     async fn seize(
@@ -160,21 +187,23 @@ impl Inner {
         dir: &Path,
         place: TakeoverAddresses,
         wanted: Option<RecoveryAddresses>,
-    ) -> Result<(), RecoverError> {
+        survey: &RecoverySurvey,
+    ) -> Result<Discarded, RecoverError> {
         let identity = self.vault.load()?.ok_or(RecoverError::NotMember)?;
         let store = self.open_store(&identity).await?;
         let done = async {
             let end = read_to_end(&store).await?;
-            begin_anew(&store, end, place).await
+            begin_anew((dir, &store), end, place, survey.revision()).await
         };
         let done = done.await;
         store.close().await;
-        done?;
+        let discarded = done?;
         let mut local = local::load(dir)?;
         local.advertise = place.addr;
         local.listen = wanted.map_or(local.listen, |wanted| wanted.listen);
         local.managers = vec![(identity.node, place.addr)];
-        Ok(local::save(dir, &local)?)
+        local::save(dir, &local)?;
+        Ok(discarded)
     }
 
     /// Restores the cluster from a backup, with this node as the manager that created it.
@@ -182,7 +211,7 @@ impl Inner {
         &self,
         file: &[u8],
         wanted: RecoveryAddresses,
-    ) -> Result<Member, RecoverError> {
+    ) -> Result<Recovered, RecoverError> {
         let _changing = self.change.lock().await;
         if let Some(cluster) = self.cluster() {
             return Err(RecoverError::AlreadyMember(cluster));
@@ -193,24 +222,53 @@ impl Inner {
         let transport = Transport::bind_as(wanted.listen, limits, identity.key())?;
         let local = addresses(&transport, wanted.advertise, wanted.listen);
         transport.set_identity(Arc::clone(&identity))?;
-        let alive = anyone_there(&transport, &backup.state, local.advertise).await;
+        let survey = self
+            .survey_stopped(&transport, backup.state.view(), local.advertise)
+            .await;
         transport.close().await;
-        if let Some((name, addr)) = alive {
-            return Err(RecoverError::Alive { name, addr });
-        }
+        let survey = survey?;
         let dir = &self.config.data_dir;
         let place = TakeoverAddresses {
             addr: local.advertise,
             data_path_addr: wanted.data_path_addr,
         };
-        if let Err(error) = self.lay_out(backup, &identity, local, place).await {
-            local::remove_all(dir)?;
-            return Err(error);
-        }
+        let discarded = match self
+            .lay_out(backup, &identity, local, place, survey.revision())
+            .await
+        {
+            Ok(discarded) => discarded,
+            Err(error) => {
+                local::remove_all(dir)?;
+                return Err(error);
+            }
+        };
         let running = self.resume().await?;
         let member = running.as_ref().map(|running| running.member());
         self.set_running(running);
-        member.ok_or(RecoverError::NotMember)
+        self.await_nodes(&survey);
+        Ok(discarded.by(member.ok_or(RecoverError::NotMember)?))
+    }
+
+    /// Asks the nodes of a backup. Fails if a manager responds, including the backup's creator elsewhere, or if a
+    /// worker follows one that the backup does not have.
+    async fn survey_stopped(
+        &self,
+        transport: &Transport,
+        view: &View,
+        own: SocketAddr,
+    ) -> Result<RecoverySurvey, RecoverError> {
+        let timeout = self.config.timing.detection;
+        let mut survey = RecoverySurvey::take(transport, view, own, timeout).await;
+        if survey.alive(Role::Manager).next().is_none() && survey.led_node().is_some() {
+            // The worker may not have noticed the loss of its manager yet.
+            tokio::time::sleep(timeout).await;
+            survey = RecoverySurvey::take(transport, view, own, timeout).await;
+        }
+        let alive = survey.alive(Role::Manager).next().or(survey.led_node());
+        match alive.map(|node| (node.name.clone(), node.addr)) {
+            Some((name, addr)) => Err(RecoverError::Alive { name, addr }),
+            None => Ok(survey),
+        }
     }
 
     /// Writes a manager's files. The node counts as a manager once the joining mark is removed.
@@ -220,7 +278,8 @@ impl Inner {
         identity: &Identity,
         mut local: Local,
         place: TakeoverAddresses,
-    ) -> Result<(), RecoverError> {
+        seen: Revision,
+    ) -> Result<Discarded, RecoverError> {
         let dir = &self.config.data_dir;
         local::begin_joining(dir)?;
         local::remove_half_made(dir)?;
@@ -238,41 +297,14 @@ impl Inner {
             last: backup.last,
             term: backup.last.leader_id.term,
         };
-        let done = begin_anew(&store, end, place).await;
+        let done = begin_anew((dir, &store), end, place, seen).await;
         close(Some(store)).await;
-        done?;
+        let discarded = done?;
         identity.save(dir)?;
         local.managers = vec![(identity.node, place.addr)];
         local::save(dir, &local)?;
-        Ok(local::finish_joining(dir)?)
-    }
-
-    /// Creates a backup from which a new host can continue as this manager, with all acknowledged changes.
-    pub(super) async fn backup(&self) -> Result<BackupFile, BackupError> {
-        let running = self.running().ok_or(BackupError::NotMember)?;
-        let Some(group) = running.group() else {
-            return Err(running.outage().map_or(BackupError::Worker, |outage| {
-                BackupError::Unwritten(outage.why().to_owned())
-            }));
-        };
-        let complete = running.catch_up().await;
-        let (state, last) = group.replica().copy();
-        let last = last.ok_or(BackupError::NotMember)?;
-        let identity = running.transport.identity().ok_or(BackupError::NotMember)?;
-        let backup = Backup {
-            made_ms: now_ms(),
-            key: identity.key().to_der(),
-            raft_id: group.id(),
-            last,
-            state,
-        };
-        let written = tokio::task::spawn_blocking(move || backup.write()).await;
-        let bytes = written.map_err(|error| BackupError::Unwritten(error.to_string()))??;
-        Ok(BackupFile {
-            bytes,
-            revision: last.index,
-            complete,
-        })
+        local::finish_joining(dir)?;
+        Ok(discarded)
     }
 }
 
@@ -292,20 +324,23 @@ impl ActiveMembership {
         }
     }
 
-    /// Waits until this node's view has the leader's current revision. Returns whether it has.
-    pub(super) async fn catch_up(&self) -> bool {
-        if self.is_leader() {
-            return true;
+    /// Looks for a leader for as long as the cluster needs to elect one, then asks all nodes whether they have one.
+    async fn survey_without_leader(&self) -> Result<RecoverySurvey, RecoverError> {
+        let deadline = tokio::time::Instant::now() + self.timing.settling();
+        if let Ok(Response::Probe(state)) = self.ask_leader(&Request::Confirm(()), deadline).await {
+            let leader = state.leader.map_or(self.node, |leader| leader.node);
+            return Err(RecoverError::Works(
+                self.name_of(leader).unwrap_or_default(),
+            ));
         }
-        let Some(leader) = self.leader() else {
-            return false;
-        };
-        let answer = self.ask(leader.addr, leader.node, &Request::Probe, SEARCH);
-        let Ok(Response::Probe(answer)) = answer.await else {
-            return false;
-        };
-        let caught_up = self.hub.wait_revision(answer.revision);
-        tokio::time::timeout(CATCH_UP, caught_up).await.is_ok()
+        tokio::time::sleep_until(deadline).await;
+        let (view, timeout) = (self.hub.view(), self.timing.contact());
+        let survey = RecoverySurvey::take(&self.transport, &view, self.addr(), timeout).await;
+        let own = view.nodes.get(&self.node).filter(|_| self.is_leader());
+        match own.or(survey.led_node()).map(|node| node.name.clone()) {
+            Some(name) => Err(RecoverError::Works(name)),
+            None => Ok(survey),
+        }
     }
 }
 
@@ -335,20 +370,29 @@ async fn read_to_end(store: &Store) -> Result<HistoryEnd, RecoverError> {
     })
 }
 
-/// Begins the next history, with the store's owner as the only manager.
+/// Begins the next history, with the store's owner as the only manager. `seen` is the highest revision of other nodes.
 async fn begin_anew(
-    store: &Store,
+    (dir, store): (&Path, &Store),
     end: HistoryEnd,
     place: TakeoverAddresses,
-) -> Result<(), RecoverError> {
+    seen: Revision,
+) -> Result<Discarded, RecoverError> {
     let StoreHeader { node, raft_id, .. } = store.header;
     let HistoryEnd {
         mut state,
         last,
         term,
     } = end;
-    let index = history::next(last.index);
-    state.take_over(index, node, place)?;
+    let others = state.view().nodes.values();
+    let others = others.filter(|row| row.role == Role::Manager && row.id != node);
+    let mut discarded = Discarded {
+        managers: others.map(|row| row.name.clone()).collect(),
+        revisions: history::entries_between(last.index, seen),
+    };
+    discarded.managers.sort();
+    let index = history::next(last.index, seen);
+    state.take_over((index, random()?), node, place)?;
+    local::note_recovery(dir, last.index)?;
     let id = LogId::new(last.leader_id, index);
     let peer = RaftMember {
         node,
@@ -363,7 +407,8 @@ async fn begin_anew(
     let encoded = tokio::task::spawn_blocking(move || codec::encode(&state)).await;
     let data = Bytes::from(encoded.map_err(std::io::Error::other)??);
     let vote = Vote::new(term.max(last.leader_id.term) + 1, raft_id);
-    Ok(store.replace(&described, data, vote).await?)
+    store.replace(&described, data, vote).await?;
+    Ok(discarded)
 }
 
 /// Returns the identity of the backup's creator with a new certificate.
@@ -378,20 +423,4 @@ fn certified(backup: &Backup) -> Result<Identity, RecoverError> {
     let lifetime = Duration::from_secs(cluster.cert_expiry_s);
     let cert = authority.sign(&key.csr()?, Role::Manager, lifetime, SystemTime::now())?;
     Ok(Identity::new(key, &cert, &cluster.ca_cert)?)
-}
-
-/// Returns a live manager of the cluster, including the backup's creator if it still runs elsewhere.
-async fn anyone_there(
-    transport: &Transport,
-    state: &State,
-    own: SocketAddr,
-) -> Option<(String, SocketAddr)> {
-    let probe = codec::encode(&Request::Probe).ok()?;
-    let managers = state.view().nodes.values();
-    let managers = managers.filter(|node| node.role == Role::Manager && node.addr != own);
-    let asked = managers.map(|node| {
-        let answer = transport.call_once(node.addr, node.id, probe.clone(), SEARCH);
-        async move { answer.await.is_ok().then(|| (node.name.clone(), node.addr)) }
-    });
-    join_all(asked).await.into_iter().flatten().next()
 }

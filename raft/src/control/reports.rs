@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
 
-use super::running::{ActiveMembership, TURN};
+use super::running::{ActiveMembership, TURN, hastens_return, lock};
 use super::{now_ms, random};
 use crate::command::{Command, Proposal};
 use crate::model::{NodeId, NodeStatus, Revision};
@@ -14,13 +14,11 @@ use crate::wire::{ProgressReport, Request, Response};
 /// Minimum interval at which a manager forwards revision changes. A single change is forwarded at once, because a
 /// new container waits for it.
 const COALESCE: Duration = Duration::from_millis(5);
-/// Interval at which the leader checks for nodes whose reports are missing.
-const JUDGE_PERIOD: Duration = Duration::from_millis(100);
 /// Reports that a down node must deliver before it counts as ready again, so that a flapping link does
 /// not make the node's status flap.
 const READY_AFTER: u32 = 3;
 /// Timeout for writing node statuses to the log. A failed write is retried at the next check.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Node reports: this node's own, those received in watch sessions, and on the leader those of all
 /// nodes. Kept in memory only.
@@ -31,7 +29,10 @@ pub(super) struct Reports {
     own: watch::Sender<Revision>,
     heard: Mutex<BTreeMap<NodeId, (ProgressReport, Instant)>>,
     table: Mutex<BTreeMap<NodeId, NodeReport>>,
+    /// Notified when a report must be forwarded at once.
     wake: Notify,
+    /// Notified when a node that is down has delivered enough reports.
+    returned: Notify,
 }
 
 /// Leader's information about one node.
@@ -75,6 +76,7 @@ impl Reports {
             heard: Mutex::default(),
             table: Mutex::default(),
             wake: Notify::new(),
+            returned: Notify::new(),
         }
     }
 
@@ -108,24 +110,29 @@ impl Reports {
     }
 
     /// Records a report received in a node's session with this manager.
-    pub(super) fn hear(&self, node: NodeId, report: ProgressReport) {
+    pub(super) fn hear(&self, node: NodeId, report: ProgressReport, is_urgent: bool) {
         let before = lock(&self.heard).insert(node, (report, Instant::now()));
-        if before.is_none_or(|(before, _)| before.applied != report.applied) {
+        if is_urgent || before.is_none_or(|(before, _)| before.applied != report.applied) {
             self.wake.notify_one();
         }
     }
 
-    /// Returns this node's report and those received recently.
-    fn fresh(&self, own: NodeId, age: Duration) -> Vec<(NodeId, ProgressReport)> {
+    /// Whether the leader has received a report of a node.
+    pub(super) fn has_report_of(&self, node: NodeId) -> bool {
+        lock(&self.table)
+            .get(&node)
+            .is_some_and(|known| known.report.is_some())
+    }
+
+    /// Returns the reports received recently.
+    fn fresh(&self, age: Duration) -> Vec<(NodeId, ProgressReport)> {
         let mut heard = lock(&self.heard);
         heard.retain(|_, (_, at)| at.elapsed() <= age);
-        let others = heard.iter().map(|(node, (report, _))| (*node, *report));
-        others.chain([(own, self.next())]).collect()
+        heard
+            .iter()
+            .map(|(node, (report, _))| (*node, *report))
+            .collect()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns whether a node's reports have been missing for too long. Followers of a failed manager get
@@ -159,9 +166,9 @@ impl ActiveMembership {
     /// Forwards the reports received by this manager to the leader, immediately when a revision has
     /// changed.
     pub(super) async fn keep_relaying(&self) {
-        let period = self.timing.report;
         let mut earliest = Instant::now();
         loop {
+            let period = self.report_interval();
             tokio::select! {
                 () = self.reports.wake.notified() => {
                     if Instant::now() < earliest {
@@ -171,20 +178,25 @@ impl ActiveMembership {
                 }
                 () = tokio::time::sleep(period) => {}
             }
-            let heard = self.reports.fresh(self.node, period * 2);
+            let mut heard = self.reports.fresh(period * 2);
+            if self.lineage.is_verified() {
+                heard.push((self.node, self.reports.next()));
+            }
             if self.is_leader() {
                 self.absorb_reports(self.node, heard);
+                self.contact.note_delivery();
                 continue;
             }
             let Some(leader) = self.leader() else {
                 continue;
             };
             let request = Request::Reports(heard);
-            if let Err(error) = self
-                .ask(leader.addr, leader.node, &request, period * 2)
-                .await
-            {
-                tracing::debug!(%error, "cannot send node reports to the leader");
+            tokio::select! {
+                answer = self.ask(leader.addr, leader.node, &request, self.timing.election_min) => match answer {
+                    Ok(Response::Done) => self.contact.note_delivery(),
+                    other => tracing::debug!(?other, "cannot send node reports to the leader"),
+                },
+                () = self.led_by_other_than(leader.node) => self.reports.wake.notify_one(),
             }
         }
     }
@@ -209,6 +221,9 @@ impl ActiveMembership {
                     known.report = Some(report);
                     (known.at, known.via) = (now, via);
                     known.in_a_row = known.in_a_row.saturating_add(1);
+                    if known.in_a_row == READY_AFTER && hastens_return(view, node) {
+                        self.reports.returned.notify_one();
+                    }
                 }
             }
         });
@@ -236,16 +251,22 @@ impl ActiveMembership {
         let mut former = None;
         let mut last = Instant::now();
         loop {
-            tokio::time::sleep(JUDGE_PERIOD).await;
+            let _ = tokio::time::timeout(self.report_interval(), self.reports.returned.notified())
+                .await;
             let now = Instant::now();
             // If this process was suspended, missing reports say nothing about the other nodes.
             let paused = now.duration_since(last) > self.timing.detection / 2;
             last = now;
             if !self.is_leader() {
+                if self.is_led() && self.leader().is_some() {
+                    self.gate.open();
+                }
                 leading = None;
                 former = self.leader().map(|leader| leader.node).or(former);
                 continue;
             }
+            // Starts the wait for the nodes, so that it rarely delays a command.
+            self.may_allocate();
             if paused {
                 (leading, former) = (None, None);
             }
@@ -314,7 +335,7 @@ impl ActiveMembership {
             command,
         });
         let written = self.lead(Request::Propose(proposal));
-        match tokio::time::timeout(WRITE_TIMEOUT, written).await {
+        match tokio::time::timeout(self.timing.scaled(WRITE_TIMEOUT), written).await {
             Ok(Response::Outcome(Ok(_))) => self.log_verdicts(&verdicts),
             Ok(other) => tracing::debug!(?other, "cannot record node status"),
             Err(_) => tracing::debug!("timeout while recording node status"),

@@ -10,12 +10,12 @@ use super::running::ActiveMembership;
 use super::storage_failure::RaftParticipation;
 use super::{Inner, ProposeError, RenewError};
 use crate::command::{Command, Object};
-use crate::consensus::RaftId;
+use crate::consensus::{RaftGroup, RaftId};
 use crate::identity::{Identity, PeerIdentity};
 use crate::model::{NodeId, Role, View};
 use crate::state::State;
 use crate::store::{Store, StoreHeader};
-use crate::wire::{Request, Response};
+use crate::wire::{ProbeAnswer, Request, Response};
 
 /// Interval of checks whether a role change has reached the Raft membership.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -27,21 +27,12 @@ impl Inner {
         running: &Arc<ActiveMembership>,
         raft_id: RaftId,
     ) -> Result<(), String> {
-        let dir = &self.config.data_dir;
-        let claim = self.claim().ok_or("the agent is shutting down")?;
         let certificate = running.obtain_certificate().await;
         let certificate = certificate.map_err(|error| error.to_string())?;
         if certificate.role != Role::Manager {
             return Err("the leader has not recorded this node as a manager yet".to_owned());
         }
-        // Remains of an interrupted attempt that no other node knows of, or a damaged store.
-        Store::wipe(dir).map_err(|error| error.to_string())?;
-        let header = StoreHeader {
-            node: running.node,
-            cluster: running.cluster,
-            raft_id,
-        };
-        let store = Store::create(dir, header, claim).map_err(|error| error.to_string())?;
+        let store = self.new_store(running, raft_id)?;
         // Save the manager certificate before Raft starts: once other managers rely on this log, a restart
         // must find a manager.
         if let Err(error) = running.use_certificate(certificate) {
@@ -52,6 +43,21 @@ impl Inner {
         running.set_part(Some(group).into());
         tracing::info!("this node is now a manager");
         Ok(())
+    }
+
+    /// Creates an empty store. It replaces one that is unusable, or the remains of an interrupted attempt.
+    pub(super) fn new_store(
+        &self,
+        running: &ActiveMembership,
+        raft_id: RaftId,
+    ) -> Result<Store, String> {
+        let claim = self.claim().ok_or("the agent is shutting down")?;
+        let header = StoreHeader {
+            node: running.node,
+            cluster: running.cluster,
+            raft_id,
+        };
+        Store::create(&self.config.data_dir, header, claim).map_err(|error| error.to_string())
     }
 
     /// Demotes this node to a worker, once the Raft membership no longer needs its vote.
@@ -112,6 +118,40 @@ impl Inner {
 }
 
 impl ActiveMembership {
+    /// Delays a change of the managers while one of them answers again but is still recorded as down. The state
+    /// would refuse the change for lack of a quorum, although `weft status` shows one.
+    pub(super) async fn await_returning_managers(&self, command: &Command) {
+        let (Command::SetRole { .. } | Command::DismissNode { .. } | Command::RejoinManager { .. }) =
+            command
+        else {
+            return;
+        };
+        let deadline = Instant::now() + self.timing.detection;
+        let is_returning = || self.answering_managers().iter().any(|id| self.is_down(*id));
+        while is_returning() && Instant::now() < deadline {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Asks the leader that another node names whether this manager was demoted while it was away. No log entry
+    /// tells it so, because the leader sends none to former members.
+    pub(super) async fn notice_release(&self, group: &RaftGroup, state: ProbeAnswer) {
+        let is_leaderless = self
+            .leaderless_for()
+            .is_some_and(|time| time > self.timing.detection);
+        let leader = state.leader.filter(|leader| leader.node != self.node);
+        let Some(leader) = leader.filter(|_| is_leaderless) else {
+            return;
+        };
+        let question = Request::Removed(group.id());
+        let answer = self.ask(leader.addr, leader.node, &question, self.timing.contact());
+        if let Ok(Response::Removed(true)) = answer.await {
+            self.set_leader_hint(Some(leader));
+            group.released.get_or_init(|| state.revision);
+            self.astray.notify_one();
+        }
+    }
+
     /// Rejects Raft requests of a former manager, whose certificate outlives its role. If it was promoted
     /// again, its certificate is newer than the demotion, even if this manager has not applied the promotion
     /// yet. A demoted manager participates until the Raft membership no longer includes it.

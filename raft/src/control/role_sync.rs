@@ -5,15 +5,18 @@ use std::time::Duration;
 
 use super::local;
 use super::running::ActiveMembership;
+use super::saved_view::SavedView;
 use super::storage_failure::{RaftParticipation, StorageFailure, StorageFailureCause};
 use super::{Inner, LeaveError};
 use crate::consensus::RaftId;
-use crate::model::View;
+use crate::model::{Revision, View};
 
 /// Retry interval after a failure.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Retry interval while the disk rejects writes.
 const DISK_PAUSE: Duration = Duration::from_secs(1);
+
+const UNKNOWN_ROLE: &str = "no manager has sent the current state yet";
 
 /// Reconciles the node's role for as long as the control plane exists.
 pub(super) async fn keep(inner: Weak<Inner>) {
@@ -53,11 +56,13 @@ pub(super) async fn keep(inner: Weak<Inner>) {
 
 impl Inner {
     async fn take_place(&self) -> Result<(), String> {
-        if self
-            .running()
-            .is_none_or(|running| running.due() == RoleStep::Nothing)
-        {
+        let Some(running) = self.running() else {
             return Ok(());
+        };
+        match running.due() {
+            RoleStep::Nothing => return Ok(()),
+            RoleStep::Leave if running.doubts_removal().await => return Ok(()),
+            _ => {}
         }
         let _changing = self.change.lock().await;
         // The node may have left or joined another cluster before the lock was acquired.
@@ -75,6 +80,15 @@ impl Inner {
                 }
             }
             RoleStep::Manage(raft_id) => self.begin_managing(&running, raft_id).await,
+            RoleStep::Replace => match running.group() {
+                Some(group) => self.rebuild_diverged(&running, &group).await,
+                None => Ok(()),
+            },
+            RoleStep::Retire(at) => {
+                self.retire(&running, at).await;
+                Err(UNKNOWN_ROLE.to_owned())
+            }
+            RoleStep::Await => Err(UNKNOWN_ROLE.to_owned()),
             RoleStep::Resume => self.resume_managing(&running).await,
             RoleStep::Rebuild(raft_id) => {
                 // Until the former Raft id is released, messages to it still arrive here.
@@ -110,6 +124,7 @@ impl Inner {
     /// Removes the files of an ended membership from the data directory.
     pub(super) fn forget_files(&self) -> Result<(), LeaveError> {
         local::remove_all(&self.config.data_dir)?;
+        SavedView::discard(self.config.view_file.as_deref());
         self.vault.clear();
         self.set_locked(None);
         self.hub.reset(View::default());
@@ -127,8 +142,14 @@ enum RoleStep {
     Work,
     /// Start Raft with this id.
     Manage(RaftId),
+    /// Stop Raft and watch another manager: the membership had dropped this one by this revision.
+    Retire(Revision),
+    /// Wait for the state from another manager.
+    Await,
     /// Restart Raft with the same id and store.
     Resume,
+    /// Restart Raft with the same id and an empty store.
+    Replace,
     /// Start Raft with a new id and an empty store.
     Rebuild(RaftId),
 }
@@ -151,10 +172,16 @@ impl ActiveMembership {
         }
         let wanted = row.flatten();
         match part {
+            RaftParticipation::Member(group) if group.replica().has_diverged() => {
+                return RoleStep::Replace;
+            }
             RaftParticipation::Member(group) if group.failure().is_some() => {
                 return RoleStep::Resume;
             }
-            RaftParticipation::Out(outage) => return due_without_store(&outage, wanted),
+            RaftParticipation::Member(group) if let Some(&at) = group.released.get() => {
+                return RoleStep::Retire(at);
+            }
+            RaftParticipation::Out(outage) => return self.due_without_store(&outage, wanted),
             RaftParticipation::None | RaftParticipation::Member(_) => {}
         }
         match wanted {
@@ -164,15 +191,21 @@ impl ActiveMembership {
             Some(_) => RoleStep::Work,
         }
     }
-}
 
-/// The next step for a manager that cannot use its store. `wanted` is its Raft id in the cluster's state, if
-/// known; 0 for a worker.
-fn due_without_store(outage: &StorageFailure, wanted: Option<RaftId>) -> RoleStep {
-    match wanted {
-        Some(0) => RoleStep::Work,
-        Some(id) if outage.raft_id(id) != id => RoleStep::Rebuild(id),
-        _ if outage.cause() == StorageFailureCause::Disk => RoleStep::Resume,
-        _ => RoleStep::Nothing,
+    /// The next step for a manager that cannot use its store. `wanted` is its Raft id in the cluster's state, if
+    /// known; 0 for a worker.
+    fn due_without_store(&self, outage: &StorageFailure, wanted: Option<RaftId>) -> RoleStep {
+        match (wanted, outage.cause()) {
+            (Some(0), _) => RoleStep::Work,
+            (Some(id), _) if outage.raft_id(id) != id => RoleStep::Rebuild(id),
+            (_, StorageFailureCause::Released(at))
+                if !self.is_led() || self.hub.revision() < at =>
+            {
+                RoleStep::Await
+            }
+            // An earlier release also reports a manager as released that it has yet to add.
+            (_, StorageFailureCause::Disk | StorageFailureCause::Released(_)) => RoleStep::Resume,
+            (_, StorageFailureCause::Damage | StorageFailureCause::Version) => RoleStep::Nothing,
+        }
     }
 }

@@ -14,11 +14,11 @@ const PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(25);
 /// First and longest wait for an answer from the presumed leader; doubled after each timeout. Includes the
 /// disk writes of a quorum.
-const FIRST_WAIT: Duration = Duration::from_millis(300);
-const LONGEST_WAIT: Duration = Duration::from_secs(3);
-/// A leader that did not answer is skipped for this long, even if other managers still name it: time for an
-/// election.
-const AVOID: Duration = Duration::from_millis(500);
+const FIRST_WAIT: Duration = Duration::from_millis(800);
+pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(3);
+/// A leader that did not answer is skipped for this long, even if other managers still name it: the rest of
+/// the time for an election.
+const AVOID: Duration = Duration::from_millis(400);
 /// An overloaded leader is skipped for this long.
 const AVOID_BUSY: Duration = Duration::from_millis(300);
 /// Added to the manager's own time limit while waiting for its answer.
@@ -57,7 +57,7 @@ impl ActiveMembership {
         let turn = usize::from(self.node.0.bytes()[0]);
         let mut search = LeaderSearch {
             deadline,
-            wait: FIRST_WAIT,
+            wait: self.timing.scaled(FIRST_WAIT),
             turn,
             silent: None,
         };
@@ -96,14 +96,23 @@ impl ActiveMembership {
         if self.is_left_behind() {
             return Ok(Response::Failed(Failure::LeftBehind));
         }
+        let mut request = request.clone();
+        // This node may have moved to the leader's history since the last attempt.
+        if let Request::ProposeIn(origin, _) = &mut request
+            && !origin.is_claim
+        {
+            *origin = self.origin();
+        }
         if self.is_leader() {
-            return match timeout_at(deadline, self.lead(request.clone())).await {
+            return match timeout_at(deadline, self.lead(request)).await {
+                Ok(Response::Failed(Failure::LeftBehind)) => Err(AttemptFailure::Nobody),
                 Ok(Response::Failed(Failure::NotLeader(..))) => Err(AttemptFailure::Elsewhere),
                 Ok(response) => Ok(response),
                 Err(_) => Err(AttemptFailure::Silent),
             };
         }
-        let Some(target) = self.target(search) else {
+        let bypassed = self.bypassed(&request);
+        let Some(target) = self.target(search, bypassed) else {
             return Err(AttemptFailure::Nobody);
         };
         let room = timeout_at(deadline, self.forwards.acquire()).await;
@@ -113,12 +122,35 @@ impl ActiveMembership {
         let wait = search
             .wait
             .min(deadline.saturating_duration_since(Instant::now()) + GRACE);
-        let asked = self.ask(target.addr, target.node, request, wait);
+        let relayed = bypassed.and_then(|_| self.relayed(&request));
+        let request = relayed.as_ref().unwrap_or(&request);
+        let is_to_leader = relayed.is_none() || self.leader_hint() == Some(target);
         let answer = tokio::select! {
-            answer = asked => answer,
+            answer = self.ask(target.addr, target.node, request, wait) => answer,
             // The leader changed: stop waiting for this one.
-            () = self.led_by_other_than(target.node) => return Err(AttemptFailure::Nobody),
+            () = self.led_by_other_than(target.node), if is_to_leader => return Err(AttemptFailure::Nobody),
         };
+        // A manager that was downgraded to an earlier release will not stay the leader.
+        let answer = match (answer, request) {
+            (
+                Ok(Response::Failed(Failure::Undecodable(_))),
+                Request::ProposeIn(..) | Request::Relay(..),
+            ) => Ok(Response::Failed(Failure::LeftBehind)),
+            (answer, _) => answer,
+        };
+        let response = self.weigh(target, answer, search)?;
+        if relayed.is_none() && !matches!(response, Response::Failed(_)) {
+            self.set_leader_hint(Some(target));
+        }
+        Ok(response)
+    }
+
+    fn weigh(
+        &self,
+        target: Leader,
+        answer: Result<Response, CallError>,
+        search: &mut LeaderSearch,
+    ) -> Result<Response, AttemptFailure> {
         match answer {
             Ok(Response::Failed(Failure::NotLeader(leader, _))) => {
                 let other = leader.filter(|leader| leader.node != target.node);
@@ -126,18 +158,13 @@ impl ActiveMembership {
                 search.turn = search.turn.wrapping_add(1);
                 Err(AttemptFailure::Elsewhere)
             }
-            // The answering manager is no longer in the cluster: a worker tries another one.
-            Ok(Response::Failed(Failure::LeftBehind)) if self.group().is_none() => {
-                search.silent = Some((target.node, Instant::now() + AVOID));
+            // The answering manager has another history.
+            Ok(Response::Failed(Failure::LeftBehind)) => {
+                search.silent = Some((target.node, Instant::now() + self.timing.scaled(AVOID)));
                 search.turn = search.turn.wrapping_add(1);
                 Err(AttemptFailure::Silent)
             }
-            Ok(response) => {
-                if !matches!(response, Response::Failed(_)) {
-                    self.set_leader_hint(Some(target));
-                }
-                Ok(response)
-            }
+            Ok(response) => Ok(response),
             Err(CallError::Overloaded { .. }) => {
                 search.silent = Some((target.node, Instant::now() + AVOID_BUSY));
                 search.turn = search.turn.wrapping_add(1);
@@ -146,9 +173,10 @@ impl ActiveMembership {
             Err(error) => {
                 tracing::debug!(to = %target.addr, %error, "no response from the leader");
                 if matches!(error, CallError::TimedOut { .. }) {
-                    search.wait = (search.wait * 2).min(LONGEST_WAIT);
+                    search.wait = (search.wait * 2).min(self.timing.scaled(LONGEST_WAIT));
                 }
-                search.silent = Some((target.node, Instant::now() + AVOID));
+                search.silent = Some((target.node, Instant::now() + self.timing.scaled(AVOID)));
+                self.sightings.unreached.note(target.node);
                 self.set_leader_hint(None);
                 search.turn = search.turn.wrapping_add(1);
                 Err(AttemptFailure::Silent)
@@ -157,18 +185,19 @@ impl ActiveMembership {
     }
 
     /// Returns the manager to ask: the leader if known, otherwise one manager after another, each of which
-    /// names the leader.
-    fn target(&self, search: &LeaderSearch) -> Option<Leader> {
+    /// names the leader or relays the request. It is never the `bypassed` one.
+    fn target(&self, search: &LeaderSearch, bypassed: Option<NodeId>) -> Option<Leader> {
         let silent = search.silent.filter(|(_, until)| Instant::now() < *until);
-        let silent = silent.map(|(node, _)| node);
+        let skipped = [silent.map(|(node, _)| node), bypassed];
         // A manager that the leader cannot reach may still reach the leader through the other managers.
-        let leader = self.leader().or_else(|| self.leader_hint());
-        let leader = leader.filter(|leader| Some(leader.node) != silent);
+        let own = self.group().and_then(|_| self.leader());
+        let leader = own.or_else(|| self.leader_hint());
+        let leader = leader.filter(|leader| !skipped.contains(&Some(leader.node)));
         if let Some(leader) = leader {
             return Some(leader).filter(|leader| leader.node != self.node);
         }
         let mut managers = self.managers();
-        managers.retain(|(node, _)| Some(*node) != silent && *node != self.node);
+        managers.retain(|(node, _)| !skipped.contains(&Some(*node)) && *node != self.node);
         let place = search.turn.checked_rem(managers.len())?;
         managers.get(place).map(|(node, addr)| Leader {
             node: *node,
@@ -177,7 +206,7 @@ impl ActiveMembership {
     }
 
     /// Resolves when this node learns of a leader other than `node`.
-    async fn led_by_other_than(&self, node: NodeId) {
+    pub(super) async fn led_by_other_than(&self, node: NodeId) {
         match self.group() {
             Some(group) => {
                 let known = group.leader().map(|(id, _)| id);

@@ -8,12 +8,18 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::allocation_gate::AllocationGate;
+use super::contact::LeaderContact;
 use super::counters::RejectedRequests;
 use super::duplicate::NodeCopies;
+use super::lineage::Lineage;
 use super::local::{self, Local};
 use super::numbers::{GATHERINGS, SourceSlot};
 use super::peers::Peers;
+use super::problems::Sightings;
+use super::reclaim::Claims;
 use super::reports::Reports;
+use super::saved_view::SavedView;
 use super::session::VIEWS_AT_ONCE;
 use super::sessions::Sessions;
 use super::storage_failure::{RaftParticipation, StorageFailure};
@@ -21,7 +27,7 @@ use super::unlock::Vault;
 use super::{ControlConfig, Locator, Member, Timing, server};
 use crate::codec;
 use crate::consensus::RaftGroup;
-use crate::model::{ClusterId, NodeId, Role, View};
+use crate::model::{ClusterId, NodeId, Revision, Role, View};
 use crate::peering::{self, PeerSessionTask, Peering, PeeringAcceptor};
 use crate::task::{endless, essential};
 use crate::transport::{CallError, Transport};
@@ -47,6 +53,16 @@ pub(crate) struct ActiveMembership {
     pub(super) peers: Peers,
     pub(super) reports: Reports,
     pub(super) sessions: Sessions,
+    pub(super) contact: LeaderContact,
+    pub(super) lineage: Lineage,
+    pub(super) claims: Claims,
+    pub(super) gate: AllocationGate,
+    pub(super) sightings: Sightings,
+    /// Last revision of the former history, if this manager has recovered the cluster.
+    pub(super) recovered_at: Option<Revision>,
+    pub(super) view_file: Option<PathBuf>,
+    /// Reason why the certificate in use is not on disk.
+    pub(super) unsaved_certificate: Mutex<Option<String>>,
     /// Limits the number of views sent concurrently to followers.
     pub(super) views: Semaphore,
     pub(super) counters: Arc<RejectedRequests>,
@@ -120,6 +136,14 @@ impl ActiveMembership {
             peers: Peers::default(),
             reports: Reports::new(),
             sessions: Sessions::default(),
+            contact: LeaderContact::default(),
+            lineage: Lineage::default(),
+            claims: Claims::default(),
+            gate: AllocationGate::default(),
+            sightings: Sightings::default(),
+            recovered_at: local::recovery(&config.data_dir),
+            view_file: config.view_file.clone(),
+            unsaved_certificate: Mutex::default(),
             views: Semaphore::new(VIEWS_AT_ONCE),
             counters,
             data_dir: config.data_dir.clone(),
@@ -141,20 +165,11 @@ impl ActiveMembership {
             tasks: Mutex::new(JoinSet::new()),
             duties: Mutex::new(JoinSet::new()),
         });
-        running
-            .transport
-            .serve(Arc::new(server::ControlServer::new(&running)));
-        running.spawn(
-            "manager probes",
-            |it| async move { it.keep_probing().await },
-        );
-        running.spawn(
-            "manager search",
-            |it| async move { it.keep_searching().await },
-        );
-        running.spawn("certificate renewal", |it| async move {
-            it.keep_certified().await
-        });
+        let file = config.view_file.as_deref();
+        if let Some(saved) = file.and_then(|file| SavedView::load(file, parts.member)) {
+            running.adopt(saved);
+        }
+        running.start_tasks();
         let session_task = PeerSessionTask::new(
             running.node,
             running.transport.clone(),
@@ -162,9 +177,29 @@ impl ActiveMembership {
             &parts.peering,
         );
         running.spawn("peer sessions", |_| session_task.run(incoming));
-        running.tell_outage();
-        running.take_up_duties();
         running
+    }
+
+    fn start_tasks(self: &Arc<Self>) {
+        self.transport
+            .serve(Arc::new(server::ControlServer::new(self)));
+        self.spawn(
+            "manager probes",
+            |it| async move { it.keep_probing().await },
+        );
+        self.spawn(
+            "manager search",
+            |it| async move { it.keep_searching().await },
+        );
+        self.spawn("certificate renewal", |it| async move {
+            it.keep_certified().await
+        });
+        if self.view_file.is_some() {
+            self.spawn("saved view", |it| async move { it.keep_saving().await });
+        }
+        self.spawn("registration", |it| async move { it.keep_claiming().await });
+        self.tell_outage();
+        self.take_up_duties();
     }
 
     /// Returns this node's current membership.
@@ -232,8 +267,19 @@ impl ActiveMembership {
             duties.spawn(endless("manager list", async move {
                 remembering.keep_remembering().await
             }));
+            let (timers, looking) = (Arc::clone(&group), it());
+            duties.spawn(endless(
+                "Raft timers",
+                async move { timers.keep_time().await },
+            ));
+            duties.spawn(endless("split detection", async move {
+                looking.keep_looking_for_splits().await
+            }));
             let noticing = async move {
-                group.failed().await;
+                tokio::select! {
+                    () = group.failed() => {}
+                    () = group.replica().diverged() => {}
+                }
                 astray.notify_one();
             };
             duties.spawn(essential("Raft monitor", noticing));
@@ -257,6 +303,7 @@ impl ActiveMembership {
         ));
         let following = it();
         duties.spawn(essential("watch", async move {
+            following.verify_saved_view().await;
             following.follow_until_caught_up().await
         }));
         *lock(&self.duties) = duties;
@@ -288,6 +335,9 @@ impl ActiveMembership {
     /// Stops all tasks; the port and the store are free afterwards.
     pub(super) async fn stop(&self) {
         self.end_tasks().await;
+        if let Err(error) = self.save_view().await {
+            tracing::warn!(%error, "cannot save the view");
+        }
         if let Some(group) = self.group() {
             group.stop().await;
         }
@@ -397,6 +447,11 @@ impl ActiveMembership {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, CallError> {
+        // This manager may have won an election since the caller's check. It would take the call for a copy's.
+        if node == self.node {
+            let reason = "it is this node".to_owned();
+            return Err(CallError::Unreachable { to: addr, reason });
+        }
         let malformed = |error: codec::CodecError| CallError::Malformed {
             to: addr,
             reason: error.to_string(),
@@ -430,10 +485,23 @@ impl ActiveMembership {
         self.removed.load(Ordering::Relaxed)
     }
 
+    /// Discards a report of this node's removal if it comes from the other side of a split. Returns whether it does.
+    pub(super) async fn doubts_removal(&self) -> bool {
+        let is_listed = self
+            .hub
+            .with_view(|view| view.nodes.contains_key(&self.node));
+        let doubts = is_listed && (self.is_leader() || self.is_own_history_led().await);
+        if doubts {
+            self.removed.store(false, Ordering::Relaxed);
+        }
+        doubts
+    }
+
     /// Returns the leader, if this node knows it.
     pub(super) fn leader(&self) -> Option<Leader> {
         let Some(group) = self.group() else {
-            return self.leader_hint();
+            // A failed request clears the hint, and the session names each leader only once.
+            return self.leader_hint().or_else(|| self.contact.leader());
         };
         let (id, peer) = group.leader()?;
         if id == group.id() && !group.is_leader() {
@@ -509,6 +577,12 @@ fn own_turn(node: NodeId, nodes: usize) -> Duration {
     all_turns(nodes).mul_f64(share)
 }
 
+/// Whether a node is down and its reports get priority. Not in large clusters: if an overload has marked many
+/// nodes down, their additional messages prolong it.
+pub(super) fn hastens_return(view: &View, node: NodeId) -> bool {
+    view.is_down(node) && view.nodes.len() <= LARGE_CLUSTER
+}
+
 fn all_turns(nodes: usize) -> Duration {
     TURN * nodes.saturating_sub(LARGE_CLUSTER) as u32
 }
@@ -516,6 +590,28 @@ fn all_turns(nodes: usize) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::Command;
+    use crate::model::NodeStatus;
+    use crate::state::State;
+    use crate::state::testing::{init_cluster, proposal};
+
+    #[test]
+    fn large_clusters_hasten_no_return() {
+        let mut state = State::new();
+        let init = proposal(1, Command::Init(Box::new(init_cluster())));
+        state.apply(1, &init).0.unwrap();
+        let mut view = state.view().clone();
+        let (id, mut row) = view.nodes.pop_first().unwrap();
+        Arc::make_mut(&mut row).status = NodeStatus::Down;
+        view.nodes.insert(id, row.clone());
+        assert!(hastens_return(&view, id));
+        for number in 0..LARGE_CLUSTER as u16 {
+            let mut other = [7; 10];
+            other[..2].copy_from_slice(&number.to_be_bytes());
+            view.nodes.insert(NodeId::new(other), row.clone());
+        }
+        assert!(!hastens_return(&view, id));
+    }
 
     #[test]
     fn only_large_clusters_add_delay() {

@@ -5,20 +5,20 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::MAX_PROPOSAL;
+use super::allocation_gate::resembles_claim;
 use super::authorise::{self, AuthorisationError};
 use super::counters::count;
 use super::running::ActiveMembership;
 use crate::codec;
+use crate::command::Proposal;
 use crate::consensus::{RaftGroup, WriteError};
 use crate::identity::PeerIdentity;
 use crate::model::{NodeId, Role, ServiceId, View};
 use crate::transport::{FrameStream, Handler, PeerClose, PeerConnection};
-use crate::wire::{
-    Failure, Leader, Opening, ProbeAnswer, ProgressReport, Request, Response, Secret,
-};
+use crate::wire::{Failure, Leader, Opening, ProgressReport, Request, Response, Secret};
 
 /// Maximum size of a request in bytes, excluding its command.
-const REQUEST_OVERHEAD: usize = 16;
+const REQUEST_OVERHEAD: usize = 48;
 
 /// Handles requests from other nodes for as long as the membership lasts.
 pub(super) struct ControlServer {
@@ -49,7 +49,7 @@ impl Handler for ControlServer {
                         PeerIdentity::Member { node, .. } => running.locator.saw(node, from),
                         PeerIdentity::Lapsed { .. } | PeerIdentity::Stranger => {}
                     }
-                    running.answer(caller, &body).await
+                    running.answer(caller, from, &body).await
                 }
                 None => Response::Failed(Failure::Other("the agent is shutting down".to_owned())),
             };
@@ -101,7 +101,12 @@ impl ActiveMembership {
         }
     }
 
-    pub(super) async fn answer(&self, caller: PeerIdentity, body: &[u8]) -> Response {
+    pub(super) async fn answer(
+        &self,
+        caller: PeerIdentity,
+        from: SocketAddr,
+        body: &[u8],
+    ) -> Response {
         let request = match codec::decode::<Request>(body) {
             Ok(request) => request,
             Err(error) => {
@@ -110,34 +115,17 @@ impl ActiveMembership {
             }
         };
         // Every log entry must fit into one request to every other manager.
-        if matches!(request, Request::Propose(_)) && body.len() > MAX_PROPOSAL + REQUEST_OVERHEAD {
+        if matches!(request, Request::Propose(_) | Request::ProposeIn(..))
+            && body.len() > MAX_PROPOSAL + REQUEST_OVERHEAD
+        {
             let len = body.len();
             let reason = format!(
                 "command of {len} bytes refused: at most {MAX_PROPOSAL} bytes are accepted"
             );
             return Response::Failed(Failure::Other(reason));
         }
-        if let Some(failure) = self.refusal(&caller, &request) {
-            count(&self.counters.unauthorised);
-            return Response::Failed(failure);
-        }
-        let allowed = self
-            .hub
-            .with_view(|view| authorise::check(&caller, &request, view))
-            .and_then(|()| self.check_former_manager(&caller, &request));
-        match allowed {
-            Ok(()) => {}
-            // The caller retries, which resolves this.
-            Err(AuthorisationError::Lapsed) => return self.not_leader(),
-            // Only the leader is certain to know every member; this manager may not have applied the
-            // caller's admission yet.
-            Err(AuthorisationError::Unknown(_)) if self.group().is_some() && !self.is_leader() => {
-                return self.not_leader();
-            }
-            Err(AuthorisationError::Role(reason) | AuthorisationError::Unknown(reason)) => {
-                count(&self.counters.unauthorised);
-                return Response::Failed(Failure::Unauthorised(reason));
-            }
+        if let Err(refusal) = self.admit_request(&caller, from, &request) {
+            return refusal;
         }
         let signed = |view: &View| authorise::signed(&caller, request, view);
         match self.hub.with_view(signed) {
@@ -146,16 +134,59 @@ impl ActiveMembership {
             Request::Probe if self.outage().is_some() => Response::Failed(Failure::Other(
                 "this manager's store is not usable".to_owned(),
             )),
-            Request::Probe => Response::Probe(ProbeAnswer {
-                leader: self.leader(),
-                revision: self.hub.revision(),
-            }),
+            Request::Probe => Response::Probe(self.probe_answer()),
+            Request::Verify(position) => self.verify(position).await,
             Request::OwnNumbers(service) => Response::Numbers(self.own_numbers(service).await),
             Request::TestTunnel => self.answer_tunnel_test(caller).await,
             Request::ServiceNumbers(service) => self.numbers_for(caller, service).await,
             Request::Reports(heard) => self.take_reports(&caller, heard),
+            Request::Relay(worker, body) => self.relay(caller, from, worker, body).await,
             request => self.lead(request).await,
         }
+    }
+
+    /// Authorises a request; returns the answer to a refused one.
+    fn admit_request(
+        &self,
+        caller: &PeerIdentity,
+        from: SocketAddr,
+        request: &Request,
+    ) -> Result<(), Response> {
+        if let PeerIdentity::Member {
+            node,
+            role: Role::Manager,
+            ..
+        } = caller
+        {
+            self.notice_earlier_leader(*node, request);
+        }
+        if let Some(failure) = self.refusal(caller, request) {
+            count(&self.counters.unauthorised);
+            return Err(Response::Failed(failure));
+        }
+        let allowed = self
+            .hub
+            .with_view(|view| authorise::check(caller, request, view))
+            .and_then(|()| self.check_former_manager(caller, request));
+        let reason = match allowed {
+            Ok(()) => return Ok(()),
+            // The caller retries, which resolves this.
+            Err(AuthorisationError::Lapsed) => return Err(self.not_leader()),
+            // Only the leader is certain to know every member; this manager may not have applied the
+            // caller's admission yet.
+            Err(AuthorisationError::Unknown(_)) if self.group().is_some() && !self.is_leader() => {
+                return Err(self.not_leader());
+            }
+            Err(AuthorisationError::Unknown(reason)) => {
+                if self.is_leader() {
+                    self.sightings.stranger.note(from);
+                }
+                reason
+            }
+            Err(AuthorisationError::Role(reason)) => reason,
+        };
+        count(&self.counters.unauthorised);
+        Err(Response::Failed(Failure::Unauthorised(reason)))
     }
 
     /// Records reports forwarded by another manager.
@@ -210,11 +241,29 @@ impl ActiveMembership {
         let Some(group) = self.group() else {
             return Response::Failed(Failure::NotLeader(self.leader(), self.quorum()));
         };
+        if let Some(failure) = self.refuse_earlier_history(&group, &request) {
+            return Response::Failed(failure);
+        }
         match request {
-            Request::Propose(proposal) => match group.write(proposal).await {
-                Ok(outcome) => Response::Outcome(outcome),
-                Err(error) => self.unwritten(error),
-            },
+            Request::ProposeIn(origin, proposal) if group.is_leader() => {
+                if self.continues(&group, origin).await {
+                    self.write(&group, proposal, origin.is_claim).await
+                } else {
+                    Response::Failed(Failure::LeftBehind)
+                }
+            }
+            Request::ProposeIn(..) => self.not_leader(),
+            Request::Propose(proposal) => {
+                let is_claim = resembles_claim(&proposal.command);
+                self.write(&group, proposal, is_claim).await
+            }
+            Request::Confirm(()) if group.confirm_leadership().await => {
+                Response::Probe(self.probe_answer())
+            }
+            Request::Registered(node, report) if group.is_leader() => {
+                self.note_registered(node, report)
+            }
+            Request::Confirm(()) | Request::Registered(..) => self.not_leader(),
             Request::RelayedJoin(ask) if group.is_leader() => self.admit(&group, *ask).await,
             Request::Applied if group.is_leader() => Response::Applied(self.ready_nodes()),
             // Confirm leadership, because a former leader might return a replaced token.
@@ -227,6 +276,23 @@ impl ActiveMembership {
                     "managers do not serve this request".to_owned(),
                 )),
             },
+        }
+    }
+
+    async fn write(
+        &self,
+        group: &RaftGroup,
+        mut proposal: Arc<Proposal>,
+        is_claim: bool,
+    ) -> Response {
+        if is_claim {
+            self.permit_encryption(&mut proposal);
+        } else {
+            self.await_allocation(&proposal.command).await;
+        }
+        match group.write(proposal).await {
+            Ok(outcome) => Response::Outcome(outcome),
+            Err(error) => self.unwritten(error),
         }
     }
 

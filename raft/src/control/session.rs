@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::authorise;
 use super::counters::count;
-use super::running::ActiveMembership;
+use super::running::{ActiveMembership, hastens_return};
 use super::sessions::SessionScope;
 use crate::codec;
 use crate::consensus::RaftId;
@@ -28,9 +28,6 @@ const MERGE: usize = 256;
 /// Bytes of changed rows merged into one frame: far below the frame limit, which the rows of a single
 /// command can almost reach.
 const MERGE_BYTES: usize = 4 << 20;
-/// How often a manager checks for changes of its own status to send to followers. Followers detect that
-/// it is alive by its acknowledgements of their reports.
-const NEWS_PERIOD: Duration = Duration::from_millis(200);
 /// Time to send a change to one node, including the processing there. After each frame, a session waits
 /// for this time multiplied by the number of sessions, then sends all changes that have arrived. The
 /// first of many changes is therefore sent immediately, and together they cost little more than one.
@@ -115,9 +112,12 @@ impl ActiveMembership {
         mut sender: FrameSender,
         mut items: Subscription,
     ) {
-        let mut news = tokio::time::interval(NEWS_PERIOD);
+        // Checks for changes of this manager's status. Followers detect that it is alive by its acknowledgements
+        // of their reports.
+        let mut news = tokio::time::interval(self.report_interval());
         let mut told = SentStatus::to(kind);
         let mut held = FrameBatch::default();
+        let replica = self.group().map(|group| group.replica().clone());
         let (mut soon, mut later) = (Instant::now(), Instant::now());
         loop {
             let item = async {
@@ -134,19 +134,25 @@ impl ActiveMembership {
                 },
                 () = sleep_until(later), if !held.is_empty() => Vec::new(),
                 _ = news.tick() => {
-                    news.reset_after(self.paced(NEWS_PERIOD));
+                    news.reset_after(self.paced(self.report_interval()));
                     self.news(&mut told)
                 }
                 () = self.led_by_other_id(told.leader) => self.news(&mut told),
             };
             // Check before sending: after a demotion, the hub's next item is the partial view for this
-            // node only.
-            if !self.leads_followers() || !send_all(&mut sender, &frames).await {
+            // node only, and after a divergence it is of another history.
+            let has_diverged = replica
+                .as_ref()
+                .is_some_and(|replica| replica.has_diverged());
+            if has_diverged || !self.leads_followers() || !send_all(&mut sender, &frames).await {
                 return;
             }
             if held.is_urgent() || !held.is_empty() && later <= Instant::now() {
                 let batch = std::mem::take(&mut held);
-                if !self.send_batch(&mut sender, batch, &mut told).await {
+                let position = self.position_frame(&items);
+                if !send_all(&mut sender, position.as_slice()).await
+                    || !self.send_batch(&mut sender, batch, &mut told).await
+                {
                     return;
                 }
                 let all = self.sessions.count() as u32;
@@ -158,6 +164,13 @@ impl ActiveMembership {
                 return;
             }
         }
+    }
+
+    /// Returns the position of a subscription, if all nodes can decode it.
+    fn position_frame(&self, items: &Subscription) -> Option<ManagerFrame> {
+        let group = self.group().filter(|_| self.is_upgraded())?;
+        let position = group.replica().position(items.position()?);
+        position.map(ManagerFrame::Position)
     }
 
     async fn send_batch(
@@ -183,7 +196,7 @@ impl ActiveMembership {
         told: &mut SentStatus,
     ) -> bool {
         let _room = loop {
-            match tokio::time::timeout(NEWS_PERIOD, self.views.acquire()).await {
+            match tokio::time::timeout(self.report_interval(), self.views.acquire()).await {
                 Ok(room) => break room,
                 Err(_) if send_all(sender, &self.news(told)).await => {}
                 Err(_) => return false,
@@ -203,13 +216,12 @@ impl ActiveMembership {
         sent.unwrap_or(false)
     }
 
-    /// Returns the changes of this manager's status since the last call. A missing quorum is repeated
+    /// Returns the changes of this manager's status since the last call. A missing leader is repeated
     /// every time, because followers wait a little before they switch to another manager.
     fn news(&self, told: &mut SentStatus) -> Vec<ManagerFrame> {
         let leader = self.group().and_then(|group| group.leader());
         told.leader = leader.map(|(id, _)| id);
-        let quorum = self.quorum();
-        let quorum = quorum.reachable >= quorum.needed && !self.is_left_behind();
+        let quorum = self.is_in_service();
         let leader = self.leader();
         let mut frames = Vec::new();
         if !quorum || told.well_under != Some(leader) {
@@ -226,8 +238,8 @@ impl ActiveMembership {
         frames
     }
 
-    /// Resolves when the leader is no longer `told`. The session then announces the new leader immediately.
-    async fn led_by_other_id(&self, told: Option<RaftId>) {
+    /// Resolves when the leader of this manager's Raft group is no longer `told`.
+    pub(super) async fn led_by_other_id(&self, told: Option<RaftId>) {
         match self.group() {
             Some(group) => group.leader_other_than(told).await,
             None => std::future::pending().await,
@@ -237,7 +249,10 @@ impl ActiveMembership {
     async fn listen(&self, node: NodeId, mut receiver: FrameReceiver) {
         while let Ok(Some(frame)) = receiver.recv().await {
             match codec::decode(&frame) {
-                Ok(NodeFrame::Report(report)) => self.reports.hear(node, report),
+                Ok(NodeFrame::Report(report)) => {
+                    let is_urgent = self.hub.with_view(|view| hastens_return(view, node));
+                    self.reports.hear(node, report, is_urgent);
+                }
                 Err(error) => {
                     count(&self.counters.undecodable);
                     tracing::debug!(%node, %error, "cannot decode a message of a watch session");

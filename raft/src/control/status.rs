@@ -12,7 +12,10 @@ impl ActiveMembership {
         let is_there = |node| self.peers.of(node).is_none_or(|health| health.reachable);
         let leader = self.leader().map(|leader| leader.node);
         let managers = self.quorum();
-        let is_followed = managers.reachable >= managers.needed;
+        let is_followed = managers.reachable >= managers.needed
+            && self
+                .leaderless_for()
+                .is_none_or(|time| time < self.timing.settling());
         let leader =
             leader.filter(|leader| *leader == self.node || is_followed && is_there(*leader));
         let group = self.group();
@@ -32,15 +35,21 @@ impl ActiveMembership {
             transport: self.transport.counters(),
             requests: self.counters.read(),
             store: group.map(RaftGroup::store_status),
-            fault: match self.outage() {
-                Some(outage) => Some(outage.why().to_owned()),
-                None => group.and_then(RaftGroup::fault),
-            },
+            fault: self.fault(),
+            problems: self.problems(),
             renewal_trouble: self.trouble.borrow().clone(),
             outdated: self.outdated.get().cloned(),
             identity_conflict: self.copies.conflict(|addr| self.is_other_node(addr)),
             clock: self.transport.clock_doubt(),
             certificate_not_after: self.transport.identity().map(|own| own.not_after),
+        }
+    }
+
+    /// Returns why this manager does not vote, if so.
+    pub(super) fn fault(&self) -> Option<String> {
+        match self.outage() {
+            Some(outage) => Some(outage.why().to_owned()),
+            None => self.group()?.fault(),
         }
     }
 

@@ -10,6 +10,7 @@ use super::running::ActiveMembership;
 use super::{Inner, OpenError, ProposeError, Quorum};
 use crate::command::Command;
 use crate::consensus::{RaftGroup, RaftId};
+use crate::model::Revision;
 use crate::store::{StoreError, files};
 
 /// Interval of checks whether a manager has rejoined.
@@ -54,6 +55,8 @@ pub(super) enum StorageFailureCause {
     Damage,
     /// The data is intact, but a later version wrote it.
     Version,
+    /// The data is intact, but the Raft membership had dropped this manager by this revision.
+    Released(Revision),
 }
 
 impl StorageFailure {
@@ -147,6 +150,19 @@ impl From<ProposeError> for RejoinError {
 }
 
 impl Inner {
+    /// Stops a Raft group that gets no more entries, so that the node learns its role from another manager.
+    pub(super) async fn retire(&self, running: &Arc<ActiveMembership>, at: Revision) {
+        let Some(group) = running.group() else { return };
+        let why = "the cluster has changed this manager's role in its absence";
+        tracing::info!("{why}");
+        running.set_part(RaftParticipation::Out(Arc::new(StorageFailure {
+            why: format!("{why}; it adopts the new role by itself"),
+            cause: StorageFailureCause::Released(at),
+            raft_id: group.id().into(),
+        })));
+        group.stop().await;
+    }
+
     /// Restarts Raft with the existing store if the disk allows it.
     pub(super) async fn resume_managing(
         &self,
@@ -228,7 +244,9 @@ impl Inner {
             return Err(RejoinError::Alone);
         }
         let command = Command::RejoinManager { id: running.node };
-        running.propose(command, timeout.min(DECIDE)).await?;
+        running
+            .propose(command, timeout.min(self.config.timing.scaled(DECIDE)))
+            .await?;
         // The rebuild continues even if this call is cancelled.
         let rebuilt = async {
             loop {

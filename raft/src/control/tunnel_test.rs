@@ -15,7 +15,10 @@ impl ActiveMembership {
     /// packets from this node; `None` if it does not know, or does not respond.
     pub(super) async fn ask_tunnel_test(&self, node: NodeId) -> Option<bool> {
         let row = self.hub.with_view(|view| view.nodes.get(&node).cloned())?;
-        match self.ask_once(&row, &Request::TestTunnel, TIMEOUT).await {
+        match self
+            .ask_once(&row, &Request::TestTunnel, self.timing.scaled(TIMEOUT))
+            .await
+        {
             Ok(Response::TunnelTested(arrives)) => arrives,
             _ => None,
         }

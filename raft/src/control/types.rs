@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
+use super::{ControlProblem, Timing};
 use crate::identity::JoinToken;
 use crate::model::{Availability, ClusterId, NodeId, Revision, Role};
 use crate::transport::{TransportCounters, TransportLimits};
@@ -15,6 +16,8 @@ use crate::watch::WatchLimits;
 pub struct ControlConfig {
     /// Directory for persistent data; created if missing.
     pub data_dir: PathBuf,
+    /// File for the last view, in a directory that does not survive a reboot.
+    pub view_file: Option<PathBuf>,
     /// Heartbeats, elections, failure detection.
     pub timing: Timing,
     /// Version of the agent, shown in the node's row.
@@ -32,39 +35,12 @@ impl ControlConfig {
     pub fn new(data_dir: impl Into<PathBuf>, version: impl Into<String>) -> Self {
         Self {
             data_dir: data_dir.into(),
+            view_file: None,
             timing: Timing::default(),
             version: version.into(),
             limits: TransportLimits::default(),
             watch: WatchLimits::default(),
             compaction: Compaction::default(),
-        }
-    }
-}
-
-/// Heartbeat, election and failure detection timing. Must be identical on all managers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Interval of the leader's heartbeats.
-    pub heartbeat: Duration,
-    /// Minimum election timeout.
-    pub election_min: Duration,
-    /// Maximum election timeout.
-    pub election_max: Duration,
-    /// Interval of a node's reports to the leader.
-    pub report: Duration,
-    /// Time without reports after which a node is marked down.
-    pub detection: Duration,
-}
-
-impl Default for Timing {
-    /// For a LAN: heartbeat 50 ms, election 150-300 ms, detection 1 s.
-    fn default() -> Self {
-        Self {
-            heartbeat: Duration::from_millis(50),
-            election_min: Duration::from_millis(150),
-            election_max: Duration::from_millis(300),
-            report: Duration::from_millis(200),
-            detection: Duration::from_secs(1),
         }
     }
 }
@@ -201,6 +177,8 @@ pub struct ControlStatus {
     /// Reason why this host's clock seems to be wrong, if other nodes' certificates are not valid by
     /// it.
     pub clock: Option<String>,
+    /// Problems with timing, disks and histories.
+    pub problems: Vec<ControlProblem>,
 }
 
 /// Number of managers in a cluster.

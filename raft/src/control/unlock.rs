@@ -222,7 +222,9 @@ impl ActiveMembership {
             true => Some(UnlockSecret(random().map_err(failed)?)),
             false => None,
         };
-        let applied = self.propose(Command::SetUnlockKey(key), TIMEOUT).await?;
+        let applied = self
+            .propose(Command::SetUnlockKey(key), self.timing.scaled(TIMEOUT))
+            .await?;
         // So that the new key already works on this node when the caller gets it.
         self.hub.wait_revision(applied.revision).await;
         self.settle_lock().await.map_err(failed)?;

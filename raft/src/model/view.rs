@@ -92,6 +92,12 @@ impl View {
         endpoints.chain(vips).chain(nodes).chain(hosts)
     }
 
+    /// Returns whether a node is marked down. An unknown node is not.
+    pub fn is_down(&self, node: NodeId) -> bool {
+        let row = self.nodes.get(&node);
+        row.is_some_and(|row| row.status == NodeStatus::Down)
+    }
+
     /// Returns whether the cluster has reached a protocol version.
     pub fn is_at(&self, protocol: u16) -> bool {
         let cluster = self.cluster.as_ref();

@@ -160,7 +160,7 @@ impl State {
         }
     }
 
-    fn host_on(&self, network: NetworkId, node: NodeId) -> Option<&Arc<Endpoint>> {
+    pub(super) fn host_on(&self, network: NetworkId, node: NodeId) -> Option<&Arc<Endpoint>> {
         let row = self.view.networks.get(&network)?;
         if !row.driver.has_hosts() {
             return None;

@@ -34,6 +34,7 @@ mod protocol;
 mod refuse;
 mod removed;
 mod requests;
+mod restored;
 mod role;
 mod route;
 mod service;
@@ -68,6 +69,10 @@ pub const WRITTEN_NAMES: u16 = 12;
 /// Protocol version from which replicas on workers share names and services, containers can be held back from their
 /// service, and services outlast the restart of their containers.
 pub const REPLICAS: u16 = 12;
+
+/// Protocol version from which nodes verify their position in the cluster's history, restore services with their
+/// addresses, and use the longer default timing.
+pub const HISTORIES: u16 = 12;
 
 /// Replicated state. Serialises into a snapshot; equal states produce equal bytes.
 #[derive(Clone, Debug, Default)]
@@ -112,6 +117,15 @@ impl State {
     /// Returns the secrets that only managers may read; `None` before the cluster is created.
     pub fn secrets(&self) -> Option<&Secrets> {
         self.secrets.as_ref()
+    }
+
+    /// Returns part of the random ID of the last command. Histories that have diverged differ in it.
+    pub(crate) fn stamp(&self) -> u64 {
+        let request = self
+            .requests
+            .last()
+            .map_or(0, |id| u128::from_be_bytes(*id));
+        request as u64
     }
 
     /// Returns the manager with a Raft ID.
@@ -182,6 +196,8 @@ impl State {
             Command::UpdateService { id, change } => self.update_service(index, *id, change),
             Command::RemoveService { id } => self.remove_service(index, *id),
             Command::ExpireService(id) => Ok(self.expire_service(*id)),
+            Command::RestoreService(spec, vips) => self.restore_service(index, spec, vips),
+            Command::RestoreHost(spec) => self.restore_host(index, spec),
             Command::UpdateEndpoint { id, change } => self.update_endpoint(index, *id, change),
             Command::SetBackends(heard) => self.set_backends(index, heard),
             Command::UpdateNetwork { id, change } => self.update_network(index, *id, change),

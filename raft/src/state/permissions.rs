@@ -41,9 +41,13 @@ impl State {
             Command::RemoveNetwork { id } => {
                 worker.may_change_network(*id, &NetworkChange::default())
             }
-            Command::CreateEndpoint(spec) => worker.may_create_endpoint(spec),
+            Command::CreateEndpoint(spec) | Command::RestoreHost(spec) => {
+                worker.may_create_endpoint(spec)
+            }
             Command::UpdateEndpoint { id, change } => worker.may_change_endpoint(*id, change),
-            Command::CreateService(spec) => worker.may_create_service(spec),
+            Command::CreateService(spec) | Command::RestoreService(spec, _) => {
+                worker.may_create_service(spec)
+            }
             Command::UpdateService { id, change } => worker.may_change_service(*id, change),
             Command::RemoveService { id } => {
                 worker.may_change_service(*id, &ServiceChange::default())
@@ -61,7 +65,9 @@ impl State {
     fn replica_set<'a>(&'a self, node: NodeId, command: &'a Command) -> Option<&'a String> {
         match command {
             Command::CreateEndpoint(spec) => spec.labels.get(REPLICA_SET),
-            Command::CreateService(spec) => spec.labels.get(REPLICA_SET),
+            Command::CreateService(spec) | Command::RestoreService(spec, _) => {
+                spec.labels.get(REPLICA_SET)
+            }
             Command::UpdateEndpoint { id, change } => {
                 let current = self.view.endpoints.get(id)?.labels.get(REPLICA_SET);
                 change.labels_add.get(REPLICA_SET).or(current)

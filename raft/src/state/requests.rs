@@ -20,6 +20,11 @@ impl Requests {
         self.outcomes.get(request)
     }
 
+    /// Returns the ID of the newest request.
+    pub(super) fn last(&self) -> Option<&[u8; 16]> {
+        self.order.back()
+    }
+
     /// Stores the result of a new request.
     pub(super) fn record(&mut self, request: [u8; 16], outcome: Outcome) {
         self.bytes += cost::of_outcome(&outcome);

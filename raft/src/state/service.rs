@@ -249,7 +249,7 @@ impl State {
     }
 }
 
-fn changed(service: Arc<Service>) -> CommandDecision {
+pub(super) fn changed(service: Arc<Service>) -> CommandDecision {
     let changes = vec![Change::Service(service.clone())];
     CommandDecision::new(Object::Service(service), changes)
 }

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use super::refuse::conflict;
 use super::{Change, CommandDecision, Node, Object, Revision, State};
-use crate::command::{NodeChange, Refusal};
+use crate::command::{CommandResult, NodeChange, Refusal};
 use crate::model::{NodeId, NodeStatus, Role};
 
 /// New addresses of the manager that takes a cluster over.
@@ -18,13 +18,13 @@ pub(crate) struct TakeoverAddresses {
 impl State {
     /// Makes `node` the only manager, at `place`, and keeps the rest of the state. All other managers become
     /// workers that are down: their logs belong to another history, so they must join again. `index` must be
-    /// greater than the state's revision.
+    /// greater than the state's revision, and `request` random.
     ///
     /// # Errors
     /// If `node` is not a manager, or cannot have these addresses. The state is then unchanged.
     pub(crate) fn take_over(
         &mut self,
-        index: Revision,
+        (index, request): (Revision, [u8; 16]),
         node: NodeId,
         place: TakeoverAddresses,
     ) -> Result<(), Refusal> {
@@ -57,6 +57,11 @@ impl State {
         let moved = next.update_node(index, node, &change)?;
         next.keep(index, moved);
         next.advance(index);
+        let result = CommandResult {
+            revision: index,
+            object: Object::None,
+        };
+        next.requests.record(request, Ok(result));
         *self = next;
         Ok(())
     }

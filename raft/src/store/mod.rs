@@ -6,6 +6,7 @@
 
 mod damage;
 pub(crate) mod files;
+mod flush;
 mod lock;
 mod log;
 mod opening;
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use lock::LockError;
 
+pub(crate) use flush::{FLUSHES_PER_WRITE, FlushTimes};
 pub(crate) use lock::DirLock;
 pub(crate) use log::LogStore;
 pub(crate) use padlock::{Padlock, PadlockError, reveal, settle};
@@ -33,6 +35,7 @@ pub(crate) use padlock::{Padlock, PadlockError, reveal, settle};
 use crate::codec;
 use crate::consensus::{RaftId, SnapshotMeta, Vote, frozen};
 use crate::model::{ClusterId, NodeId};
+use flush::FlushMeter;
 use log::Log;
 use seal::Sealer;
 use tables::meta;
@@ -115,6 +118,7 @@ pub(crate) struct Store {
     log: LogStore,
     queue: StoreQueue,
     failure: Arc<OnceLock<String>>,
+    meter: FlushMeter,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -226,8 +230,9 @@ impl Store {
         owned: (Database, Sealer, Arc<DirLock>),
         log: Log,
     ) -> Result<Self, StoreError> {
-        let failure = Arc::default();
-        let (queue, thread) = thread::spawn(owned, Arc::clone(&failure)).map_err(|source| {
+        let (failure, meter) = (Arc::default(), FlushMeter::default());
+        let spawned = thread::spawn(owned, Arc::clone(&failure), meter.clone());
+        let (queue, thread) = spawned.map_err(|source| {
             let path = path.clone();
             StoreError::Io { path, source }
         })?;
@@ -237,6 +242,7 @@ impl Store {
             log: LogStore::new(log, queue.clone()),
             queue,
             failure,
+            meter,
             thread: Mutex::new(Some(thread)),
         })
     }
@@ -245,6 +251,11 @@ impl Store {
     pub(crate) fn failure(&self) -> Option<String> {
         let reason = self.failure.get()?;
         Some(format!("cannot write {}: {reason}", self.path.display()))
+    }
+
+    /// The measured speed of the disk.
+    pub(crate) fn flush_times(&self) -> FlushTimes {
+        self.meter.read()
     }
 
     /// The log, for Raft.

@@ -15,6 +15,7 @@ use openraft::storage::IOFlushed;
 use redb::{Database, Durability, ReadableDatabase, WriteTransaction};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::flush::FlushMeter;
 use super::lock::DirLock;
 use super::seal::Sealer;
 use super::tables::{LOG, META, RawSnapshot, SNAPSHOT, SNAPSHOT_CHUNK, meta};
@@ -29,6 +30,8 @@ const BATCH_BYTES: usize = 8 << 20;
 /// Longest delay of a commit index until another write's transaction includes it. It only speeds up restarts,
 /// so it does not justify a separate flush while there are other writes.
 const COMMITTED_LINGER: Duration = Duration::from_millis(20);
+/// Further delay in flushes of the disk, so that on a slow disk the next write rarely waits for that transaction.
+const COMMITTED_LINGER_FLUSHES: u32 = 20;
 
 /// A write or read of the database.
 pub(super) enum StoreJob {
@@ -119,6 +122,7 @@ fn stopped() -> io::Error {
 pub(super) fn spawn(
     (database, sealer, claim): (Database, Sealer, Arc<DirLock>),
     failed: Arc<OnceLock<String>>,
+    meter: FlushMeter,
 ) -> io::Result<(StoreQueue, JoinHandle<()>)> {
     let (sender, receiver) = channel();
     let writer = Writer {
@@ -128,6 +132,7 @@ pub(super) fn spawn(
         committed: None,
         snapshot: 0,
         failed,
+        meter,
     };
     let thread = std::thread::Builder::new()
         .name("weft-store".to_owned())
@@ -151,6 +156,7 @@ struct Writer {
     snapshot: u64,
     /// The first failure. Nothing is written after it, so the disk keeps a consistent prefix.
     failed: Arc<OnceLock<String>>,
+    meter: FlushMeter,
 }
 
 /// Callbacks to run once the transaction is on disk.
@@ -194,7 +200,10 @@ impl Writer {
                 StoreJob::Committed { id } => {
                     let until = match self.committed.take() {
                         Some((_, until)) => until,
-                        None => Instant::now() + COMMITTED_LINGER,
+                        None => {
+                            let flushes = self.meter.read().sustained * COMMITTED_LINGER_FLUSHES;
+                            Instant::now() + COMMITTED_LINGER + flushes
+                        }
                     };
                     self.committed = Some((id, until));
                 }
@@ -245,8 +254,8 @@ impl Writer {
                 waiting = jobs.into_iter().filter_map(waiting_of).collect();
                 Err(reason.clone())
             }
-            None => self
-                .transact(jobs, &mut waiting)
+            None => (self.meter)
+                .measure(|| self.transact(jobs, &mut waiting))
                 .map_err(|error| error.to_string()),
         };
         if let Err(reason) = &result

@@ -41,7 +41,8 @@ pub struct TransportLimits {
     pub max_peers: usize,
     /// Time without packets after which a peer counts as lost.
     pub idle_timeout: Duration,
-    /// Keep-alive interval of the dialling side. Several times shorter than `idle_timeout`.
+    /// Keep-alive interval of the dialling side. Shorter than `idle_timeout`, also than the 1.5 s of
+    /// protocol 11, by the time to repeat a lost packet.
     pub keep_alive: Duration,
     /// Time limit for a handshake, in either direction.
     pub handshake_timeout: Duration,
@@ -77,8 +78,8 @@ impl Default for TransportLimits {
             max_open_streams: 8192,
             max_request_bytes: 256 << 20,
             max_peers: 1024,
-            idle_timeout: Duration::from_millis(1500),
-            keep_alive: Duration::from_millis(500),
+            idle_timeout: Duration::from_millis(2500),
+            keep_alive: Duration::from_secs(1),
             handshake_timeout: Duration::from_secs(2),
             peering_patience: Duration::from_secs(3),
             request_timeout: Duration::from_secs(10),

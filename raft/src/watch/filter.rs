@@ -43,7 +43,7 @@ impl EndpointFilter {
     }
 
     /// Filters a complete view.
-    pub(super) fn view(&self, whole: &View) -> View {
+    pub(crate) fn view(&self, whole: &View) -> View {
         let endpoints = whole.endpoints.iter().filter(|(_, row)| self.has(row));
         View {
             revision: whole.revision,

@@ -27,6 +27,9 @@ pub struct Diagnosis {
     /// Addresses of other nodes to which this host has no usable route.
     #[serde(default)]
     pub missing_routes: Vec<MissingRoute>,
+    /// Interfaces and paths whose MTU is too small for connections between agents.
+    #[serde(default)]
+    pub small_mtus: Vec<SmallMtu>,
 }
 
 /// Test of the tunnel to a node and back.
@@ -79,6 +82,59 @@ pub struct MissingRoute {
     pub address: IpAddr,
     /// Route of the main table that discards its packets, such as `blackhole 192.0.2.0/24`; `null` if none does.
     pub rejected_by: Option<String>,
+}
+
+/// An MTU that is too small for connections between agents.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SmallMtu {
+    /// Address of the other host, or of this one if its own interface is the cause.
+    #[schema(value_type = String, example = "192.0.2.2")]
+    pub address: IpAddr,
+    /// Interface of this host that has the MTU; `null` if a path has it.
+    pub interface: Option<String>,
+    /// The MTU in bytes.
+    pub mtu: u32,
+}
+
+impl SmallMtu {
+    /// Returns the smallest usable MTU: QUIC's 1200 bytes (RFC 9000 section 14) with the headers of UDP and IPv4, or
+    /// the minimum of IPv6, which is larger (RFC 8200 section 5).
+    pub(crate) fn needed(address: IpAddr) -> u32 {
+        match address.to_canonical() {
+            IpAddr::V4(_) => 1228,
+            IpAddr::V6(_) => 1280,
+        }
+    }
+
+    pub(crate) fn message(&self) -> String {
+        let (address, mtu, needed) = (self.address, self.mtu, Self::needed(self.address));
+        let place = match &self.interface {
+            Some(interface) => format!("interface {interface}"),
+            None => format!("the path to {address}"),
+        };
+        let version = if address.is_ipv4() { 4 } else { 6 };
+        format!(
+            "{place} has an MTU of {mtu} bytes, but connections between agents need at least {needed} over \
+             IPv{version}"
+        )
+    }
+
+    pub(crate) fn remedy(&self) -> String {
+        let needed = Self::needed(self.address);
+        match &self.interface {
+            Some(interface) if self.address.is_ipv6() => format!(
+                "raise it with 'ip link set {interface} mtu {needed}' if its network permits that, and add its \
+                 IPv6 addresses again, which the kernel has removed"
+            ),
+            Some(interface) => format!(
+                "raise it with 'ip link set {interface} mtu {needed}' if its network permits that, or use \
+                 another interface"
+            ),
+            None => format!(
+                "raise the MTU of the routes, tunnels and interfaces between both hosts to at least {needed}"
+            ),
+        }
+    }
 }
 
 /// Free space on a file system.

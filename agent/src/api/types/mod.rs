@@ -20,7 +20,9 @@ mod service_request;
 mod status;
 pub(crate) mod text;
 
-pub use diagnosis::{Diagnosis, Disk, EspReport, MissingRoute, TestPackets, TunnelReport};
+pub use diagnosis::{
+    Diagnosis, Disk, EspReport, MissingRoute, SmallMtu, TestPackets, TunnelReport,
+};
 pub use endpoint::{Endpoint, EndpointState, Kind};
 pub use error::{ApiError, ErrorCode};
 pub use event::{Event, EventAction, EventObject, EventType};

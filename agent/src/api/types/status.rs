@@ -112,6 +112,9 @@ impl Problem {
     pub(crate) const ENCRYPTION: &str = "encrypted networks";
     pub(crate) const NAMES: &str = "names in containers";
     pub(crate) const PORTS: &str = "published ports";
+    /// Objects whose messages end with a remedy, after a semicolon.
+    pub(crate) const MTU: &str = "mtu";
+    pub(crate) const ROUTE: &str = "route";
 }
 
 /// Validity of a node certificate.
@@ -271,6 +274,12 @@ pub struct Joined {
     /// Control address that this node advertises.
     #[schema(value_type = String)]
     pub addr: SocketAddr,
+    /// After a recovery: names of the managers that have lost their role.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub discarded_managers: Vec<String>,
+    /// After a recovery: number of later revisions that other nodes have seen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub discarded_revisions: Option<u64>,
 }
 
 /// A join token, and the managers that accept it.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::api::MAX_BACKUP_BYTES;
 use crate::api::client::Client;
-use crate::api::types::{InitRequest, RestoreQuery};
+use crate::api::types::{InitRequest, Joined, RestoreQuery};
 use crate::cli::args::{BackupArgs, RestoreArgs, WhereArgs};
 use crate::exit::CliError;
 
@@ -28,7 +28,7 @@ pub(super) async fn take_over(
         "Cluster {} continues with this host as its only manager: {} ({}).",
         joined.cluster, joined.name, joined.node
     )?;
-    instructions(out)
+    instructions(&joined, out)
 }
 
 pub(super) async fn rejoin(client: &Client, out: &mut dyn Write) -> Result<(), CliError> {
@@ -88,14 +88,27 @@ pub(super) async fn restore(
         "Cluster {} restored, with this host as its only manager: {} ({}).",
         joined.cluster, joined.name, joined.node
     )?;
-    instructions(out)
+    instructions(&joined, out)
 }
 
-fn instructions(out: &mut dyn Write) -> Result<(), CliError> {
+fn instructions(joined: &Joined, out: &mut dyn Write) -> Result<(), CliError> {
+    if !joined.discarded_managers.is_empty() {
+        writeln!(
+            out,
+            "Discarded managers: {}",
+            joined.discarded_managers.join(", ")
+        )?;
+    }
+    if let Some(count) = joined.discarded_revisions.filter(|count| *count > 0) {
+        writeln!(
+            out,
+            "Discarded revisions that other nodes have seen: {count}"
+        )?;
+    }
     writeln!(
         out,
-        "Workers reconnect automatically. On each former manager, run 'weft leave --force', then the\n\
-         command that 'weft token manager' prints here."
+        "Workers reconnect automatically and register their running containers again. On each former\n\
+         manager, run 'weft leave --force', then the command that 'weft token manager' prints here."
     )?;
     Ok(())
 }

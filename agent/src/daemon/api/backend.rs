@@ -16,7 +16,7 @@ use weft_raft::model::{NodeId, ServiceId, View};
 use super::daemon::{ASK_LEADER, Daemon, PROPOSE_TIMEOUT};
 use super::{
     attach, diagnosis, endpoint_update, idle_services, member, nodes, services, source_filter,
-    status, wait,
+    status, underlay, wait,
 };
 use crate::api::types::{
     ApiError, Applied, AttachRequest, Ca, Diagnosis, Endpoint, EndpointUpdateRequest, InitRequest,
@@ -28,6 +28,7 @@ use crate::api::{self, ApiBackend, ApiFuture, WaitFor, lookup};
 use crate::daemon::events;
 use crate::daemon::node::kernel_state::GuardDrops;
 use crate::daemon::node::reconcile::GUARD_TABLE;
+use crate::doctor;
 use crate::translate::EndpointIndex;
 
 /// Time for the other managers to rebuild this one; below the timeout of a request.
@@ -85,6 +86,9 @@ impl ApiBackend for Daemon {
             let forged = source_filter::forged(self).await;
             let forged = ("forged_source".to_owned(), source_filter::total(&forged));
             status.drops.extend([forged]);
+            let of_underlay = underlay::problems(self, &status).await;
+            status.problems.extend(of_underlay);
+            status.warnings.extend(doctor::conntrack_warning());
             Ok(status)
         })
     }
@@ -106,7 +110,7 @@ impl ApiBackend for Daemon {
     }
 
     fn join(&self, request: JoinRequest) -> ApiFuture<'_, Joined> {
-        Box::pin(detached(member::join(self.clone(), request)))
+        Box::pin(detached(underlay::join(self.clone(), request)))
     }
 
     fn leave(&self, request: LeaveRequest) -> ApiFuture<'_, ()> {

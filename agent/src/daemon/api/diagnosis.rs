@@ -8,6 +8,7 @@ use weft_encrypt::datapath::ESP_PORT;
 use weft_overlay::host;
 
 use super::daemon::Daemon;
+use super::underlay;
 use crate::api::types::{Diagnosis, Disk, EspReport, MissingRoute, Protocol};
 use crate::daemon::node::encryption::esp_test;
 use crate::daemon::node::host_ports::HostPorts;
@@ -24,13 +25,14 @@ pub(super) async fn diagnose(daemon: &Daemon) -> Diagnosis {
         port_obstacles::firewall_now(&daemon.control, member.node).await
     };
     let process = daemon.dataplane_paths.current();
-    let (tunnels, firewall, esp, esp_port_user, stalled_dataplane, missing_routes) = tokio::join!(
+    let (tunnels, firewall, esp, esp_port_user, stalled_dataplane, missing_routes, small_mtus) = tokio::join!(
         tunnels,
         firewall,
         esp(daemon),
         esp_port_user(daemon),
         DataplaneClient::stalled(&process, STALLED_AFTER),
         missing_routes(daemon),
+        underlay::small_mtus(daemon),
     );
     let (tunnels, tunnels_error) = match tunnels {
         Ok(tunnels) => (tunnels, None),
@@ -45,6 +47,7 @@ pub(super) async fn diagnose(daemon: &Daemon) -> Diagnosis {
         esp_port_user,
         stalled_dataplane,
         missing_routes,
+        small_mtus,
     }
 }
 

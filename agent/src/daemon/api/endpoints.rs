@@ -7,8 +7,10 @@ use weft_raft::model::{self, NodeId, NodeStatus, View};
 use super::daemon::{ASK_LEADER, Daemon};
 use super::wait;
 use crate::api::lookup;
+use crate::api::types::ErrorCode;
 use crate::api::types::{ApiError, Endpoint, EndpointState};
 use crate::daemon::node::kernel_state::KernelState;
+use crate::daemon::node::liveness::is_running;
 
 impl Daemon {
     /// Finds an endpoint by id or name.
@@ -53,12 +55,27 @@ impl Daemon {
 
     pub(super) async fn one_endpoint(&self, wanted: &str) -> Result<Endpoint, ApiError> {
         let this = self.this()?;
+        self.refuse_unregistered(wanted)?;
         let row = self.endpoint_called(wanted).await?;
         let applied = match row.node == this {
             true => None,
             false => self.control.applied(ASK_LEADER).await.ok(),
         };
         Ok(self.describe(&row, applied.as_ref()))
+    }
+
+    /// Fails for the ID of an endpoint that a restored cluster has refused. If it were not found, `weft run`
+    /// would end its process.
+    fn refuse_unregistered(&self, id: &str) -> Result<(), ApiError> {
+        let refused = self.control.unregistered(is_running).into_iter();
+        let mut refused = refused.filter(|it| !it.is_attached && it.endpoint.id.to_string() == id);
+        refused.next().map_or(Ok(()), |it| {
+            let message = format!(
+                "endpoint {} is not registered since a restore: {}",
+                it.endpoint.name, it.reason
+            );
+            Err(ApiError::new(ErrorCode::Conflict, message))
+        })
     }
 
     /// Converts an endpoint's row to its API representation.

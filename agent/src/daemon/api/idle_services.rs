@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 use weft_raft::command::Command;
@@ -27,7 +27,7 @@ pub(crate) async fn keep(daemon: Daemon, stop: CancellationToken) {
     let mut ages = Ages::default();
     let expire = async {
         loop {
-            sleep(INTERVAL).await;
+            crate::tick::sleep(INTERVAL).await;
             let leads = daemon
                 .this()
                 .is_ok_and(|this| daemon.control.status().leader == Some(this));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_overlay::host::{self, HostFacts};
-use weft_raft::control::{self, Member, NodeFacts, RecoveryAddresses};
+use weft_raft::control::{self, Member, NodeFacts, Recovered, RecoveryAddresses};
 use weft_raft::identity::JoinToken;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
@@ -96,10 +96,10 @@ async fn take_over(daemon: Daemon, request: InitRequest) -> Result<Joined, ApiEr
         true => Some(node_addresses(&daemon, addresses).await?),
         false => None,
     };
-    let member = daemon.control.take_over(node_addresses).await?;
+    let result = daemon.control.take_over(node_addresses).await?;
     let addr = daemon.control.status().addr;
     let addr = addr.ok_or_else(ApiError::not_member)?;
-    joined(&daemon, member, addr).await
+    recovered(&daemon, result, addr).await
 }
 
 /// Restores a cluster from a backup.
@@ -114,8 +114,20 @@ pub(super) async fn restore(
         &query.data_path_addr,
     ];
     let node_addresses = node_addresses(&daemon, addresses).await?;
-    let member = daemon.control.restore(&file, node_addresses).await?;
-    joined(&daemon, member, node_addresses.advertise).await
+    let result = daemon.control.restore(&file, node_addresses).await?;
+    recovered(&daemon, result, node_addresses.advertise).await
+}
+
+async fn recovered(
+    daemon: &Daemon,
+    result: Recovered,
+    addr: SocketAddr,
+) -> Result<Joined, ApiError> {
+    Ok(Joined {
+        discarded_managers: result.discarded_managers,
+        discarded_revisions: Some(result.discarded_revisions),
+        ..joined(daemon, result.member, addr).await?
+    })
 }
 
 /// Determines this node's addresses from the given advertise, listen and data-path addresses.
@@ -293,6 +305,8 @@ async fn joined(daemon: &Daemon, member: Member, addr: SocketAddr) -> Result<Joi
         cluster: member.cluster.to_string(),
         role: member.role,
         addr,
+        discarded_managers: Vec::new(),
+        discarded_revisions: None,
     })
 }
 

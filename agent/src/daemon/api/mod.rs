@@ -23,4 +23,5 @@ pub(crate) mod service_spec;
 pub(crate) mod services;
 mod source_filter;
 pub(super) mod status;
+mod underlay;
 mod wait;

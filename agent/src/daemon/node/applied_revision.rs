@@ -47,7 +47,7 @@ impl Marker {
         }
     }
 
-    /// Records that the kernel has no objects of any cluster.
+    /// Records that the kernel has no objects of any cluster, or that the recorded revision is of a former history.
     pub(super) fn clear(&mut self) {
         if self.reached.take().is_some()
             && let Err(error) = fs::remove_file(&self.path)

@@ -77,7 +77,7 @@ impl Drift {
             tokio::select! {
                 places = self.monitor.next() => break places,
                 () = sleep_until(self.next_switches) => {
-                    self.next_switches = Instant::now() + SYSCTL_CHECK_INTERVAL;
+                    self.next_switches = crate::tick::next(SYSCTL_CHECK_INTERVAL);
                     if self.switches != switches(&mut self.sysctls) || self.forwarding.has_news() {
                         break [DriftLocation::Host].into();
                     }

@@ -100,7 +100,7 @@ async fn watch_namespaces(
         {
             return;
         }
-        tokio::time::sleep(interval).await;
+        crate::tick::sleep(interval).await;
         // The endpoints may have changed during the pause.
         let watched = follow.borrow().clone();
         // Blocking: the path may be on a file system that does not respond.
@@ -118,6 +118,11 @@ async fn watch_namespaces(
             }
         }
     }
+}
+
+/// Whether the namespace of a local endpoint exists.
+pub(in crate::daemon) fn is_running(row: &Endpoint) -> bool {
+    !row.attachment.is_reserved() && !translate::netns(&row.attachment).is_gone()
 }
 
 fn ended_containers(watched: &Watched) -> BTreeSet<EndpointId> {

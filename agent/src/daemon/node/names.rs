@@ -273,7 +273,7 @@ impl DnsConfigTask {
 
     async fn reconcile_once(&mut self) {
         let DnsRequest { number, spec } = self.wanted.borrow_and_update().clone();
-        self.next_check = Instant::now() + CHECK_INTERVAL;
+        self.next_check = crate::tick::next(CHECK_INTERVAL);
         if number == 0 {
             return;
         }

@@ -11,11 +11,13 @@ use ring::rand::{SecureRandom, SystemRandom};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
-use weft_overlay::host::{EchoSocket, PathSearch, mtu_to};
+use weft_overlay::host::{EchoSocket, PathSearch, SearchTurns, mtus_to};
 use weft_raft::command::{Command, NodeChange};
 use weft_raft::control::ControlPlane;
 use weft_raft::model::{Change, EndpointIndex, Node, NodeId, View};
 use weft_raft::watch::WatchItem;
+
+use crate::tick;
 
 /// Minimum interval between searches for relevant nodes.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -25,6 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before another attempt to open the echo socket.
 const RETRY: Duration = Duration::from_secs(30);
+/// Size of IPv4 packets that every host accepts (RFC 791 section 3.1).
+pub(super) const BASE4: u32 = 576;
 
 /// Maintains the path MTUs in this node's row until `stop`.
 pub(crate) async fn keep(control: ControlPlane, stop: CancellationToken) {
@@ -36,12 +40,11 @@ pub(crate) async fn keep(control: ControlPlane, stop: CancellationToken) {
 
 async fn run_task(control: ControlPlane) {
     let mut subscription = control.subscribe();
-    let mut cookie = [0; 8];
-    if SystemRandom::new().fill(&mut cookie).is_err() {
+    let Some(cookie) = cookie() else {
         warn!("cannot probe path MTUs: the system's random number generator failed");
         return;
-    }
-    let mut prober = PathMtuTask::new(control, u64::from_be_bytes(cookie));
+    };
+    let mut prober = PathMtuTask::new(control, cookie);
     let mut look = Instant::now();
     let mut last_check = look;
     loop {
@@ -60,11 +63,18 @@ async fn run_task(control: ControlPlane) {
         if Instant::now() >= look {
             prober.update_paths().await;
             last_check = Instant::now();
-            look = last_check + CHECK_INTERVAL;
+            look = tick::next(CHECK_INTERVAL);
         }
         prober.ask();
         prober.publish();
     }
+}
+
+/// Returns a random value for an [`EchoSocket`].
+pub(super) fn cookie() -> Option<u64> {
+    let mut cookie = [0; 8];
+    SystemRandom::new().fill(&mut cookie).ok()?;
+    Some(u64::from_be_bytes(cookie))
 }
 
 /// Whether a watch item can change the set of paths.
@@ -83,6 +93,7 @@ struct PathMtuTask {
     /// When to try to open the socket again.
     retry: Instant,
     paths: BTreeMap<NodeId, PeerPath>,
+    turns: SearchTurns,
     /// The update of the cluster state in progress, and its start.
     pending_update: Option<(BTreeMap<NodeId, u32>, Instant)>,
 }
@@ -114,14 +125,15 @@ impl PathMtuTask {
             socket: None,
             retry: Instant::now(),
             paths: BTreeMap::new(),
+            turns: SearchTurns::default(),
             pending_update: None,
         }
     }
 
     /// When the next probe is due.
     fn next(&self) -> Instant {
-        let searches = self.paths.values().map(|path| path.search.next());
-        match (searches.min(), &self.socket) {
+        let searches = self.paths.values().map(|path| &path.search);
+        match (self.turns.next(searches), &self.socket) {
             (Some(next), Some(_)) => self.started + next,
             _ => Instant::now() + CHECK_INTERVAL,
         }
@@ -162,16 +174,15 @@ impl PathMtuTask {
         };
         self.paths
             .retain(|node, _| peers.iter().any(|peer| peer.id == *node));
+        let ends = peers.iter().map(|peer| peer.data_path_addr).collect();
+        let routes = mtus_to(&ends).await.unwrap_or_else(|error| {
+            debug!(%error, "cannot look up the routes to other nodes");
+            BTreeMap::new()
+        });
         for peer in peers {
             let end = peer.data_path_addr;
             let devices = here.underlay_mtu.min(peer.underlay_mtu);
-            let route = match mtu_to(end).await {
-                Ok(route) => route,
-                Err(error) => {
-                    debug!(%error, "cannot look up the route to a node");
-                    None
-                }
-            };
+            let route = routes.get(&end).copied();
             let top = route.unwrap_or(devices).min(devices);
             let new = || PeerPath {
                 end,
@@ -226,10 +237,10 @@ impl PathMtuTask {
         let Some((_, socket)) = &self.socket else {
             return;
         };
-        for path in self.paths.values_mut() {
-            for size in path.search.poll(now) {
-                socket.ask(path.end, size);
-            }
+        let searches = self.paths.values_mut();
+        let searches = searches.map(|path| (path.end, &mut path.search));
+        for (end, size) in self.turns.poll(now, searches) {
+            socket.ask(end, size);
         }
     }
 
@@ -284,11 +295,10 @@ fn peers(view: &View, index: &EndpointIndex, here: &Node) -> Vec<Arc<Node>> {
     view.nodes.values().filter(is_peer).cloned().collect()
 }
 
-/// Smallest MTU that every path supports: 1280 bytes for IPv6 (RFC 8200 section 5), 576 for IPv4, the size
-/// that every host accepts (RFC 791 section 3.1).
+/// Smallest MTU that every path supports: 1280 bytes for IPv6 (RFC 8200 section 5).
 fn base(end: IpAddr) -> u32 {
     match end {
-        IpAddr::V4(_) => 576,
+        IpAddr::V4(_) => BASE4,
         IpAddr::V6(_) => 1280,
     }
 }

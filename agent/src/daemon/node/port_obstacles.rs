@@ -100,7 +100,7 @@ async fn run_task(
         }
         let now = Instant::now();
         if now >= ask {
-            ask = now + POLL_INTERVAL;
+            ask = crate::tick::next(POLL_INTERVAL);
             if checks.check_backends().await {
                 look = now;
             }

@@ -27,7 +27,7 @@ use weft_overlay::gateway::Forwarding;
 use weft_overlay::host::{HostError, HostMonitor};
 use weft_overlay::segment::{SegmentReconciler, SegmentsSpec};
 use weft_overlay::{NetnsRef, NetworkPart, Overlay, ReconcileScope, SandboxSpec, Spec, Tunnel};
-use weft_raft::control::ControlPlane;
+use weft_raft::control::{ControlPlane, ViewCheck};
 use weft_raft::model::{EndpointId, NetworkId, NodeId, View};
 use weft_raft::watch::{Subscription, WatchItem};
 
@@ -40,7 +40,7 @@ use super::encryption::Encryptor;
 use super::health::Health;
 use super::host_info::FactsKeeper;
 use super::kernel_state::KernelState;
-use super::liveness::Liveness;
+use super::liveness::{Liveness, is_running};
 use super::names::Names;
 use super::reconcile_stats::Passes;
 use super::routing::Routing;
@@ -51,7 +51,7 @@ use crate::translate::{self, Dirty, EndpointIndex, NodeEncryption};
 
 /// Minimum interval between full reconciliations triggered by external changes.
 const HOST_PAUSE: Duration = Duration::from_secs(1);
-/// Pause before the next attempt while membership and view are inconsistent.
+/// Pause before the next attempt while the view does not match the membership or the kernel.
 const HALFWAY_PAUSE: Duration = Duration::from_millis(100);
 /// Watch items processed before each reconciliation: a burst costs one run, and an endless stream cannot
 /// delay the kernel's update forever.
@@ -153,13 +153,17 @@ impl Reconciler {
                 () = tokio::time::sleep_until(wakeup) => {}
                 () = stop.cancelled() => return,
             }
+            let check = self.control.check_view();
+            if check == ViewCheck::Replaced {
+                self.marker.clear();
+            }
             for _ in 0..MAX_BATCH {
                 match self.subscription.try_next() {
                     Some(item) => self.take(item),
                     None => break,
                 }
             }
-            self.reconcile_once().await;
+            self.reconcile_once(check).await;
         }
     }
 
@@ -183,7 +187,7 @@ impl Reconciler {
         }
     }
 
-    async fn reconcile_once(&mut self) {
+    async fn reconcile_once(&mut self, check: ViewCheck) {
         let now = Instant::now();
         // First, whatever the result of this run: a deadline in the past would wake the loop at once.
         self.facts.woken(now);
@@ -204,8 +208,8 @@ impl Reconciler {
                 return;
             }
         };
-        if !self.is_view_current() {
-            self.next_full = now + self.resync;
+        if check == ViewCheck::Pending || !self.is_view_current() {
+            self.next_full = now + HALFWAY_PAUSE;
             return;
         }
         self.reconcile_member(member.node, now).await;
@@ -260,6 +264,7 @@ impl Reconciler {
             self.drift.settled(full, may_switch);
         }
         if full {
+            self.control.unregistered(is_running);
             self.last_full = Some(now);
             self.next_full = outcome::next_full(self.resync, now, Instant::now());
         }

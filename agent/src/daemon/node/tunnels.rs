@@ -107,12 +107,10 @@ impl Tunnels {
             // Fails only after a panic in the task.
             let _ = tokio::task::spawn_blocking(work).await;
             let state = lock(&self.state);
-            look = Instant::now()
-                + if state.error.is_some() {
-                    RETRY
-                } else {
-                    CHECK_INTERVAL
-                };
+            look = match state.error {
+                Some(_) => Instant::now() + RETRY,
+                None => crate::tick::next(CHECK_INTERVAL),
+            };
             listener = listener.filter(|(number, _)| *number == state.opened);
             if let (None, Some(test)) = (&listener, &state.test) {
                 listener = test.socket().ok().map(|socket| (state.opened, socket));

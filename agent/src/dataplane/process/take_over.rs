@@ -2,11 +2,8 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Context;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use tokio::net::UnixListener;
 use tracing::{debug, info, warn};
 
@@ -15,9 +12,6 @@ use crate::dataplane::client::DataplaneClient;
 use crate::dataplane::dns::Dns;
 use crate::dataplane::esp::Esp;
 use crate::dataplane::paths::DataplanePaths;
-
-/// Timeout of a second request before a process is killed. The first may have expired while the whole host paused.
-const LAST_CHANCE: Duration = Duration::from_secs(1);
 
 /// Takes over the work of a running process, and becomes the active process.
 pub(super) async fn take_over(
@@ -84,14 +78,11 @@ pub(super) async fn take_over(
 /// Kills a process that has not answered: it would keep the device and the ports that its successor needs.
 /// Returns a connection if the process has recovered.
 async fn kill_if_stalled(path: &Path) -> Option<DataplaneClient> {
-    let Some(pid) = DataplaneClient::stalled(path, LAST_CHANCE).await else {
-        let link = DataplaneClient::connect(path).await.ok();
-        return link.filter(DataplaneClient::is_understood);
-    };
-    warn!(pid, "a data-plane process does not respond; killing it");
-    // It may have ended already.
-    let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
-    None
+    if DataplaneClient::kill_if_stalled(path).await {
+        return None;
+    }
+    let link = DataplaneClient::connect(path).await.ok();
+    link.filter(DataplaneClient::is_understood)
 }
 
 /// Takes over the encrypted networks of another process. If its keys are not available, the agents negotiate

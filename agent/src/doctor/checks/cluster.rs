@@ -5,10 +5,11 @@ use std::net::IpAddr;
 
 use weft_encrypt::datapath::ESP_PORT;
 use weft_overlay::IPV6;
+use weft_raft::control::ControlProblem;
 
 use crate::api::types::{Feature, Node, Problem, ProtectionState, Status, Warning};
 use crate::doctor::Facts;
-use crate::doctor::checks::SYNCHRONISE;
+use crate::doctor::checks::{SYNCHRONISE, underlay};
 use crate::doctor::finding::{Finding, Severity};
 
 pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
@@ -52,7 +53,9 @@ fn membership(status: &Status) -> Option<Finding> {
 
 fn quorum(status: &Status) -> Option<Finding> {
     let managers = status.managers;
-    (managers.reachable < managers.needed).then(|| {
+    // The other side of a split is unreachable too, and another recovery would add a third.
+    let is_split = status.problems.iter().any(|it| it.object == "split");
+    (managers.reachable < managers.needed && !is_split).then(|| {
         Finding::new(
             Severity::Error,
             "quorum",
@@ -176,9 +179,16 @@ fn encryption(status: &Status) -> impl Iterator<Item = Finding> {
 
 fn problems(status: &Status, explained: &[&str]) -> impl Iterator<Item = Finding> {
     let problems = status.problems.iter();
+    let problems = problems.filter(|problem| underlay::finding(problem).is_none());
     let problems = problems.filter(|problem| !explained.contains(&problem.object.as_str()));
     problems.map(|problem| {
         let message = &problem.message;
+        let mut objects = ControlProblem::OBJECTS.into_iter();
+        if let Some(check) = objects.find(|object| *object == problem.object)
+            && let Some((message, remedy)) = message.rsplit_once("; ")
+        {
+            return Finding::new(Severity::Error, check, message, remedy);
+        }
         let (check, message, remedy) = match problem.object.as_str() {
             "certificate" => return renewal(status, message),
             "identity" => (

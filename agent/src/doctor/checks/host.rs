@@ -8,6 +8,7 @@ use weft_raft::state::overlap;
 
 use crate::api::types::Network;
 use crate::doctor::Facts;
+use crate::doctor::conntrack::ConntrackUsage;
 use crate::doctor::finding::{Finding, Severity};
 
 /// Minimum free disk space: with less, a manager cannot write a snapshot of a large cluster.
@@ -18,7 +19,8 @@ pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
     let ranges = facts.networks.iter();
     let ranges = ranges.filter_map(|network| address_range(facts, network));
     let found = saved_tables(facts).chain(ranges).chain(neighbours(facts));
-    found.chain(disk_space(facts)).collect()
+    let conntrack = facts.conntrack.and_then(ConntrackUsage::finding);
+    found.chain(disk_space(facts)).chain(conntrack).collect()
 }
 
 fn disk_space(facts: &Facts) -> Option<Finding> {

@@ -7,6 +7,7 @@ use crate::api::types::{
     Certificate, Diagnosis, Disk, DnsStatus, Managers, Node, NodeStatus, Problem, Service, Status,
     TunnelReport, Warning,
 };
+use crate::doctor::conntrack::ConntrackUsage;
 use crate::doctor::finding::Severity;
 use crate::doctor::installation::{Installation, Silence};
 use crate::doctor::neighbours::FullTable;
@@ -66,6 +67,7 @@ pub(super) fn healthy() -> Facts {
         },
         saved: Vec::new(),
         neighbours: Vec::new(),
+        conntrack: None,
         installation: Installation {
             has_systemd: true,
             ..Installation::default()
@@ -114,6 +116,16 @@ fn in_status(change: impl FnOnce(&mut Status)) -> impl FnOnce(&mut Facts) {
 #[test]
 fn healthy_host_has_no_findings() {
     assert_eq!(found(|_| {}), []);
+}
+
+#[test]
+fn conntrack_is_reported_from_90_percent() {
+    let with = |count, limit| {
+        move |facts: &mut Facts| facts.conntrack = Some(ConntrackUsage { count, limit })
+    };
+    assert_eq!(found(with(899, 1000)), []);
+    assert_eq!(found(with(899, 0)), []);
+    finds("conntrack", None, "90 % full (900 of 1000", with(900, 1000));
 }
 
 #[test]

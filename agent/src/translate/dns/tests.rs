@@ -121,16 +121,34 @@ fn service_resolves_to_vip_and_ready_tasks() {
 }
 
 #[test]
-fn endpoint_on_down_node_has_no_address() {
-    let mut known = IndexedView::of(&[service(1, &[1])], &[member(1, 1, 2, 1), client(2, 1, 2)]);
-    let mut down = node(2, 1500);
-    down.status = NodeStatus::Down;
-    known.apply(&[Change::Node(Arc::new(down))]);
-    let zone = names(&known, 1);
-    for name in ["e1", "e2", "tasks.s1"] {
-        assert!(zone.names[name].is_empty(), "{name}");
+fn down_node_keeps_names_without_other_holders() {
+    let mut rows = [member(1, 1, 2, 1), client(2, 1, 2), member(3, 1, 3, 1)];
+    for row in &mut rows {
+        row.aliases = vec!["shared".to_owned(), format!("{}-alias", row.name)];
     }
-    assert_eq!(hosts(&zone.names["s1"]), [201]);
+    let mut list = service(1, &[1]);
+    (list.mode, list.ports) = (EndpointMode::DnsRr, vec![PORT]);
+    let mut known = IndexedView::of(&[list], &rows);
+    known.mark_down(2);
+    let zone = names(&known, 1);
+    for (name, host) in [("e1", 1), ("e1-alias", 1), ("e2", 2), ("e2-alias", 2)] {
+        assert_eq!(hosts(&zone.names[name]), [host], "{name}");
+    }
+    for name in ["shared", "s1", "tasks.s1"] {
+        assert_eq!(hosts(&zone.names[name]), [3], "{name}");
+    }
+    assert_eq!(zone.reverse[&IpAddr::from([10, 0, 1, 1])], "e1");
+
+    let [.., mut last] = rows;
+    last.backend = BackendState::Unhealthy;
+    known.put(last);
+    let zone = names(&known, 1);
+    assert_eq!(hosts(&zone.names["shared"]), [1, 2]);
+    for name in ["s1", "tasks.s1"] {
+        assert_eq!(hosts(&zone.names[name]), [1], "{name}");
+        let targets = &zone.services[&format!("_80._tcp.{name}")];
+        assert!(targets.iter().map(|it| &it.name).eq(["e1"]), "{name}");
+    }
 }
 
 #[test]

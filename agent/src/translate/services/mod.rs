@@ -12,8 +12,7 @@ use weft_lb::spec::{self as lb, Address, Backend, MaglevSize, ServiceKey, Servic
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
 use weft_raft::model::{
-    Availability, Endpoint, EndpointId, NetworkId, Node, NodeId, NodeStatus, Scheduler, Service,
-    View,
+    Availability, Endpoint, EndpointId, NetworkId, NodeId, NodeStatus, Scheduler, Service, View,
 };
 
 use index::address_behind;
@@ -47,6 +46,9 @@ pub(crate) struct LocalContainer {
 
 /// Backend addresses of virtual IP addresses.
 pub(crate) type VipBackends = BTreeMap<ServiceKey, BTreeSet<IpAddr>>;
+
+/// Backends on nodes that are down, each with whether it receives new flows because its service has no other.
+pub(crate) type DownBackends = BTreeMap<(ServiceKey, Backend), bool>;
 
 /// Returns the container with this namespace; `None` if it has no endpoint of the current boot.
 pub(crate) fn container(
@@ -144,12 +146,13 @@ pub(crate) fn backend(address: IpAddr) -> Backend {
     }
 }
 
-/// Returns the backends that are excluded because their node is down, by network.
+/// Returns the backends on nodes that are down, by network, each with whether it receives new flows.
 pub(crate) fn on_down_nodes(
     view: &View,
     index: &ServiceIndex,
-) -> BTreeMap<NetworkId, BTreeSet<(ServiceKey, Backend)>> {
-    let mut found: BTreeMap<NetworkId, BTreeSet<_>> = BTreeMap::new();
+) -> BTreeMap<NetworkId, DownBackends> {
+    let mut found: BTreeMap<NetworkId, DownBackends> = BTreeMap::new();
+    let mut balanced = BTreeMap::new();
     let down = view.nodes.values();
     for node in down.filter(|node| node.status == NodeStatus::Down) {
         for row in index.members_on(node.id) {
@@ -157,8 +160,13 @@ pub(crate) fn on_down_nodes(
                 let Some(address) = address_behind(vip, row) else {
                     continue;
                 };
-                let backend = (key(vip), backend(address));
-                found.entry(row.network).or_default().insert(backend);
+                let service = balanced
+                    .entry(vip)
+                    .or_insert_with(|| service_at(view, index, vip));
+                let backend = backend(address);
+                let is_used = { service.iter() }.any(|it| it.backends.contains_key(&backend));
+                let of_network = found.entry(row.network).or_default();
+                of_network.insert((key(vip), backend), is_used);
             }
         }
     }
@@ -189,12 +197,10 @@ fn service_at(view: &View, index: &ServiceIndex, vip: Vip) -> Option<lb::Virtual
     let members = index
         .members(service.id)
         .filter_map(|id| view.endpoints.get(&id));
-    let backends: BTreeMap<Backend, u16> = members
-        .filter(|row| row.network == network)
-        .filter_map(|row| {
-            let node = view.nodes.get(&row.node)?;
-            Some((backend(address_behind(vip, row)?), weight(row, node)?))
-        })
+    let members = members.map(AsRef::as_ref);
+    let members = members.filter(|row| row.network == network);
+    let backends: BTreeMap<Backend, u16> = { weights(view, members).into_iter() }
+        .filter_map(|(row, weight)| Some((backend(address_behind(vip, row)?), weight)))
         .collect();
     Some(lb::VirtualService {
         scheduler: scheduler(service, backends.len()),
@@ -215,11 +221,24 @@ fn idle(service: &Service) -> Option<Duration> {
     Some(Duration::from_secs(service.idle_timeout_s?.into()))
 }
 
-/// Returns the endpoint's weight for new flows; with 0 it keeps existing flows. `None` if it is unavailable.
-pub(crate) fn weight(row: &Endpoint, node: &Node) -> Option<u16> {
-    if node.status == NodeStatus::Down {
-        return None;
-    }
+/// Returns the available members of a service with their weights. Members on nodes that are down are the last
+/// resort: only their agent may be away, and an address that does not respond is no worse than none.
+pub(super) fn weights<'a>(
+    view: &View,
+    members: impl Iterator<Item = &'a Endpoint>,
+) -> Vec<(&'a Endpoint, u16)> {
+    let available = members.filter_map(|row| Some((row, weight(view, row)?)));
+    let mut available: Vec<_> = available.collect();
+    let is_served =
+        { available.iter() }.any(|(row, weight)| *weight > 0 && !view.is_down(row.node));
+    available.retain(|(row, weight)| !view.is_down(row.node) || (!is_served && *weight > 0));
+    available
+}
+
+/// Returns the endpoint's weight for new flows, even if its node is down; with 0 it keeps existing flows. `None`
+/// if it is unavailable.
+pub(super) fn weight(view: &View, row: &Endpoint) -> Option<u16> {
+    let node = view.nodes.get(&row.node)?;
     let weight = index::active_weight(row)?;
     Some(match node.availability {
         Availability::Active => weight,

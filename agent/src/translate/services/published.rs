@@ -12,18 +12,19 @@ use std::num::NonZeroU16;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use weft_lb::ingress::IngressSpec;
 use weft_lb::relay::RelaySpec;
-use weft_lb::spec::{self as lb, Address, Backend, Family, ServiceKey, ServicePorts, Spec};
+use weft_lb::spec::{self as lb, Family, ServiceKey, Spec};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 use weft_overlay::gateway::{LegAddresses, MeshEntry, MeshSpec, NODE_MAX, SUBNET6, host_addresses};
 use weft_overlay::{LocalEndpoint, NetnsRef, Remote, SandboxSpec, Tunnel};
 use weft_raft::model::{
-    Endpoint, EndpointKind, MacAddr, Network, Node, NodeId, NodeStatus, Protocol, PublishMode,
-    PublishedPort, Scheduler, Service, SourceMode, View, Vni,
+    Endpoint, EndpointKind, MacAddr, Network, Node, NodeId, Protocol, PublishMode, SourceMode,
+    View, Vni,
 };
 
+use self::backends::Backends;
 use super::index::identity;
-use super::{LocalNode, ServiceIndex, affinity, idle, scheduler, weight};
+use super::{DownBackends, LocalNode, ServiceIndex};
 use crate::translate::{fitting_mtu, mac, netns, vtep, with_prefix};
 
 /// The mesh's interface in the host's namespace.
@@ -51,28 +52,10 @@ pub(crate) struct Published {
     pub(crate) rules: IngressSpec,
     /// Ports relayed by the data-plane process.
     pub(crate) relay: RelaySpec,
-    /// Mesh addresses of nodes that are excluded because they are down.
-    pub(crate) down: BTreeSet<IpAddr>,
+    /// Nodes that are down and have members of a service, as the backends that they would be if they were up.
+    pub(crate) down: DownBackends,
     /// Keys of `balance` that yield to programs of this host.
     pub(crate) yielding: BTreeSet<ServiceKey>,
-}
-
-impl Published {
-    /// Down nodes, as the backends that they would be if they were up.
-    pub(crate) fn at_down_nodes(&self) -> impl Iterator<Item = (ServiceKey, Backend)> {
-        self.balance.keys().flat_map(|key| {
-            let port = match key.ports {
-                ServicePorts::One(_, port) => Some(port),
-                ServicePorts::All => None,
-            };
-            let v4 = key.family() == Family::V4;
-            let down = self.down.iter().filter(move |node| node.is_ipv4() == v4);
-            down.map(move |node| {
-                let address = *node;
-                (*key, Backend { address, port })
-            })
-        })
-    }
 }
 
 /// Whether the cluster has any published port, so that this node must answer on it.
@@ -261,6 +244,7 @@ pub(crate) fn published(
     rules.shadowed = shadowed(view, index, here, gateway4);
     let mut relay = RelaySpec::new();
     let mut yielding = BTreeSet::new();
+    let mut down = DownBackends::new();
     for service in view.services.values() {
         let gateway = host_addresses(gateway4, SUBNET6);
         let backends = Backends::of(view, index, local, service, gateway, legs);
@@ -281,223 +265,19 @@ pub(crate) fn published(
                 let made = backends.of_port(service, port, family);
                 let own = backends.address(port, family).filter(|_| !port.force);
                 yielding.extend(made.keys().filter(|key| Some(key.address) == own));
+                down.extend(backends.at_down_nodes(port, family));
                 balance.extend(made);
                 relay.extend(backends.listener(view, service, port, family));
             }
         }
     }
-    let down = others(view, local).filter(|node| node.status == NodeStatus::Down);
-    let down = down
-        .filter_map(|node| node.ingress)
-        .flat_map(|address| [Family::V4, Family::V6].map(|family| on_mesh(address, family)));
     Published {
         balance,
         rules,
         relay,
-        down: down.collect(),
+        down,
         yielding,
     }
-}
-
-/// Backends of a service's published ports.
-struct Backends {
-    local: NodeId,
-    /// The address of this node on the mesh.
-    own: Option<Ipv4Addr>,
-    /// This node's gateway addresses.
-    gateway: (Ipv4Addr, Ipv6Addr),
-    /// Addresses of this node in the cluster's state.
-    addresses: BTreeSet<IpAddr>,
-    /// Containers of this node, with their weights.
-    here: Vec<(LegAddresses, u16)>,
-    /// All containers of this node that are members, regardless of weight and health.
-    members: BTreeMap<NamespaceIdentity, LegAddresses>,
-    /// Mesh addresses of other nodes, with the total weight of their backends.
-    nodes: BTreeMap<Ipv4Addr, u16>,
-}
-
-impl Backends {
-    fn of(
-        view: &View,
-        index: &ServiceIndex,
-        local: NodeId,
-        service: &Service,
-        gateway: (Ipv4Addr, Ipv6Addr),
-        legs: &BTreeMap<NamespaceIdentity, LegAddresses>,
-    ) -> Self {
-        // A container on several of the service's networks is one backend.
-        let mut containers: BTreeMap<(NodeId, NamespaceIdentity), u16> = BTreeMap::new();
-        let mut own_members = BTreeMap::new();
-        for row in index
-            .members(service.id)
-            .filter_map(|id| view.endpoints.get(&id))
-        {
-            let place = identity(&row.attachment);
-            if let Some(leg) = legs.get(&place).filter(|_| row.node == local) {
-                own_members.insert(place, *leg);
-            }
-            let weight = view.nodes.get(&row.node).and_then(|node| weight(row, node));
-            if let Some(weight) = weight {
-                let known = containers.entry((row.node, place)).or_default();
-                *known = weight.max(*known);
-            }
-        }
-        let row = view.nodes.get(&local);
-        let mut backends = Self {
-            local,
-            own: own(view, local),
-            gateway,
-            addresses: row
-                .map(|node| addresses(node).collect())
-                .unwrap_or_default(),
-            here: Vec::new(),
-            members: own_members,
-            nodes: BTreeMap::new(),
-        };
-        for ((node, place), weight) in containers {
-            backends.add(view, node, legs.get(&place), weight, service);
-        }
-        backends
-    }
-
-    fn add(
-        &mut self,
-        view: &View,
-        node: NodeId,
-        leg: Option<&LegAddresses>,
-        weight: u16,
-        service: &Service,
-    ) {
-        if node == self.local {
-            self.here.extend(leg.map(|leg| (*leg, weight)));
-            return;
-        }
-        let Some(address) = view.nodes.get(&node).and_then(|node| node.ingress) else {
-            return;
-        };
-        // Round robin ignores weights: a node counts once per backend.
-        let weight = match service.scheduler {
-            Scheduler::RoundRobin => weight.min(1),
-            _ => weight,
-        };
-        let sum = self.nodes.entry(address).or_default();
-        *sum = sum.saturating_add(weight);
-    }
-
-    fn of_port(
-        &self,
-        service: &Service,
-        port: &PublishedPort,
-        family: Family,
-    ) -> BTreeMap<ServiceKey, lb::VirtualService> {
-        let mut made = BTreeMap::new();
-        let Some(published) = NonZeroU16::new(port.published) else {
-            return made;
-        };
-        let key = |address| ServiceKey {
-            address,
-            ports: ServicePorts::One(protocol(port.protocol), published),
-        };
-        let here = self.here(service, port, family);
-        if port.mode == PublishMode::Host {
-            if let Some(address) = self.address(port, family).filter(|_| !here.is_empty()) {
-                made.insert(key(address), self.service(service, here));
-            }
-            return made;
-        }
-        if let Some(own) = self.own {
-            let own = Address::Vip(on_mesh(own, family));
-            let handed_on = self.forwarded_backends(port, family, &here);
-            made.insert(key(own), self.service(service, handed_on));
-        }
-        if let Some(address) = self.address(port, family) {
-            let nodes = self.nodes.iter().map(|(node, weight)| {
-                let address = on_mesh(*node, family);
-                let port = Some(published);
-                (Backend { address, port }, *weight)
-            });
-            let all = here.into_iter().chain(nodes).collect();
-            made.insert(key(address), self.service(service, all));
-        }
-        made
-    }
-
-    fn here(
-        &self,
-        service: &Service,
-        port: &PublishedPort,
-        family: Family,
-    ) -> BTreeMap<Backend, u16> {
-        if relay::is_relayed(port) {
-            return self.by_relay(service, port, family);
-        }
-        let weight = |weight: u16| match service.scheduler {
-            Scheduler::RoundRobin => weight.min(1),
-            _ => weight,
-        };
-        let backends = self.here.iter();
-        backends
-            .filter_map(|(leg, of_container)| {
-                Some((by_leg(leg, port, family)?, weight(*of_container)))
-            })
-            .collect()
-    }
-
-    /// Backends for connections forwarded by other nodes. Those nodes may see a backend here become available
-    /// or unavailable a moment before or after this node does: any member is then better than a refusal.
-    fn forwarded_backends(
-        &self,
-        port: &PublishedPort,
-        family: Family,
-        here: &BTreeMap<Backend, u16>,
-    ) -> BTreeMap<Backend, u16> {
-        if here.values().any(|weight| *weight > 0) {
-            return here.clone();
-        }
-        if relay::is_relayed(port) {
-            let any = u16::from(!self.members.is_empty());
-            return here.keys().map(|relay| (*relay, any)).collect();
-        }
-        let members = self.members.values();
-        members
-            .filter_map(|leg| Some((by_leg(leg, port, family)?, 1)))
-            .collect()
-    }
-
-    /// Address at which this node answers; `None` if only other nodes do.
-    fn address(&self, port: &PublishedPort, family: Family) -> Option<Address> {
-        match port.ip {
-            None => Some(Address::Local(family)),
-            Some(ip) if ip.is_ipv4() != (family == Family::V4) => None,
-            Some(ip) => {
-                let here = ip.is_loopback() || self.addresses.contains(&ip);
-                here.then_some(Address::Vip(ip))
-            }
-        }
-    }
-
-    fn service(&self, service: &Service, backends: BTreeMap<Backend, u16>) -> lb::VirtualService {
-        lb::VirtualService {
-            scheduler: match service.scheduler {
-                // A node is chosen once per backend.
-                Scheduler::RoundRobin => lb::Scheduler::WeightedRoundRobin,
-                _ => scheduler(service, backends.len()),
-            },
-            affinity: affinity(service),
-            idle: idle(service),
-            backends,
-        }
-    }
-}
-
-/// Backend address of a local container at its gateway interface.
-fn by_leg(leg: &LegAddresses, port: &PublishedPort, family: Family) -> Option<Backend> {
-    let address = match family {
-        Family::V4 => leg.v4.into(),
-        Family::V6 => leg.v6?.into(),
-    };
-    let port = NonZeroU16::new(port.target);
-    Some(Backend { address, port })
 }
 
 /// Rules that do not depend on services. `gateway4` contains the addresses of gateway interfaces.
@@ -618,6 +398,6 @@ fn protocol(protocol: Protocol) -> lb::Protocol {
     }
 }
 
-mod relay;
+mod backends;
 #[cfg(test)]
 mod tests;

@@ -117,6 +117,14 @@ impl IndexedView {
         self.apply(&[Change::Endpoint(Arc::new(endpoint))])
     }
 
+    pub(crate) fn mark_down(&mut self, node: u8) -> ServicesDirty {
+        let row = Node {
+            status: NodeStatus::Down,
+            ..(*self.view.nodes[&NodeId::new([node; 10])]).clone()
+        };
+        self.apply(&[Change::Node(Arc::new(row))])
+    }
+
     pub(crate) fn apply(&mut self, changes: &[Change]) -> ServicesDirty {
         let dirty = self.index.apply(&self.view, changes);
         self.view.apply(self.view.revision + 1, changes);

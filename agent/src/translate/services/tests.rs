@@ -109,6 +109,36 @@ fn ready_backends_get_traffic_by_weight() {
 }
 
 #[test]
+fn down_nodes_are_the_last_resort() {
+    let with = |backend, number, node| Endpoint {
+        backend,
+        ..member(number, 1, node, 1)
+    };
+    let rows = [
+        client(2, 1, 1),
+        with(BackendState::Ready, 3, 2),
+        with(BackendState::Unhealthy, 4, 2),
+        with(BackendState::Draining, 5, 2),
+        with(BackendState::Ready, 6, 3),
+    ];
+    let mut known = IndexedView::of(&[service(1, &[1])], &rows);
+    let used = |known: &IndexedView| -> Vec<bool> {
+        let down = on_down_nodes(&known.view, &known.index);
+        down.into_values().flat_map(BTreeMap::into_values).collect()
+    };
+    known.mark_down(2);
+    assert_eq!(known.backends(2, vip(1, 1)), [(6, 1)]);
+    assert_eq!(used(&known), [false; 3]);
+    let touched = known.put(with(BackendState::Unhealthy, 6, 3));
+    assert_eq!(touched, dirty(&[vip(1, 1)], &[]));
+    assert_eq!(known.backends(2, vip(1, 1)), [(3, 1), (6, 0)]);
+    assert_eq!(used(&known), [true, false, false]);
+    known.put(with(BackendState::Ready, 6, 3));
+    known.mark_down(3);
+    assert_eq!(known.backends(2, vip(1, 1)), [(3, 1), (6, 1)]);
+}
+
+#[test]
 fn schedulers_are_passed_on() {
     let with = |scheduler| {
         let mut service = service(1, &[1]);
@@ -196,7 +226,7 @@ fn backend_departs_when_service_drops_it() {
     };
     let touched = known.apply(&[Change::Node(Arc::new(down))]);
     assert!(touched.departed.is_empty());
-    assert_eq!(known.backends(2, vip(1, 2)), []);
+    assert_eq!(known.backends(2, vip(1, 2)), [(3, 1)]);
     let found = container(&known.index, HERE, place(2)).unwrap();
     let members = container_members(&known.view, &known.index, &found);
     assert_eq!(members[&key(vip(1, 2))], [address].into());

@@ -12,6 +12,8 @@ const TIMEOUT: u16 = 7;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
+/// `IPS_SEEN_REPLY`.
+const STATUS_REPLIED: u32 = 1 << 1;
 /// `IPS_DST_NAT`.
 const STATUS_DESTINATION_NAT: u32 = 1 << 5;
 /// `CTA_FILTER_F_CTA_*`.
@@ -33,6 +35,8 @@ pub struct Flow {
     pub reply: Tuple,
     /// Whether destination NAT applies.
     pub rewritten: bool,
+    /// Whether the server has sent a packet.
+    pub replied: bool,
     /// Whether both sides have closed the connection (TCP); the entry remains for a while.
     pub ended: bool,
     /// Seconds until the entry expires without further packets; 0 if the kernel did not report it.
@@ -105,6 +109,7 @@ impl Flow {
             original,
             reply,
             rewritten: status & STATUS_DESTINATION_NAT != 0,
+            replied: status & STATUS_REPLIED != 0,
             ended,
             left_s,
             name: name.finish().ok_or(Malformed)?,
@@ -311,7 +316,7 @@ mod tests {
     #[test]
     fn flow_round_trips() {
         let flow = flow(3);
-        assert!(flow.rewritten && !flow.ended);
+        assert!(flow.rewritten && flow.replied && !flow.ended);
         assert_eq!(flow.left_s, 299);
         assert_eq!(flow.original.destination.address, IpAddr::from(SERVICE));
         let from = flow.reply.source;

@@ -124,3 +124,37 @@ fn new_device_mtu_restarts_the_search() {
     follow(&mut search, &mut now, LONG * 2, 9000, || false);
     assert_eq!(search.found(), Some(9000));
 }
+
+/// Simulates a host whose paths all carry `width` bytes. Returns the requests after the first searches.
+fn repeated_requests(peers: usize, width: u32, seconds: u64) -> Vec<(usize, u32)> {
+    let mut searches = vec![PathSearch::new(1280, 1500); peers];
+    let (mut turns, mut sent) = (SearchTurns::default(), Vec::new());
+    let end = LONG + Duration::from_secs(seconds);
+    while let Some(now) = turns.next(searches.iter()).filter(|next| *next < end) {
+        let requests = turns.poll(now, searches.iter_mut().enumerate());
+        for (peer, size) in requests.iter().filter(|(_, size)| *size <= width) {
+            searches[*peer].answered(now, *size);
+        }
+        if now >= LONG {
+            sent.extend(requests);
+        }
+    }
+    assert!(searches.iter().all(|search| search.found() == Some(width)));
+    sent
+}
+
+#[test]
+fn probes_do_not_grow_with_the_cluster() {
+    for (width, most) in [(1500, 300), (1400, 2400)] {
+        for peers in [5, 50, 250] {
+            let sent = repeated_requests(peers, width, 600);
+            assert!(sent.len() <= most, "{peers} peers: {}", sent.len());
+            assert!((0..peers).all(|peer| sent.contains(&(peer, 1500))));
+        }
+    }
+}
+
+#[test]
+fn few_peers_are_probed_at_every_interval() {
+    assert_eq!(repeated_requests(5, 1500, 100).len(), 50);
+}

@@ -1,6 +1,7 @@
 use super::cluster::shut;
 use super::*;
 use crate::control::local;
+use crate::wire::Request;
 
 /// Starts another host with a copy of `original`'s data directory.
 async fn cloned(original: &TestAgent) -> TestAgent {
@@ -18,6 +19,19 @@ async fn cloned(original: &TestAgent) -> TestAgent {
     local::save(dir.path(), &known).unwrap();
     let plane = ControlPlane::open(config(dir.path())).await.unwrap();
     TestAgent { dir, plane }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn new_leader_is_not_its_own_copy() {
+    let first = TestAgent::first().await;
+    let running = first.plane.inner.running().unwrap();
+    // As in a task that has found this manager to be a follower a moment ago.
+    let leader = running.leader().unwrap();
+    let asked = running.ask(leader.addr, leader.node, &Request::Probe, LONG);
+    let answer = asked.await;
+    assert_eq!(first.plane.status().identity_conflict, None, "{answer:?}");
+    drop(running);
+    shut([first]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

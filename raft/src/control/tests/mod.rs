@@ -3,6 +3,7 @@ mod certificates;
 mod cluster;
 mod duplicate;
 mod history;
+mod lineage;
 mod numbers;
 mod parts;
 mod peering;
@@ -26,6 +27,7 @@ use crate::model::{
 
 /// Timeout for all operations, generous for busy machines.
 const LONG: Duration = Duration::from_secs(30);
+const VIEW_FILE: &str = "view";
 const LOOPBACK: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
@@ -118,7 +120,10 @@ impl TestAgent {
 }
 
 fn config(dir: &Path) -> ControlConfig {
-    ControlConfig::new(dir, "0.0.0-test")
+    ControlConfig {
+        view_file: Some(dir.join(VIEW_FILE)),
+        ..ControlConfig::new(dir, "0.0.0-test")
+    }
 }
 
 /// Opens a data directory. Waits until a dropped agent has released it and its port.

@@ -73,3 +73,15 @@ async fn missing_manager_is_not_counted() {
     drop(running);
     shut([host]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn worker_knows_its_leader_after_a_failed_request() {
+    let first = TestAgent::first().await;
+    let worker = TestAgent::joined(&first, Role::Worker).await;
+    let running = worker.plane.inner.running().unwrap();
+    until("it follows the manager", || running.is_led()).await;
+    running.set_leader_hint(None);
+    assert_eq!(worker.plane.status().leader, Some(first.id()));
+    drop(running);
+    shut([first, worker]).await;
+}

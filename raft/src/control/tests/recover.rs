@@ -38,12 +38,12 @@ async fn survivor_recovers_the_cluster() {
     })
     .await;
     let before = third.plane.with_view(View::clone);
-    let member = third.plane.take_over(None).await.unwrap();
+    let member = third.plane.take_over(None).await.unwrap().member;
     assert_eq!(member.node, third.id());
     let after = third.plane.with_view(View::clone);
     assert_eq!(after.networks, before.networks);
     assert_eq!(after.endpoints, before.endpoints);
-    assert!(after.revision >= history::next(before.revision));
+    assert!(after.revision >= history::next(before.revision, 0));
     let managers = after
         .nodes
         .values()
@@ -138,7 +138,7 @@ async fn backup_restores_cluster_on_new_host() {
         advertise: addr,
         ..here()
     };
-    let member = new.plane.restore(&file.bytes, place).await.unwrap();
+    let member = new.plane.restore(&file.bytes, place).await.unwrap().member;
     assert_eq!((member.node, member.role), (id, Role::Manager));
     assert_eq!(new.plane.with_view(|view| view.networks.clone()), saved);
     // The worker has seen later revisions than the backup's, but the new history is newer still.

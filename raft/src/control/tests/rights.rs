@@ -148,7 +148,7 @@ async fn new_node_is_referred_to_the_leader() {
         issued: 0,
     };
     let body = codec::encode(&proposal(create_network("new"))).unwrap();
-    let answer = follower.answer(caller, &body).await;
+    let answer = follower.answer(caller, LOOPBACK, &body).await;
     assert!(
         matches!(answer, Response::Failed(Failure::NotLeader(Some(_), _))),
         "{answer:?}"
@@ -184,4 +184,57 @@ async fn new_session_replaces_the_old_one() {
     after.recv().await.unwrap().unwrap();
     drop((before, after, running));
     shut([host, worker]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn relayed_request_has_the_permissions_of_its_worker() {
+    let managers = three_managers().await;
+    let leading = leading(&managers).await;
+    let [leader, follower] = [0, 1].map(|next| &managers[(leading + next) % 3]);
+    let worker = TestAgent::joined(leader, Role::Worker).await;
+    let id = worker.id();
+    let knows = || {
+        follower
+            .plane
+            .with_view(|view| view.nodes.contains_key(&id))
+    };
+    until("the follower knows the worker", knows).await;
+    let relay = |of, request: &Request| {
+        Request::Relay(of, crate::wire::Blob(codec::encode(request).unwrap()))
+    };
+    let origin = worker.plane.inner.running().unwrap().origin();
+    let propose = |command| match proposal(command) {
+        Request::Propose(proposal) => Request::ProposeIn(origin, proposal),
+        other => other,
+    };
+
+    let create = propose(create_network("web"));
+    let answer = raw(&worker, follower, &relay(id, &create)).await;
+    assert!(matches!(answer, Response::Outcome(Ok(_))), "{answer:?}");
+    let remove = propose(Command::RemoveNode { id: follower.id() });
+    for (to, of) in [(follower, id), (leader, id), (leader, follower.id())] {
+        let answer = raw(&worker, to, &relay(of, &remove)).await;
+        assert!(
+            matches!(answer, Response::Failed(Failure::Unauthorised(_))),
+            "{answer:?}"
+        );
+    }
+    for request in [Request::Token(Role::Manager), relay(id, &create)] {
+        let answer = raw(&worker, follower, &relay(id, &request)).await;
+        assert!(
+            matches!(&answer, Response::Failed(Failure::Other(reason)) if reason.contains("relay")),
+            "{answer:?}"
+        );
+    }
+
+    // A follower that forwards the request of a removed worker stays a member.
+    let remove = Command::RemoveNode { id };
+    leader.plane.propose(remove, LONG).await.unwrap();
+    let answer = raw(follower, leader, &relay(id, &create)).await;
+    assert!(
+        matches!(answer, Response::Failed(Failure::NotLeader(..))),
+        "{answer:?}"
+    );
+    shut([worker]).await;
+    shut(managers).await;
 }

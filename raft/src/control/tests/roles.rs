@@ -69,6 +69,24 @@ async fn demoted_manager_can_return_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn returned_manager_counts_for_a_demotion() {
+    let mut managers = Vec::from(three_managers().await);
+    let leader = managers.remove(leading(&managers).await);
+    let (absent, demoted) = (managers.remove(0), managers.remove(0));
+    let id = absent.id();
+    let running = leader.plane.inner.running().unwrap();
+    let reachable = || leader.plane.status().managers.reachable;
+    absent.plane.shutdown().await;
+    until("it is down", || running.is_down(id) && reachable() == 2).await;
+    let absent = absent.restarted().await;
+    until("it answers", || reachable() == 3).await;
+    let set = leader.plane.set_role(demoted.id(), Role::Worker, LONG);
+    assert!(set.await.unwrap());
+    drop(running);
+    shut([leader, absent, demoted]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn demoted_leader_hands_over() {
     let managers = three_managers().await;
     let leading = leading(&managers).await;

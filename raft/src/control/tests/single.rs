@@ -126,7 +126,7 @@ async fn damaged_directory_is_left_unchanged() {
 fn listing(dir: &Path) -> Vec<(std::ffi::OsString, Vec<u8>)> {
     let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
     let mut files: Vec<_> = entries
-        .filter(|entry| entry.file_name() != "agent.lock")
+        .filter(|entry| entry.file_name() != "agent.lock" && entry.file_name() != VIEW_FILE)
         .map(|entry| (entry.file_name(), std::fs::read(entry.path()).unwrap()))
         .collect();
     files.sort();

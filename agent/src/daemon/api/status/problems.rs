@@ -1,5 +1,6 @@
 //! Lists the problems of this node.
 
+use weft_raft::control::ControlStatus;
 use weft_raft::model::{View, Vni};
 
 use super::LocalState;
@@ -16,26 +17,6 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         docker,
         ..
     } = known;
-    let fault = control.fault.iter().map(|message| Problem {
-        object: "store".to_owned(),
-        message: format!("this manager does not vote: {message}"),
-    });
-    let version = control.outdated.iter().map(|message| Problem {
-        object: "version".to_owned(),
-        message: format!("this host no longer receives the cluster's state: {message}"),
-    });
-    let certificate = control.renewal_trouble.iter().map(|message| Problem {
-        object: "certificate".to_owned(),
-        message: format!("cannot renew it, retrying: {message}"),
-    });
-    let identity = control.identity_conflict.iter().map(|message| Problem {
-        object: "identity".to_owned(),
-        message: message.clone(),
-    });
-    let clock = control.clock.iter().map(|message| Problem {
-        object: "clock".to_owned(),
-        message: message.clone(),
-    });
     let guard = kernel.guard_error.iter().map(|message| Problem {
         object: "guard".to_owned(),
         message: format!(
@@ -116,11 +97,7 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
     };
     let endpoints = kernel.endpoints_failed.iter().map(endpoint);
     let services = kernel.services_failed.iter().map(endpoint);
-    fault
-        .chain(version)
-        .chain(certificate)
-        .chain(identity)
-        .chain(clock)
+    control_problems(control)
         .chain(guard)
         .chain(weakness)
         .chain(router)
@@ -137,4 +114,31 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         .chain(endpoints)
         .chain(services)
         .collect()
+}
+
+fn control_problems(control: &ControlStatus) -> impl Iterator<Item = Problem> {
+    let single = [
+        ("store", "this manager does not vote: ", &control.fault),
+        (
+            "version",
+            "this host no longer receives the cluster's state: ",
+            &control.outdated,
+        ),
+        (
+            "certificate",
+            "cannot renew it, retrying: ",
+            &control.renewal_trouble,
+        ),
+        ("identity", "", &control.identity_conflict),
+        ("clock", "", &control.clock),
+    ];
+    let single = single.into_iter().filter_map(|(object, effect, cause)| {
+        Some((object, format!("{effect}{}", cause.as_ref()?)))
+    });
+    let explained = control.problems.iter();
+    let explained = explained.map(|it| (it.object, format!("{}; {}", it.message, it.remedy)));
+    single.chain(explained).map(|(object, message)| Problem {
+        object: object.to_owned(),
+        message,
+    })
 }

@@ -1,6 +1,7 @@
 //! Task that reconciles encrypted networks: host configuration, data path and key agreement with peers.
 
 mod keys;
+mod sweeps;
 mod test_steps;
 
 use std::collections::BTreeMap;
@@ -13,16 +14,16 @@ use ring::rand::SystemRandom;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep_until};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 use weft_encrypt::datapath::{PathSpec, PathState, PortState};
 use weft_encrypt::host::{HostReconciler, HostReport, HostSpec, Mode};
-use weft_encrypt::kernel;
 use weft_encrypt::mtu;
 use weft_encrypt::rotation::{Moment, RotationTiming};
 use weft_raft::control::ControlPlane;
 use weft_raft::model::NodeId;
 use weft_raft::peering::{PeerEvent, Peering};
 
+use self::sweeps::Sweeps;
 use super::closed::Closed;
 use super::datapath_client::DataPath;
 use super::esp_test::TestStep;
@@ -38,8 +39,6 @@ use crate::dataplane::wire::EspPath;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between checks while something fails.
 const RETRY: Duration = Duration::from_millis(200);
-/// Interval between checks while there are no encrypted networks.
-const IDLE: Duration = Duration::from_mins(1);
 /// Failures that last longer than this are not part of a normal start.
 const GRACE: Duration = Duration::from_secs(3);
 /// Peer events that are handled before the next check.
@@ -72,6 +71,7 @@ pub(super) struct EncryptionTask {
     /// Why a node has no session.
     troubles: BTreeMap<NodeId, String>,
     next_check: Instant,
+    sweeps: Sweeps,
     /// Since when the data path has failed, and whether that was logged.
     failing: Option<(Instant, bool)>,
     /// Since when at least one network port has failed to open.
@@ -122,6 +122,7 @@ impl EncryptionTask {
             sessions: BTreeMap::new(),
             troubles: BTreeMap::new(),
             next_check: Instant::now(),
+            sweeps: Sweeps::default(),
             failing: None,
             waiting: None,
             connections: 0,
@@ -190,6 +191,7 @@ impl EncryptionTask {
             self.report.send_replace(Arc::new(report));
             return;
         };
+        self.sweeps = Sweeps::default();
         let choice = match &wanted.path {
             Ok(choice) => *choice,
             Err(error) => {
@@ -291,18 +293,7 @@ impl EncryptionTask {
             ..EncryptionReport::default()
         };
         self.closed = None;
-        self.next_check = Instant::now() + IDLE;
-        // A process that has ended cannot remove its own keys from the kernel.
-        let left = block_in_place(|| kernel::remove_left(&self.run_dir));
-        let left = left.map_err(|error| error.to_string());
-        let host = self.reconcile_host(None).map(drop);
-        if let Err(error) = left.and(host) {
-            debug!(
-                error,
-                "cannot remove this host's configuration for encrypted networks"
-            );
-            self.next_check = Instant::now() + CHECK_INTERVAL;
-        }
+        self.sweep();
     }
 
     /// Configures the host so that no cleartext packet of an encrypted network can leave or enter.

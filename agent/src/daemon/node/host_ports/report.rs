@@ -1,5 +1,6 @@
 //! Reports the ports that programs of this host listen on, so that the managers refuse to publish them.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
@@ -43,7 +44,7 @@ pub(crate) async fn keep_reporting(control: ControlPlane) {
     let mut spent = 0_u32;
     let mut seen = ListenerSightings::new();
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        crate::tick::sleep(CHECK_INTERVAL).await;
         spent = spent.saturating_sub(1);
         if spent < BURST * PAUSE && compare(&control, &mut seen).await {
             spent += PAUSE;
@@ -118,7 +119,8 @@ impl HostPorts {
 
     /// Listeners of this host, except weft's own control, tunnel and relay sockets.
     fn places(&self, view: &View) -> FoundListeners {
-        let own = own_addresses();
+        // Most hosts have no listener on a single address.
+        let own = LazyCell::new(own_addresses);
         let relayed = |protocol, port, at| {
             let mut ports = view.services.values().flat_map(|service| &service.ports);
             ports.any(|published| {

@@ -133,7 +133,7 @@ struct Triggers {
 impl Triggers {
     /// Waits for the next check.
     async fn next(&mut self, membership_changed: impl Fn() -> bool) {
-        let poll = Instant::now() + POLL;
+        let poll = crate::tick::next(POLL);
         loop {
             let rules = async {
                 self.rules.as_ref()?.changed().await;

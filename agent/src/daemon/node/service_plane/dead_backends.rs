@@ -3,7 +3,10 @@
 //! A node is marked down when its agent is unreachable. Its containers may still run, for example while the
 //! agent is replaced, and so may their flows. Flows are removed only when the backend itself stops
 //! responding. The test is a TCP connection from the flow's own namespace to the port that it uses; a live
-//! host accepts or refuses it.
+//! host accepts or refuses it. Flows that another backend can take over are removed within seconds, established
+//! TCP connections only after a silence that is no longer a pause.
+
+mod silence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,21 +20,23 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
 use weft_lb::spec::{Backend, ServiceKey};
 use weft_netns::Netns;
 use weft_overlay::NetnsRef;
 
+use self::silence::{Removal, Silences};
 use super::flows;
 use super::namespace::{NamespaceUnavailable, open};
+use crate::translate::services::DownBackends;
 
 /// Timeout of a probe.
 const ANSWER: Duration = Duration::from_millis(500);
 /// Shortest and longest pause between probes.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
-/// Consecutive failed probes after which a backend is considered dead.
-const UNANSWERED_MAX: u32 = 3;
+/// Pause between probes of backends that are known to be silent.
+const PAUSE_SILENT: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent probes.
 const AT_A_TIME: usize = 64;
 
@@ -47,7 +52,7 @@ pub(super) enum FlowNamespace {
 /// A service's backend on a node that is down.
 pub(super) type Suspect = (ServiceKey, Backend);
 /// Suspects by the namespaces that may have flows to them.
-pub(super) type Suspects = BTreeMap<FlowNamespace, BTreeSet<Suspect>>;
+pub(super) type Suspects = BTreeMap<FlowNamespace, DownBackends>;
 
 type ProbeResults = BTreeMap<(FlowNamespace, Suspect), bool>;
 
@@ -87,7 +92,7 @@ impl Drop for DeadBackendTask {
 }
 
 async fn probe_suspects(mut follow: watch::Receiver<Arc<Suspects>>) {
-    let mut unanswered = Unanswered::default();
+    let mut silences = Silences::default();
     let mut watched = Arc::<Suspects>::default();
     let mut pause = PAUSE.0;
     loop {
@@ -101,49 +106,39 @@ async fn probe_suspects(mut follow: watch::Receiver<Arc<Suspects>>) {
             },
             () = sleep(pause), if !watched.is_empty() => {}
         }
-        let asked = ask(watched).await;
-        for (site, suspect) in unanswered.record_round(&asked) {
+        let asked = ask(watched.clone()).await;
+        for ((site, removal), mut silent) in silences.record_round(&asked, Instant::now()) {
             // The node may have come back in the meantime.
             let still = follow.borrow().clone();
-            if still.get(&site).is_some_and(|all| all.contains(&suspect)) {
-                remove_flows(site, suspect).await;
+            silent.retain(|suspect| {
+                still
+                    .get(&site)
+                    .is_some_and(|all| all.contains_key(suspect))
+            });
+            if !silent.is_empty() {
+                remove_flows(site, silent, removal).await;
             }
         }
-        pause = match asked.values().all(|answered| *answered) {
-            true => (pause * 2).min(PAUSE.1),
-            false => PAUSE.0,
+        pause = if asked.values().all(|answered| *answered) {
+            (pause * 2).min(PAUSE.1)
+        } else if silences.are_confirmed() {
+            PAUSE_SILENT
+        } else {
+            PAUSE.0
         };
-        // The other suspects get no new flows, because no table contains them: stop probing them.
-        let mut used = Suspects::new();
-        for (site, suspect) in asked.into_keys() {
-            used.entry(site).or_default().insert(suspect);
-        }
-        watched = Arc::new(used);
+        watched = Arc::new(worth_probing(&watched, &asked));
     }
 }
 
-/// Consecutive failed probes of each suspect.
-#[derive(Debug, Default)]
-struct Unanswered {
-    times: BTreeMap<(FlowNamespace, Suspect), u32>,
-}
-
-impl Unanswered {
-    /// Records the results of a round and returns the dead backends. Suspects that were not probed, because
-    /// they have no flows left, start from zero next time.
-    fn record_round(&mut self, asked: &ProbeResults) -> Vec<(FlowNamespace, Suspect)> {
-        let before = std::mem::take(&mut self.times);
-        let mut dead = Vec::new();
-        for (who, _) in asked.iter().filter(|(_, answered)| !**answered) {
-            let times = before.get(who).copied().unwrap_or(0) + 1;
-            if times >= UNANSWERED_MAX {
-                dead.push(who.clone());
-            } else {
-                self.times.insert(who.clone(), times);
-            }
-        }
-        dead
-    }
+/// Returns the suspects that have flows, or may get new ones.
+fn worth_probing(watched: &Suspects, asked: &ProbeResults) -> Suspects {
+    let mut left = watched.clone();
+    left.retain(|site, suspects| {
+        suspects
+            .retain(|suspect, is_used| *is_used || asked.contains_key(&(site.clone(), *suspect)));
+        !suspects.is_empty()
+    });
+    left
 }
 
 /// Probes the suspects that have flows.
@@ -191,10 +186,10 @@ fn questions(suspects: &Suspects) -> Vec<BackendProbe> {
 
 fn questions_from(
     site: &FlowNamespace,
-    suspects: &BTreeSet<Suspect>,
+    suspects: &DownBackends,
 ) -> Result<Vec<BackendProbe>, NamespaceUnavailable> {
     let netns = Arc::new(site.open()?);
-    let in_use = flows::in_use(&netns, suspects)?.into_iter();
+    let in_use = flows::in_use(&netns, suspects.keys())?.into_iter();
     let question = |(suspect, address)| BackendProbe {
         who: (site.clone(), suspect),
         netns: netns.clone(),
@@ -222,10 +217,18 @@ async fn answers(socket: Socket, address: SocketAddr) -> bool {
     }
 }
 
-async fn remove_flows(site: FlowNamespace, (service, backend): Suspect) {
-    info!(%service, %backend, "unreachable with its node; deleting its flows");
-    let forgotten = spawn_blocking(move || -> Result<(), NamespaceUnavailable> {
-        flows::forget(&site.open()?, &[(service, backend)])
+async fn remove_flows(site: FlowNamespace, silent: Vec<Suspect>, removal: Removal) {
+    for (service, backend) in &silent {
+        match removal {
+            Removal::Movable => debug!(%service, %backend, "does not respond; moving its flows"),
+            Removal::All => {
+                info!(%service, %backend, "unreachable with its node; deleting its flows")
+            }
+        }
+    }
+    let forgotten = spawn_blocking(move || match removal {
+        Removal::Movable => flows::forget_movable(&site.open()?, &silent),
+        Removal::All => flows::forget(&site.open()?, &silent),
     });
     match forgotten.await {
         Ok(Ok(())) => {}
@@ -251,7 +254,7 @@ mod tests {
 
     use super::*;
 
-    fn suspect(host: u8) -> (FlowNamespace, Suspect) {
+    pub(super) fn suspect(host: u8) -> (FlowNamespace, Suspect) {
         let address = |last| std::net::IpAddr::from([10, 0, 1, last]);
         let service = ServiceKey {
             address: Address::Vip(address(200)),
@@ -265,19 +268,17 @@ mod tests {
     }
 
     #[test]
-    fn silent_backend_is_removed_once() {
-        let mut unanswered = Unanswered::default();
-        let none = Vec::new();
-        let both = |first, second| ProbeResults::from([(suspect(1), first), (suspect(2), second)]);
-        assert_eq!(unanswered.record_round(&both(false, false)), none);
-        assert_eq!(unanswered.record_round(&both(false, false)), none);
-        assert_eq!(unanswered.record_round(&both(true, false)), [suspect(2)]);
-        assert_eq!(unanswered.record_round(&both(false, false)), none);
-        // Without flows there is no probe, and the count restarts.
-        assert_eq!(unanswered.record_round(&ProbeResults::new()), none);
-        assert_eq!(unanswered.record_round(&both(false, true)), none);
-        assert_eq!(unanswered.record_round(&both(false, true)), none);
-        assert_eq!(unanswered.record_round(&both(false, true)), [suspect(1)]);
+    fn last_resort_stays_watched_without_flows() {
+        let of = |used: &[(u8, bool)]| {
+            let used = used
+                .iter()
+                .map(|(host, is_used)| (suspect(*host).1, *is_used));
+            Suspects::from([(FlowNamespace::Host, used.collect())])
+        };
+        let asked = ProbeResults::from([(suspect(1), true)]);
+        let left = worth_probing(&of(&[(1, false), (2, false), (3, true)]), &asked);
+        assert_eq!(left, of(&[(1, false), (3, true)]));
+        assert!(worth_probing(&of(&[(2, false)]), &asked).is_empty());
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ use weft_lb::flows::{Flows, FlowsError};
 use weft_lb::spec::{Address, Family, ServiceKey, ServicePorts};
 use weft_netns::Netns;
 use weft_netns::conntrack::{Conntrack, Flow};
+use weft_netns::listeners::IPPROTO_TCP;
 use weft_netns::nft::NftError;
 use weft_overlay::NetnsRef;
 
@@ -31,6 +32,22 @@ pub(super) fn forget(netns: &Netns, gone: &[Suspect]) -> Result<(), NamespaceUna
         flows.forget(backend, Some(service))?;
     }
     Ok(())
+}
+
+/// Deletes the flows to these backends except established TCP connections, which no other backend can continue.
+pub(super) fn forget_movable(
+    netns: &Netns,
+    silent: &[Suspect],
+) -> Result<(), NamespaceUnavailable> {
+    let mut conntrack = Conntrack::open_in(netns).map_err(failed)?;
+    let deleted = conntrack.forget_if(|flow| {
+        let is_connection = flow.original.protocol == IPPROTO_TCP && flow.replied;
+        let is_its = |(service, backend): &Suspect| {
+            backend.address == flow.reply.source.address && leads_to(service, flow)
+        };
+        flow.rewritten && !is_connection && silent.iter().any(is_its)
+    });
+    deleted.map(drop).map_err(failed)
 }
 
 /// Deletes a container's flows to backends that are not among the `members` of their service. Returns the
@@ -93,9 +110,9 @@ pub(super) fn each_begun_by_others(
 }
 
 /// Returns the backends with active flows, each with one of the ports in use.
-pub(super) fn in_use(
+pub(super) fn in_use<'a>(
     netns: &Netns,
-    backends: &BTreeSet<Suspect>,
+    backends: impl Iterator<Item = &'a Suspect>,
 ) -> Result<BTreeMap<Suspect, SocketAddr>, NamespaceUnavailable> {
     let mut by_address: BTreeMap<IpAddr, Vec<Suspect>> = BTreeMap::new();
     for suspect in backends {

@@ -157,17 +157,18 @@ impl PortTables {
     }
 
     /// Removes the flows of deleted backends. Otherwise a client that sends datagrams would never get another
-    /// backend, and a connection would hang instead of being reset. A node that is down does not count as
-    /// deleted.
+    /// backend, and a connection would hang instead of being reset. A node that is down counts as deleted
+    /// only when it has no members left.
     fn forget(&mut self, said: &Published, wanted: &Published) {
         let listed = said.balance.iter().flat_map(|(key, service)| {
             let backends = service.backends.keys();
             backends.map(|backend| (*key, *backend))
         });
-        for (key, gone) in listed {
+        let unlisted = said.down.iter().filter(|(_, is_used)| !**is_used);
+        for (key, gone) in listed.chain(unlisted.map(|(backend, _)| *backend)) {
             let service = wanted.balance.get(&key);
             let stays = service.is_some_and(|service| service.backends.contains_key(&gone));
-            if stays || wanted.down.contains(&gone.address) {
+            if stays || wanted.down.contains_key(&(key, gone)) {
                 continue;
             }
             if let Err(error) = self.flows.forget(&gone, Some(&key)) {

@@ -17,7 +17,6 @@ use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::{Family, Gateway, GatewaySpec, LegAddresses, SourceRoutes};
 use weft_raft::model::View;
 
-use super::dead_backends::Suspect;
 use super::loads::{self, BackendLoad};
 use super::plan::TableInputs;
 use super::port_tables::{PortTables, make_tables, open_tables, remove_tables};
@@ -26,7 +25,7 @@ use crate::daemon::node::dataplane::Dataplane;
 use crate::daemon::node::host_ports::HostPorts;
 use crate::translate::hosts;
 use crate::translate::services::published::{self, Published};
-use crate::translate::services::{LocalNode, ServiceIndex};
+use crate::translate::services::{DownBackends, LocalNode, ServiceIndex};
 
 /// Interval between checks for programs that listen on published ports.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -112,10 +111,10 @@ impl PublishedPorts {
     }
 
     /// Returns nodes that are down and to which this node may have flows.
-    pub(super) fn suspects(&self) -> BTreeSet<Suspect> {
-        { self.said().into_iter() }
-            .flat_map(Published::at_down_nodes)
-            .collect()
+    pub(super) fn suspects(&self) -> DownBackends {
+        self.said()
+            .map(|said| said.down.clone())
+            .unwrap_or_default()
     }
 
     /// Reconciles the kernel with the desired state; with `full`, even where nothing changed. Without
@@ -198,7 +197,7 @@ impl PublishedPorts {
         if self.next_program_check.is_none_or(|at| now < at) {
             return false;
         }
-        self.next_program_check = Some(now + CHECK_INTERVAL);
+        self.next_program_check = Some(crate::tick::next(CHECK_INTERVAL));
         let tables = self.tables.as_ref();
         tables.is_some_and(|tables| tables.programs.have_changed(&HostPorts::read()))
     }

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use weft_lb::spec::{Address, Backend, ServicePorts};
 use weft_raft::model::*;
 
 use super::*;
@@ -145,13 +146,42 @@ fn local_backends_stay_while_marked_down() {
     let service = with_port(port(PublishMode::Ingress));
     let mut known = known(&service, &[member(2, 1, 1, 1)]);
     let before = made(&known, &legs(&[2]));
-    let down = Node {
-        status: NodeStatus::Down,
-        ..(*known.view.nodes[&HERE.node]).clone()
-    };
-    known.apply(&[Change::Node(Arc::new(down))]);
+    known.mark_down(1);
     crate::translate::mark_up(&mut known.view, HERE.node);
     assert_eq!(made(&known, &legs(&[2])), before);
+}
+
+#[test]
+fn down_node_is_the_last_resort() {
+    let service = with_port(port(PublishMode::Ingress));
+    let mut known = known(&service, &[member(2, 1, 2, 1), member(3, 1, 3, 1)]);
+    known.mark_down(2);
+    let found = |known: &IndexedView| {
+        let made = made(known, &legs(&[]));
+        let used = Family::ALL.map(|family| backends(&made, Address::Local(family)));
+        (used.concat(), made.down.into_values().collect::<Vec<_>>())
+    };
+    let on = |node: u8| {
+        let node = Ipv4Addr::new(10, 0, 0, node);
+        let at = |family| Backend {
+            address: on_mesh(node, family),
+            port: Some(WEB),
+        };
+        Family::ALL
+            .map(|family| (at(family).to_string(), 1))
+            .to_vec()
+    };
+    assert_eq!(found(&known), (on(3), vec![false; 2]));
+    known.put(Endpoint {
+        backend: BackendState::Unhealthy,
+        ..member(3, 1, 3, 1)
+    });
+    let (mut used, down) = found(&known);
+    used.retain(|(_, weight)| *weight > 0);
+    assert_eq!((used, down), (on(2), vec![true; 2]));
+    // Without members, the node's flows are not worth keeping.
+    known.put(client(2, 1, 2));
+    assert!(found(&known).1.is_empty());
 }
 
 #[test]

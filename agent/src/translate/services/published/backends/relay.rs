@@ -16,7 +16,8 @@ use weft_raft::model::{
     Protocol, PublishMode, PublishedPort, Scheduler, Service, SourceMode, View,
 };
 
-use super::{Backends, mesh_mtu};
+use super::Backends;
+use crate::translate::services::published::mesh_mtu;
 
 /// Header bytes per segment: IP without options (RFC 791, RFC 8200) and TCP (RFC 9293).
 const HEADERS4: u32 = 20 + 20;
@@ -51,7 +52,7 @@ impl Backends {
     }
 
     /// Returns the listener of a relayed port if this node has containers of its service.
-    pub(super) fn listener(
+    pub(in crate::translate::services::published) fn listener(
         &self,
         view: &View,
         service: &Service,

@@ -1,0 +1,241 @@
+//! Chooses the backends of a service's published ports: containers of this node, and other nodes.
+
+mod relay;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::num::NonZeroU16;
+
+use weft_lb::spec::{self as lb, Address, Backend, Family, ServiceKey, ServicePorts};
+use weft_netns::NamespaceIdentity;
+use weft_overlay::gateway::LegAddresses;
+use weft_raft::model::{Endpoint, NodeId, PublishMode, PublishedPort, Scheduler, Service, View};
+
+use super::{addresses, on_mesh, own, protocol};
+use crate::translate::services::index::{container_of, identity};
+use crate::translate::services::{DownBackends, ServiceIndex, affinity, idle, scheduler, weights};
+
+/// Backends of a service's published ports.
+pub(super) struct Backends {
+    local: NodeId,
+    /// The address of this node on the mesh.
+    own: Option<Ipv4Addr>,
+    /// This node's gateway addresses.
+    gateway: (Ipv4Addr, Ipv6Addr),
+    /// Addresses of this node in the cluster's state.
+    addresses: BTreeSet<IpAddr>,
+    /// Containers of this node, with their weights.
+    here: Vec<(LegAddresses, u16)>,
+    /// All containers of this node that are members, regardless of weight and health.
+    members: BTreeMap<NamespaceIdentity, LegAddresses>,
+    /// Mesh addresses of other nodes, with the total weight of their backends.
+    nodes: BTreeMap<Ipv4Addr, u16>,
+    /// Mesh addresses of other nodes that have members and are down.
+    down: BTreeSet<Ipv4Addr>,
+}
+
+impl Backends {
+    pub(super) fn of(
+        view: &View,
+        index: &ServiceIndex,
+        local: NodeId,
+        service: &Service,
+        gateway: (Ipv4Addr, Ipv6Addr),
+        legs: &BTreeMap<NamespaceIdentity, LegAddresses>,
+    ) -> Self {
+        // A container on several of the service's networks is one backend.
+        let mut containers: BTreeMap<(NodeId, NamespaceIdentity), u16> = BTreeMap::new();
+        let rows = index.members(service.id);
+        let rows: Vec<&Endpoint> = rows
+            .filter_map(|id| Some(&**view.endpoints.get(&id)?))
+            .collect();
+        for (row, weight) in weights(view, rows.iter().copied()) {
+            let known = containers.entry(container_of(row)).or_default();
+            *known = weight.max(*known);
+        }
+        let places = rows.iter().filter(|row| row.node == local);
+        let places = places.map(|row| identity(&row.attachment));
+        let own_members = places.filter_map(|place| Some((place, *legs.get(&place)?)));
+        let down = rows
+            .iter()
+            .filter(|row| row.node != local && view.is_down(row.node));
+        let row = view.nodes.get(&local);
+        let mut backends = Self {
+            local,
+            own: own(view, local),
+            gateway,
+            addresses: row
+                .map(|node| addresses(node).collect())
+                .unwrap_or_default(),
+            here: Vec::new(),
+            members: own_members.collect(),
+            nodes: BTreeMap::new(),
+            down: down.filter_map(|row| own(view, row.node)).collect(),
+        };
+        for ((node, place), weight) in containers {
+            backends.add(view, node, legs.get(&place), weight, service);
+        }
+        backends
+    }
+
+    fn add(
+        &mut self,
+        view: &View,
+        node: NodeId,
+        leg: Option<&LegAddresses>,
+        weight: u16,
+        service: &Service,
+    ) {
+        if node == self.local {
+            self.here.extend(leg.map(|leg| (*leg, weight)));
+            return;
+        }
+        let Some(address) = view.nodes.get(&node).and_then(|node| node.ingress) else {
+            return;
+        };
+        // Round robin ignores weights: a node counts once per backend.
+        let weight = match service.scheduler {
+            Scheduler::RoundRobin => weight.min(1),
+            _ => weight,
+        };
+        let sum = self.nodes.entry(address).or_default();
+        *sum = sum.saturating_add(weight);
+    }
+
+    pub(super) fn of_port(
+        &self,
+        service: &Service,
+        port: &PublishedPort,
+        family: Family,
+    ) -> BTreeMap<ServiceKey, lb::VirtualService> {
+        let mut made = BTreeMap::new();
+        let Some(published) = NonZeroU16::new(port.published) else {
+            return made;
+        };
+        let key = |address| port_key(address, port, published);
+        let here = self.here(service, port, family);
+        if port.mode == PublishMode::Host {
+            if let Some(address) = self.address(port, family).filter(|_| !here.is_empty()) {
+                made.insert(key(address), self.service(service, here));
+            }
+            return made;
+        }
+        if let Some(own) = self.own {
+            let own = Address::Vip(on_mesh(own, family));
+            let handed_on = self.forwarded_backends(port, family, &here);
+            made.insert(key(own), self.service(service, handed_on));
+        }
+        if let Some(address) = self.address(port, family) {
+            let nodes = self.nodes.iter();
+            let nodes = nodes.map(|(node, weight)| (by_mesh(*node, published, family), *weight));
+            let all = here.into_iter().chain(nodes).collect();
+            made.insert(key(address), self.service(service, all));
+        }
+        made
+    }
+
+    pub(super) fn at_down_nodes(&self, port: &PublishedPort, family: Family) -> DownBackends {
+        let address = self
+            .address(port, family)
+            .filter(|_| port.mode == PublishMode::Ingress);
+        let Some((address, published)) = address.zip(NonZeroU16::new(port.published)) else {
+            return DownBackends::new();
+        };
+        let key = port_key(address, port, published);
+        let entry = |node: &Ipv4Addr| {
+            let backend = by_mesh(*node, published, family);
+            ((key, backend), self.nodes.contains_key(node))
+        };
+        self.down.iter().map(entry).collect()
+    }
+
+    fn here(
+        &self,
+        service: &Service,
+        port: &PublishedPort,
+        family: Family,
+    ) -> BTreeMap<Backend, u16> {
+        if relay::is_relayed(port) {
+            return self.by_relay(service, port, family);
+        }
+        let weight = |weight: u16| match service.scheduler {
+            Scheduler::RoundRobin => weight.min(1),
+            _ => weight,
+        };
+        let backends = self.here.iter();
+        backends
+            .filter_map(|(leg, of_container)| {
+                Some((by_leg(leg, port, family)?, weight(*of_container)))
+            })
+            .collect()
+    }
+
+    /// Backends for connections forwarded by other nodes. Those nodes may see a backend here become available
+    /// or unavailable a moment before or after this node does: any member is then better than a refusal.
+    fn forwarded_backends(
+        &self,
+        port: &PublishedPort,
+        family: Family,
+        here: &BTreeMap<Backend, u16>,
+    ) -> BTreeMap<Backend, u16> {
+        if here.values().any(|weight| *weight > 0) {
+            return here.clone();
+        }
+        if relay::is_relayed(port) {
+            let any = u16::from(!self.members.is_empty());
+            return here.keys().map(|relay| (*relay, any)).collect();
+        }
+        let members = self.members.values();
+        members
+            .filter_map(|leg| Some((by_leg(leg, port, family)?, 1)))
+            .collect()
+    }
+
+    /// Address at which this node answers; `None` if only other nodes do.
+    pub(super) fn address(&self, port: &PublishedPort, family: Family) -> Option<Address> {
+        match port.ip {
+            None => Some(Address::Local(family)),
+            Some(ip) if ip.is_ipv4() != (family == Family::V4) => None,
+            Some(ip) => {
+                let here = ip.is_loopback() || self.addresses.contains(&ip);
+                here.then_some(Address::Vip(ip))
+            }
+        }
+    }
+
+    fn service(&self, service: &Service, backends: BTreeMap<Backend, u16>) -> lb::VirtualService {
+        lb::VirtualService {
+            scheduler: match service.scheduler {
+                // A node is chosen once per backend.
+                Scheduler::RoundRobin => lb::Scheduler::WeightedRoundRobin,
+                _ => scheduler(service, backends.len()),
+            },
+            affinity: affinity(service),
+            idle: idle(service),
+            backends,
+        }
+    }
+}
+
+fn port_key(address: Address, port: &PublishedPort, published: NonZeroU16) -> ServiceKey {
+    let ports = ServicePorts::One(protocol(port.protocol), published);
+    ServiceKey { address, ports }
+}
+
+/// Backend address of another node on the mesh.
+fn by_mesh(node: Ipv4Addr, published: NonZeroU16, family: Family) -> Backend {
+    Backend {
+        address: on_mesh(node, family),
+        port: Some(published),
+    }
+}
+
+/// Backend address of a local container at its gateway interface.
+fn by_leg(leg: &LegAddresses, port: &PublishedPort, family: Family) -> Option<Backend> {
+    let address = match family {
+        Family::V4 => leg.v4.into(),
+        Family::V6 => leg.v6?.into(),
+    };
+    let port = NonZeroU16::new(port.target);
+    Some(Backend { address, port })
+}

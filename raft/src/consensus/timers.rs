@@ -1,0 +1,113 @@
+//! Heartbeat and election timers, and openraft's settings.
+//!
+//! openraft uses its heartbeat interval as the timeout of a heartbeat, and its shortest election timeout as that
+//! of a vote. Its election timer starts only after the leader's lease. Values that suit slow links and disks
+//! would therefore delay every failover. So openraft gets long timeouts, and [`RaftGroup::keep_time`] triggers
+//! the heartbeats and the first election. openraft's own timer repeats elections that fail.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::{Config, SnapshotPolicy};
+
+use super::RaftGroup;
+use crate::control::{Compaction, Timing};
+use crate::state::HISTORIES;
+
+/// Maximum number of log entries per replication request; the log limits their bytes.
+const ENTRIES_PER_REQUEST: u64 = 512;
+/// Lag after which a follower receives a snapshot instead of log entries, in multiples of the snapshot
+/// interval.
+const LAG_SNAPSHOTS: u64 = 2;
+/// Leases for which a leader without a quorum pauses its heartbeats.
+const PAUSE_LEASES: u32 = 4;
+
+impl RaftGroup {
+    /// Sends heartbeats while this manager leads, and starts an election when its leader falls silent.
+    pub(crate) async fn keep_time(&self) {
+        let started = Instant::now();
+        // Start of the silence that has already caused an election.
+        let mut handled = None;
+        loop {
+            let server = self.raft.server_metrics().borrow_watched().clone();
+            let (wait, is_silent) = if server.state.is_leader() {
+                (self.beat().await, false)
+            } else if self.defers_to_longer_log(started) {
+                (self.timing().heartbeat, false)
+            } else {
+                let since = self.replica().last_contact().unwrap_or(started);
+                match election_timeout(self.timing(), since).checked_sub(since.elapsed()) {
+                    Some(left) => (left, false),
+                    None => {
+                        if handled.replace(since) != Some(since) && server.vote.committed {
+                            // Fails only if openraft has stopped, which `failed` reports.
+                            let _ = self.raft.trigger().elect(true).await;
+                        }
+                        (self.timing().heartbeat, true)
+                    }
+                }
+            };
+            // openraft's timer would wake an idle manager nine times per second.
+            self.raft.runtime_config().tick(is_silent);
+            let changed = self.leader_other_than(server.current_leader);
+            let _ = tokio::time::timeout(wait, changed).await;
+        }
+    }
+
+    /// Whether this manager leaves the first election to one with more committed entries. It waits longer than a
+    /// leader pauses its heartbeats, but not for ever: the other one may be unable to win.
+    fn defers_to_longer_log(&self, started: Instant) -> bool {
+        self.replica().last_contact().is_none()
+            && started.elapsed() < self.timing().election_min * PAUSE_LEASES * 3
+            && self.lacks_committed()
+    }
+
+    /// Sends one heartbeat to each follower; returns the time until the next.
+    async fn beat(&self) -> Duration {
+        // Fails only if openraft has stopped.
+        let _ = self.raft.trigger().heartbeat().await;
+        if self.is_leader() {
+            self.replica().note_contact();
+        }
+        let upgraded = self.replica().with(|state| state.view().is_at(HISTORIES));
+        self.timing().heartbeat_interval(upgraded)
+    }
+}
+
+/// Draws the election timeout for a silence that began at `since`; the same one at every call.
+fn election_timeout(timing: &Timing, since: Instant) -> Duration {
+    static KEYS: std::sync::LazyLock<RandomState> = std::sync::LazyLock::new(RandomState::new);
+    let share = (KEYS.hash_one(since) % 1000) as f64 / 1000.0;
+    let spread = timing.election_max.saturating_sub(timing.election_min);
+    timing.election_min + spread.mul_f64(share)
+}
+
+pub(super) fn settings(timing: &Timing, compaction: &Compaction) -> Result<Config, String> {
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let lease = timing.election_min;
+    let config = Config {
+        cluster_name: "weft".to_owned(),
+        enable_heartbeat: false,
+        heartbeat_interval: millis(timing.acknowledgement()),
+        election_timeout_min: millis(lease * 7 / 8),
+        election_timeout_max: millis(lease),
+        enable_pre_vote: Some(true),
+        // A leader without a quorum pauses its heartbeats, or it would keep the followers that it still reaches
+        // from electing another.
+        quorum_loss_probe_interval: Some(millis(lease * PAUSE_LEASES)),
+        // A manager may return with an older disk. The leader then sends it the lost entries again.
+        allow_log_reversion: Some(true),
+        // The commit index is written with a delay, so a restarted leader must contact the other
+        // managers.
+        enable_leader_restore: Some(false),
+        max_payload_entries: ENTRIES_PER_REQUEST,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(compaction.snapshot_every),
+        max_in_snapshot_log_to_keep: compaction.keep,
+        purge_batch_size: 64,
+        replication_lag_threshold: compaction.snapshot_every.saturating_mul(LAG_SNAPSHOTS),
+        install_snapshot_timeout: 60_000,
+        ..Config::default()
+    };
+    config.validate().map_err(|error| error.to_string())
+}

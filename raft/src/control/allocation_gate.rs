@@ -1,0 +1,139 @@
+//! Withholds new addresses after a cluster's managers have started, until the nodes are back.
+//!
+//! The managers cannot know whether their disks were reverted. A node that knows later changes registers its
+//! endpoints again before it reports, so their addresses are safe once all nodes have reported.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use super::reclaim::encryption;
+use super::running::{ActiveMembership, lock};
+use crate::command::{Command, Proposal};
+use crate::model::{NodeId, NodeStatus};
+use crate::wire::{ProgressReport, Response};
+
+/// Interval at which a waiting command checks the gate.
+const POLL: Duration = Duration::from_millis(10);
+/// Longest wait after a recovery in detection times. Nodes need longer then: they have paused their attempts, and
+/// first try the lost managers.
+const RECOVERY_WAIT: u32 = 5;
+
+/// Open for good once this manager has followed a leader, or has waited for the nodes as the first one.
+#[derive(Debug, Default)]
+pub(super) struct AllocationGate {
+    is_open: AtomicBool,
+    waiting: Mutex<GateWait>,
+}
+
+#[derive(Debug, Default)]
+struct GateWait {
+    /// Start of this manager's leadership.
+    since: Option<Instant>,
+    awaited: BTreeSet<NodeId>,
+    is_recovery: bool,
+    /// Nodes that have registered again, and the time of the latest.
+    registered: BTreeSet<NodeId>,
+    last_registered: Option<Instant>,
+}
+
+impl AllocationGate {
+    pub(super) fn open(&self) {
+        self.is_open.store(true, Ordering::Relaxed);
+    }
+
+    /// Prepares for the return of the nodes after a recovery. `alive` are awaited even if their rows are down.
+    pub(super) fn after_recovery(&self, alive: impl Iterator<Item = NodeId>) {
+        let mut waiting = lock(&self.waiting);
+        waiting.is_recovery = true;
+        waiting.awaited.extend(alive);
+    }
+}
+
+/// Whether a command takes a name, an address, a subnet or a port.
+fn allocates(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::CreateEndpoint(_) | Command::CreateNetwork(_) | Command::CreateService(_)
+    )
+}
+
+/// Whether a command leaves no address to the cluster. Before protocol 12, claims have no other mark.
+pub(super) fn resembles_claim(command: &Command) -> bool {
+    match command {
+        Command::CreateEndpoint(spec) => {
+            spec.mac.is_some() && (spec.ipv4.is_some() || spec.ipv6.is_some())
+        }
+        Command::CreateNetwork(spec) => {
+            !spec.subnets.is_empty() && spec.vni.is_some() == spec.driver.has_tunnels()
+        }
+        _ => only_encrypts(command),
+    }
+}
+
+fn only_encrypts(command: &Command) -> bool {
+    matches!(command, Command::UpdateNetwork { change, .. } if **change == encryption())
+}
+
+impl ActiveMembership {
+    /// Returns whether the leader may assign addresses.
+    pub(super) fn may_allocate(&self) -> bool {
+        if self.gate.is_open.load(Ordering::Relaxed) {
+            return true;
+        }
+        let mut waiting = lock(&self.gate.waiting);
+        if waiting.since.is_none() {
+            self.hub.with_view(|view| {
+                let ready = view
+                    .nodes
+                    .values()
+                    .filter(|node| node.status == NodeStatus::Ready);
+                waiting.awaited.extend(ready.map(|node| node.id));
+            });
+        }
+        let since = *waiting.since.get_or_insert_with(Instant::now);
+        let longest = if waiting.is_recovery {
+            self.timing.detection * RECOVERY_WAIT
+        } else {
+            self.timing.settling()
+        };
+        let is_back = |node: &NodeId| {
+            *node == self.node && self.lineage.is_verified() || self.reports.has_report_of(*node)
+        };
+        // Each node gets another attempt after the last one has released its former names.
+        let retried = |at: Instant| at.elapsed() > self.timing.election_min;
+        let is_open = since.elapsed() > longest
+            || waiting.awaited.iter().all(is_back) && waiting.last_registered.is_none_or(retried);
+        self.gate.is_open.fetch_or(is_open, Ordering::Relaxed);
+        is_open
+    }
+
+    /// Lets a worker's claim encrypt a shared network again while the nodes return. Otherwise a restore would
+    /// send the traffic of running containers in clear.
+    pub(super) fn permit_encryption(&self, claim: &mut Arc<Proposal>) {
+        if only_encrypts(&claim.command) && self.is_leader() && !self.may_allocate() {
+            Arc::make_mut(claim).by = None;
+        }
+    }
+
+    /// Waits until the leader may propose a command.
+    pub(super) async fn await_allocation(&self, command: &Command) {
+        while allocates(command) && self.is_leader() && !self.may_allocate() {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Handles [`Request::Registered`](crate::wire::Request::Registered) on the leader.
+    pub(super) fn note_registered(&self, node: NodeId, report: ProgressReport) -> Response {
+        {
+            let mut waiting = lock(&self.gate.waiting);
+            waiting.is_recovery = true;
+            if waiting.registered.insert(node) {
+                waiting.last_registered = Some(Instant::now());
+            }
+        }
+        self.absorb_reports(node, vec![(node, report)]);
+        Response::AllRegistered(self.may_allocate())
+    }
+}

@@ -1,0 +1,275 @@
+//! Explains why the control plane does not work, or is about to fail.
+
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use super::Timing;
+use super::running::{ActiveMembership, lock};
+use crate::model::NodeId;
+use crate::store::{FLUSHES_PER_WRITE, FlushTimes};
+
+/// Detection times for which a sighting is reported, which is longer than the interval of its probes.
+const SIGHTING_LIFE: u32 = 3;
+
+/// A problem of the control plane.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ControlProblem {
+    /// One of [`Self::OBJECTS`].
+    pub object: &'static str,
+    /// The cause.
+    pub message: String,
+    /// The remedy, without a semicolon.
+    pub remedy: String,
+}
+
+impl ControlProblem {
+    /// The objects of all such problems.
+    pub const OBJECTS: [&str; 6] = [
+        "disk",
+        "leader",
+        "membership",
+        "registration",
+        "split",
+        "timing",
+    ];
+
+    fn new(object: &'static str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            object,
+            message: message.into(),
+            remedy: remedy.into(),
+        }
+    }
+}
+
+/// An observation that expires unless it is repeated.
+#[derive(Debug)]
+pub(super) struct Sighting<T>(Mutex<Option<(T, Instant)>>);
+
+impl<T> Default for Sighting<T> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<T: Copy> Sighting<T> {
+    pub(super) fn note(&self, what: T) {
+        *lock(&self.0) = Some((what, Instant::now()));
+    }
+
+    pub(super) fn recent(&self, timing: &Timing) -> Option<T> {
+        let (what, at) = (*lock(&self.0))?;
+        (at.elapsed() < timing.detection * SIGHTING_LIFE).then_some(what)
+    }
+}
+
+/// Signs that nodes disagree about the cluster, or do not reach each other.
+#[derive(Debug, Default)]
+pub(super) struct Sightings {
+    /// A node on the other side of a split.
+    pub(super) split: Sighting<NodeId>,
+    /// A manager that does not know this node.
+    pub(super) unknown_to: Sighting<NodeId>,
+    /// Address of a node with a valid certificate that this leader does not know.
+    pub(super) stranger: Sighting<SocketAddr>,
+    /// A manager that did not answer a request for the leader.
+    pub(super) unreached: Sighting<NodeId>,
+}
+
+impl ActiveMembership {
+    pub(super) fn problems(&self) -> Vec<ControlProblem> {
+        let flushes = self
+            .group()
+            .map(|group| group.flush_times())
+            .unwrap_or_default();
+        let is_leaderless = self
+            .leaderless_for()
+            .is_some_and(|time| time > self.timing.settling());
+        let causes = [
+            self.split_problem(),
+            self.unknown_problem(),
+            self.hung_disk(&flushes),
+            self.timing_problem(&flushes),
+        ];
+        let mut problems: Vec<_> = causes.into_iter().flatten().collect();
+        if problems.is_empty() && is_leaderless {
+            problems.extend(self.leader_problem());
+        }
+        problems.extend(self.stranger_problem());
+        problems.extend(lock(&self.unsaved_certificate).iter().map(|reason| {
+            ControlProblem::new(
+                "disk",
+                format!("this node's renewed certificate is in memory only: {reason}"),
+                "make the disk writable, and the agent saves it",
+            )
+        }));
+        problems.extend(self.claims.unregistered().iter().map(|it| {
+            let (name, reason) = (&it.endpoint.name, it.reason.split("; ").next().unwrap_or_default());
+            let missing = if it.is_attached { "service" } else { "network" };
+            ControlProblem::new(
+                "registration",
+                format!("endpoint {name} has had no {missing} since the cluster was restored: {reason}"),
+                "remove the conflicting object and the endpoint returns, or start its container anew",
+            )
+        }));
+        problems
+    }
+
+    fn node_called(&self, node: NodeId) -> String {
+        self.name_of(node).unwrap_or_else(|| node.to_string())
+    }
+
+    fn split_problem(&self) -> Option<ControlProblem> {
+        let other = self.sightings.split.recent(&self.timing);
+        let other = self.node_called(other.filter(|_| !self.is_left_behind())?);
+        Some(ControlProblem::new(
+            "split",
+            format!(
+                "the cluster has split after a restore or --force-new-cluster: {other} continues it separately, \
+                 and both sides may assign the same addresses"
+            ),
+            "choose the side to keep, then run 'weft leave --force' on each host of the other side and join it again",
+        ))
+    }
+
+    fn unknown_problem(&self) -> Option<ControlProblem> {
+        let manager = self.sightings.unknown_to.recent(&self.timing);
+        let manager = self.node_called(manager.filter(|_| !self.is_led())?);
+        Some(ControlProblem::new(
+            "membership",
+            format!(
+                "the cluster does not know this node: {manager} may have been restored to a state from before it \
+                 joined, and may assign the addresses of its containers again"
+            ),
+            "run 'weft leave --force' here, join again, and restart the containers",
+        ))
+    }
+
+    fn stranger_problem(&self) -> Option<ControlProblem> {
+        let ip = self
+            .sightings
+            .stranger
+            .recent(&self.timing)?
+            .ip()
+            .to_canonical();
+        Some(ControlProblem::new(
+            "membership",
+            format!(
+                "the host at {ip} has a certificate of this cluster but is no member: it may have joined after \
+                 a restored backup, and its containers may use addresses that are assigned again"
+            ),
+            "run 'weft leave --force' there and join it again",
+        ))
+    }
+
+    fn hung_disk(&self, flushes: &FlushTimes) -> Option<ControlProblem> {
+        (flushes.pending > self.timing.settling()).then(|| {
+            ControlProblem::new(
+                "disk",
+                format!(
+                    "a flush in {} has not finished for {} s, so this manager does not count towards the quorum",
+                    self.data_dir().display(),
+                    flushes.pending.as_secs()
+                ),
+                "repair the disk, or replace this manager with 'weft node promote' and 'weft node demote'",
+            )
+        })
+    }
+
+    fn timing_problem(&self, flushes: &FlushTimes) -> Option<ControlProblem> {
+        let managers = self.managers();
+        let links = self.transport.links().into_iter();
+        let links = links.filter(|link| managers.iter().any(|(node, _)| *node == link.node));
+        let farthest = links.max_by_key(|link| link.rtt);
+        let round_trip = farthest.map(|link| (link.rtt, self.node_called(link.node)));
+        // Without a leader there are few writes to measure.
+        let flush = if self.is_led() {
+            flushes.sustained
+        } else {
+            flushes.last.max(flushes.pending / FLUSHES_PER_WRITE)
+        };
+        too_slow(&self.timing, round_trip, flush)
+    }
+
+    fn leader_problem(&self) -> Option<ControlProblem> {
+        let (quorum, time) = (self.quorum(), self.leaderless_for()?);
+        let is_unexplained = quorum.reachable >= quorum.needed && self.fault().is_none();
+        is_unexplained.then(|| {
+            ControlProblem::new(
+                "leader",
+                format!(
+                    "this node has had no leader for {} s, although {} of {} managers are reachable",
+                    time.as_secs(),
+                    quorum.reachable,
+                    quorum.total
+                ),
+                "run 'weft status' on each manager: it names slow flushes and round trips, the timing.election-min \
+                 that they need, and managers that it cannot reach",
+            )
+        })
+    }
+}
+
+/// Reports a round trip to a manager and a flush time that exceed what the timing serves.
+fn too_slow(
+    timing: &Timing,
+    round_trip: Option<(Duration, String)>,
+    flush: Duration,
+) -> Option<ControlProblem> {
+    let (rtt, manager) = round_trip.unwrap_or_default();
+    let needed = rtt + flush * FLUSHES_PER_WRITE;
+    if needed <= timing.acknowledgement() {
+        return None;
+    }
+    let measured = [
+        (!rtt.is_zero()).then(|| format!("a round trip to {manager} takes {} ms", rtt.as_millis())),
+        (!flush.is_zero()).then(|| format!("a flush to this disk takes {} ms", flush.as_millis())),
+    ];
+    let measured: Vec<_> = measured.into_iter().flatten().collect();
+    let factor = Timing::election_min_for(needed)
+        .div_duration_f64(timing.election_min)
+        .ceil();
+    let advised = |value: Duration| value.mul_f64(factor).as_millis();
+    Some(ControlProblem::new(
+        "timing",
+        format!(
+            "{}, but timing.election-min = {}ms allows {} ms for one round trip and two flushes",
+            measured.join(" and "),
+            timing.election_min.as_millis(),
+            timing.acknowledgement().as_millis()
+        ),
+        format!(
+            "use a faster link or disk, or set election-min = \"{}ms\", election-max = \"{}ms\" and detection = \
+             \"{}ms\" under [timing] in weft.toml on all nodes",
+            advised(timing.election_min),
+            advised(timing.election_max),
+            advised(timing.detection)
+        ),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excessive_delays_are_named() {
+        let check = |rtt, flush| {
+            let [rtt, flush] = [rtt, flush].map(Duration::from_millis);
+            too_slow(&Timing::default(), Some((rtt, "h2".to_owned())), flush)
+        };
+        assert_eq!(check(150, 100), None);
+        let problem = check(100, 300).unwrap();
+        assert_eq!(
+            problem.message,
+            "a round trip to h2 takes 100 ms and a flush to this disk takes 300 ms, but timing.election-min = \
+             800ms allows 560 ms for one round trip and two flushes"
+        );
+        assert!(
+            problem.remedy.contains("election-min = \"2400ms\""),
+            "{problem:?}"
+        );
+        assert!(check(600, 0).is_some());
+    }
+}

@@ -1,0 +1,155 @@
+//! Prevents and detects splits: two groups of managers that continue one cluster.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+
+use super::running::ActiveMembership;
+use crate::codec;
+use crate::consensus::{RaftGroup, history};
+use crate::model::{Node, NodeId, NodeStatus, Revision, Role, View};
+use crate::state::HISTORIES;
+use crate::transport::Transport;
+use crate::wire::{Failure, ProbeAnswer, Request, Response};
+
+/// Nodes that a survey asks at once.
+const AT_ONCE: usize = 256;
+
+/// Answers of the nodes that respond before a recovery.
+#[derive(Debug)]
+pub(super) struct RecoverySurvey(Vec<(Arc<Node>, Option<ProbeAnswer>)>);
+
+impl RecoverySurvey {
+    /// Asks all nodes in a view, except the one at the address `own`.
+    pub(super) async fn take(
+        transport: &Transport,
+        view: &View,
+        own: SocketAddr,
+        timeout: Duration,
+    ) -> Self {
+        let probe = codec::encode(&Request::Probe).unwrap_or_default();
+        let nodes: Vec<_> = view
+            .nodes
+            .values()
+            .filter(|node| node.addr != own)
+            .cloned()
+            .collect();
+        let asked = stream::iter(nodes).map(|node| {
+            let answer = transport.call_once(node.addr, node.id, probe.clone(), timeout);
+            async move {
+                match codec::decode(&answer.await.ok()?) {
+                    Ok(Response::Probe(state)) => Some((node, Some(state))),
+                    _ => Some((node, None)),
+                }
+            }
+        });
+        let answers: Vec<_> = asked.buffer_unordered(AT_ONCE).collect().await;
+        Self(answers.into_iter().flatten().collect())
+    }
+
+    /// Returns a node that is in contact with a leader.
+    pub(super) fn led_node(&self) -> Option<&Arc<Node>> {
+        self.0.iter().find_map(|(node, state)| {
+            let leader = state.as_ref()?.leader?;
+            // Earlier releases keep naming a lost leader.
+            (node.protocol >= HISTORIES || leader.node == node.id).then_some(node)
+        })
+    }
+
+    /// Returns the responding nodes with a role.
+    pub(super) fn alive(&self, role: Role) -> impl Iterator<Item = &Arc<Node>> {
+        let nodes = self.0.iter().map(|(node, _)| node);
+        nodes.filter(move |node| node.role == role)
+    }
+
+    /// Returns the highest revision that a node has seen.
+    pub(super) fn revision(&self) -> Revision {
+        let states = self.0.iter().filter_map(|(_, state)| *state);
+        states.map(|state| state.revision).max().unwrap_or_default()
+    }
+}
+
+impl ActiveMembership {
+    /// Refuses a Raft request from a history before this manager's. Its sender gives up, unless it has entries
+    /// that the recovery lacks: then the operator must choose.
+    pub(super) fn refuse_earlier_history(
+        &self,
+        group: &RaftGroup,
+        request: &Request,
+    ) -> Option<Failure> {
+        let theirs =
+            history::earlier(request, group.replica().with(|state| state.view().revision))?;
+        Some(if self.has_continued(theirs) {
+            Failure::Other("the cluster has split".to_owned())
+        } else {
+            Failure::LeftBehind
+        })
+    }
+
+    /// Notes a leader that has continued the history from which this manager recovered the cluster.
+    pub(super) fn notice_earlier_leader(&self, caller: NodeId, request: &Request) {
+        if matches!(request, Request::Append(_))
+            && history::earlier(request, self.hub.revision())
+                .is_some_and(|at| self.has_continued(at))
+        {
+            self.sightings.split.note(caller);
+        }
+    }
+
+    fn has_continued(&self, revision: Revision) -> bool {
+        self.recovered_at.is_some_and(|fork| revision > fork)
+    }
+
+    /// Examines a node's answer to a manager's probe. Returns whether that node is on the other side of a split.
+    pub(super) async fn notice_split(&self, node: NodeId, answer: &Response) -> bool {
+        let Some(group) = self.group() else {
+            return false;
+        };
+        let is_apart = match answer {
+            Response::Probe(state) => state.leader.is_some_and(|leader| {
+                let is_manager = self.managers().iter().any(|(id, _)| *id == leader.node);
+                self.is_other_history(state) || !is_manager && self.is_leader()
+            }),
+            Response::Failed(Failure::Removed) => self.is_led(),
+            _ => false,
+        };
+        if is_apart {
+            self.sightings.split.note(node);
+            if !self.is_led() {
+                group.ask_if_left_behind(node).await;
+            }
+        }
+        is_apart
+    }
+
+    /// On the leader, probes one node that is down after another: it may follow another leader.
+    pub(super) async fn keep_looking_for_splits(&self) {
+        for turn in 0_usize.. {
+            tokio::time::sleep(self.timing.detection).await;
+            if !self.is_leader() {
+                continue;
+            }
+            let witness = self.sightings.split.recent(&self.timing);
+            let node = self.hub.with_view(|view| {
+                let down = view
+                    .nodes
+                    .values()
+                    .filter(|node| node.status == NodeStatus::Down);
+                let next = || down.clone().nth(turn.checked_rem(down.clone().count())?);
+                down.clone()
+                    .find(|node| Some(node.id) == witness)
+                    .or_else(next)
+                    .cloned()
+            });
+            let Some(node) = node else { continue };
+            if let Ok(answer) = self
+                .ask_once(&node, &Request::Probe, self.timing.contact())
+                .await
+            {
+                self.notice_split(node.id, &answer).await;
+            }
+        }
+    }
+}
