@@ -1,6 +1,7 @@
 //! A lab with helpers for tests.
 
 use std::ops::Deref;
+use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -16,9 +17,6 @@ use crate::weft::{on_host, weft_exe};
 
 /// Number of labs that this process has created; makes their names unique.
 static NEXT: AtomicU32 = AtomicU32::new(0);
-
-/// Configuration of agents whose case gives them no other arguments.
-const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/weft.toml");
 
 /// The number of the host without an agent, which is on the underlay only.
 pub const OUTSIDE: usize = 0;
@@ -43,9 +41,7 @@ pub struct Ran {
 pub fn options(hosts: usize) -> Result<LabOptions> {
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let name = format!("t{}-{number}", std::process::id());
-    let mut options = LabOptions::new(weft_exe()?).named(name).with_hosts(hosts);
-    options.agent_args = vec!["--config".to_owned(), CONFIG.to_owned()];
-    Ok(options)
+    Ok(LabOptions::new(weft_exe()?).named(name).with_hosts(hosts))
 }
 
 impl Cluster {
@@ -74,12 +70,9 @@ impl Cluster {
         let write = format!("echo 'resync = \"{interval}\"' > /etc/weft/weft.toml");
         for host in 1..=2 {
             cluster.sh(host, &["sh", "-c", &write])?;
-            cluster.host(host)?.start_agent()?;
-            cluster.host(host)?.wait_ready(crate::PATIENCE)?;
+            cluster.start_agent(host)?;
         }
-        cluster.weft(1, "init")?;
-        let token = cluster.weft(1, "token worker -q")?;
-        cluster.weft(2, &format!("join --token {} 198.18.0.1", token.trim()))?;
+        cluster.form(1, 2)?;
         Ok(cluster)
     }
 
@@ -88,6 +81,39 @@ impl Cluster {
         Ok(Self {
             lab: Lab::up(options)?,
         })
+    }
+
+    /// Starts a host's agent and waits until it answers.
+    pub fn start_agent(&self, host: usize) -> Result<()> {
+        let host = self.host(host)?;
+        host.start_agent()?;
+        Ok(host.wait_ready(crate::PATIENCE)?)
+    }
+
+    /// Forms a cluster of the first `hosts` hosts, of which the first `managers` are managers.
+    pub fn form(&self, managers: usize, hosts: usize) -> Result<()> {
+        self.weft(1, "init")?;
+        (2..=hosts).try_for_each(|host| {
+            let role = if host <= managers {
+                "manager"
+            } else {
+                "worker"
+            };
+            self.join(host, role, 1)
+        })
+    }
+
+    /// Joins a host to the cluster of `manager`, with the token of this role.
+    pub fn join(&self, host: usize, role: &str, manager: usize) -> Result<()> {
+        let token = self.weft(manager, &format!("token {role} -q"))?;
+        let address = self.host(manager)?.address();
+        let join = format!("join --token {} {address}", token.trim());
+        self.weft(host, &join).map(drop)
+    }
+
+    /// Returns the path by which the test reaches a file of a host.
+    pub fn file(&self, host: usize, path: &str) -> Result<PathBuf> {
+        Ok(self.host(host)?.root().join(path.trim_start_matches('/')))
     }
 
     /// Runs `weft` on a host (h1 is 1) and returns its standard output. Fails unless it succeeds.

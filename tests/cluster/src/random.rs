@@ -46,6 +46,11 @@ impl Random {
         self.next() % limit
     }
 
+    /// Returns an index into `len` elements; `len` must not be 0.
+    pub fn index(&mut self, len: usize) -> usize {
+        usize::try_from(self.below(len as u64)).unwrap_or(0)
+    }
+
     /// Picks an element; `None` if the slice is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         let limit = u64::try_from(from.len()).ok().filter(|len| *len > 0)?;

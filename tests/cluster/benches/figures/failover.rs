@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use nix::sys::signal::Signal;
-use weft_agent::api::types::{NodeUpdateRequest, Role};
+use weft_agent::api::types::{NodeStatus, NodeUpdateRequest, Role};
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, eventually};
@@ -17,15 +17,44 @@ const HOSTS: usize = 4;
 const KILLS: usize = 100;
 /// Number of leadership transfers in each of the two ways.
 const TRANSFERS: usize = 25;
+/// Number of times that the worker is killed.
+const DEATHS: usize = 20;
+/// Interval of checks whether it is marked down.
+const POLL: Duration = Duration::from_millis(10);
 /// Duration of the writes before and after a transfer.
 const AROUND: Duration = Duration::from_millis(200);
 
 /// Measures how long writes are unavailable after the loss of the leader, and during a leadership transfer.
+/// Also measures the time to notice a dead worker.
 pub(crate) fn failover(table: &mut Table) -> Result<()> {
     let state = State::new()?;
     let cluster = state.cluster(HOSTS)?;
     kills(table, &cluster)?;
-    transfers(table, &cluster)
+    transfers(table, &cluster)?;
+    deaths(table, &cluster)
+}
+
+fn deaths(table: &mut Table, cluster: &Cluster) -> Result<()> {
+    let api = Api::of(cluster, 1)?;
+    let name = format!("h{HOSTS}");
+    let until = |status: NodeStatus| -> Result<Duration> {
+        let began = Instant::now();
+        while api.ask(async |api| api.node(&name).await)?.status != status {
+            ensure!(began.elapsed() < PATIENCE, "{name} is not {status:?}");
+            std::thread::sleep(POLL);
+        }
+        Ok(began.elapsed())
+    };
+    let mut noticed = Vec::new();
+    for _ in 0..DEATHS {
+        rested(cluster)?;
+        until(NodeStatus::Ready)?;
+        cluster.host(HOSTS)?.kill_agent()?;
+        noticed.push(until(NodeStatus::Down)?);
+        cluster.host(HOSTS)?.start_agent()?;
+    }
+    table.times("worker killed, until it is marked down", &noticed);
+    Ok(())
 }
 
 fn kills(table: &mut Table, cluster: &Cluster) -> Result<()> {

@@ -30,11 +30,10 @@ impl State {
         self.cluster_with(options(hosts)?)
     }
 
-    /// Starts such a cluster with these options, and with the agents' default configuration.
+    /// Starts such a cluster with these options.
     pub(crate) fn cluster_with(&self, options: LabOptions) -> Result<Cluster> {
         Cluster::with(&LabOptions {
             state: Some(self.path.clone()),
-            agent_args: Vec::new(),
             ..options
         })
     }

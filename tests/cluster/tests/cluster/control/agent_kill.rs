@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use weft_agent::lab::{PingReport, PingSpec};
 use weft_cluster_tests::cluster::OUTSIDE;
+use weft_cluster_tests::eventually;
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::weft::probe_exe;
-use weft_cluster_tests::{PATIENCE, eventually};
 
 use crate::encryption::secret::{epoch, may_make_devices, protected};
 use crate::services::replacement::Ways;
@@ -69,8 +69,7 @@ fn all_traffic_survives() -> Result<()> {
     cluster.weft(3, "endpoint update a.app --weight 2")?;
     std::thread::sleep(GIVEN_UP_WITHIN);
     all_answer(&mut held)?;
-    cluster.host(2)?.start_agent()?;
-    cluster.host(2)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(2)?;
     site.until_state(3, "b", "ready")?;
     // Then kill all agents at once.
     eventually("the proxied port answers", || {

@@ -113,8 +113,7 @@ fn new_ca_reaches_absent_node() -> Result<()> {
     join(&cluster, 4, &token(&cluster, "worker")?)?;
     cluster.refused(4, "ca --rotate", 1, &["manager"])?;
 
-    cluster.host(3)?.start_agent()?;
-    cluster.host(3)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(3)?;
     eventually("all nodes use the new CA", || {
         let ca = cluster.json(3, "ca")?;
         let done = ca["digest"] == rotated["digest"] && ca["waiting_for"].is_null();

@@ -1,25 +1,31 @@
 //! Injects random faults while clients of every node compete for exclusive resources.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use serde_json::Value;
-use weft_agent::api::types::{NodeStatus, Role};
+use weft_agent::api::types::Role;
 use weft_cluster_tests::api::Api;
-use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::random::Random;
-use weft_cluster_tests::{PATIENCE, conform, eventually};
+use weft_cluster_tests::{disk, slow};
 
 use self::client::{CONTENDED, Client, Count, GIVEN, NAMESPACES, SUBNET};
-use self::fault::Breaker;
+use self::fault::{Breaker, Fault};
 use self::history::{History, Said};
-use crate::control::crash::{able, with_seed};
+use self::roles::Roles;
+use super::crash::{able, with_seed};
+use super::witness::Witness;
 
 mod client;
+mod deck;
 mod fault;
 mod history;
+mod restore;
+mod roles;
+mod state;
 mod wrong;
 
 cases![
@@ -28,14 +34,25 @@ cases![
 ];
 
 const HOSTS: usize = 5;
-/// Default number of faults, and the variable that overrides it.
-const FAULTS: usize = 30;
+/// Variable with the minimum number of faults. Every run has each kind of fault at least once.
 const FAULTS_VARIABLE: &str = "WEFT_TEST_FAULTS";
-/// Number of faults between two full checks.
-const FAULTS_PER_LOOK: usize = 15;
-/// Bytes of a backup before and after the state: its creator and time, and a digest.
-const BACKUP_HEAD: usize = 512;
-const BACKUP_TAIL: usize = 32;
+/// Number of rounds between two restores. A round is one deck of faults and a full check.
+const ROUNDS_PER_RESTORE: usize = 3;
+
+/// One run of the test.
+struct Chaos<'a> {
+    cluster: &'a Cluster,
+    /// Answers since the start or the last restore.
+    history: Arc<History>,
+    /// The steps so far, for the report of a failure.
+    steps: &'a mut Vec<String>,
+    /// Number of times that clients have started; makes names unique.
+    round: usize,
+    faults: usize,
+    requests: Count,
+    /// Longest time until all nodes had the same state.
+    slowest: Duration,
+}
 
 fn random_faults_keep_history_linear() -> Result<()> {
     with_seed(break_and_compare)
@@ -44,164 +61,150 @@ fn random_faults_keep_history_linear() -> Result<()> {
 fn faults() -> Result<usize> {
     match std::env::var(FAULTS_VARIABLE) {
         Ok(text) => (text.parse()).with_context(|| format!("{FAULTS_VARIABLE}={text}")),
-        Err(_) => Ok(FAULTS),
+        Err(_) => Ok(0),
     }
 }
 
-fn break_and_compare(random: &mut Random, said: &mut Vec<String>) -> Result<()> {
-    let (wanted, started) = (faults()?, Instant::now());
-    let cluster = Cluster::up(HOSTS)?;
+fn break_and_compare(random: &mut Random, steps: &mut Vec<String>) -> Result<()> {
+    let (wanted, started) = (faults()?.max(1), Instant::now());
+    let cluster = Cluster::with(&options(HOSTS)?.without_agents())?;
+    slow::start_agents(&cluster, HOSTS)?;
+    cluster.form(3, HOSTS)?;
     cluster.weft(1, &format!("network create {CONTENDED} --subnet {SUBNET}"))?;
     cluster.weft(1, &format!("network create {GIVEN}"))?;
-    for host in 1..=HOSTS {
-        for number in 0..NAMESPACES {
-            cluster.sh(host, &["ip", "netns", "add", &format!("ns{number}")])?;
+    (1..=HOSTS).try_for_each(|host| add_namespaces(&cluster, host))?;
+    let breaker = Breaker::new(&cluster)?;
+    let mut chaos = Chaos {
+        cluster: &cluster,
+        history: Arc::new(History::new()),
+        steps,
+        round: 0,
+        faults: 0,
+        requests: Count::default(),
+        slowest: Duration::ZERO,
+    };
+    chaos.begin_history()?;
+    let (mut rounds, mut restores) = (0, 0);
+    while chaos.faults < wanted {
+        chaos.temporary_faults(&breaker, random)?;
+        if rounds % ROUNDS_PER_RESTORE == 0 {
+            chaos.restore(random)?;
+            clear(&cluster, &chaos.history)?;
+            chaos.faults += 1;
+            restores += 1;
         }
-    }
-    let history = History::new();
-    for (key, holder) in held(&Api::of(&cluster, 1)?)? {
-        history.answered(&key, history.now(), Said::Taken(holder));
-    }
-    let breaker = Breaker::new(&cluster, HOSTS)?;
-    let (mut total, mut faults, mut longest) = (Count::default(), 0, Duration::ZERO);
-    while faults < wanted {
-        let clients = (1..=HOSTS).map(|host| {
-            let own = Random::new(random.next());
-            Client::of(&cluster, host, &history, own, faults)
-        });
-        let clients = clients.collect::<Result<Vec<_>>>()?;
-        let until = wanted.min(faults + FAULTS_PER_LOOK);
-        let count = while_clients_ask(clients, || {
-            while faults < until {
-                let struck = breaker.once(random)?;
-                said.push(format!("{:.3?}: {struck:?}", history.now()));
-                faults += struck.len();
-            }
-            Ok(())
-        })?;
-        ensure!(count.done > 0, "nothing was done between faults: {count:?}");
-        total += count;
-        let mended = Instant::now();
-        whole_again(&cluster)?;
-        longest = longest.max(mended.elapsed());
-        look(&cluster, &history)?;
-        clear(&cluster, &history)?;
+        rounds += 1;
     }
     println!(
-        "    {faults} faults, {total:?}, {} answers in order, slowest to settle {longest:?}, {:?} in all",
-        history.len(),
+        "    {} faults, {restores} of them restores, {:?}, slowest to settle {:?}, {:?} in all",
+        chaos.faults,
+        chaos.requests,
+        chaos.slowest,
         started.elapsed()
     );
     Ok(())
 }
 
-/// Runs clients in parallel with `meanwhile` and stops them after it.
-fn while_clients_ask(
-    clients: Vec<Client<'_>>,
-    meanwhile: impl FnOnce() -> Result<()>,
-) -> Result<Count> {
-    let enough = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let asking = clients.into_iter().map(|client| {
-            let enough = &enough;
-            scope.spawn(move || client.run(enough))
-        });
-        let asking: Vec<_> = asking.collect();
-        let done = meanwhile();
-        enough.store(true, Ordering::Relaxed);
-        let mut total = Count::default();
-        for client in asking {
-            total += client.join().map_err(|_| anyhow!("a client panicked"))??;
+fn add_namespaces(cluster: &Cluster, host: usize) -> Result<()> {
+    (0..NAMESPACES).try_for_each(|number| {
+        let add = ["ip", "netns", "add", &format!("ns{number}")];
+        cluster.sh(host, &add).map(drop)
+    })
+}
+
+impl Chaos<'_> {
+    fn note(&mut self, step: String) {
+        self.steps
+            .push(format!("{:.3?}: {step}", self.history.now()));
+    }
+
+    /// Forgets all answers, and starts from the current holders.
+    fn begin_history(&mut self) -> Result<()> {
+        self.history = Arc::new(History::new());
+        for (key, holder) in held(&Api::of(self.cluster, 1)?)? {
+            let now = self.history.now();
+            self.history.answered(&key, now, Said::Taken(holder));
         }
-        done.map(|()| total)
-    })
-}
-
-/// Waits until every node is ready and every kernel matches the cluster state.
-fn whole_again(cluster: &Cluster) -> Result<()> {
-    for host in 1..=HOSTS {
-        cluster.host(host)?.wait_ready(PATIENCE)?;
-        able(&Api::of(cluster, host)?).with_context(|| format!("h{host}"))?;
-    }
-    eventually("every node is ready", || {
-        let nodes = Api::of(cluster, 1)?.nodes()?;
-        let ready = nodes.iter().filter(|node| node.status == NodeStatus::Ready);
-        ensure!(ready.count() == HOSTS, "{nodes:?}");
         Ok(())
-    })?;
-    eventually("every kernel matches the cluster state", || {
-        cluster.settle(1)?;
-        (1..=HOSTS).try_for_each(|host| conform::check(cluster, host))
-    })
-}
-
-/// Fields of each list that all nodes must agree on.
-const AGREED: [(&str, &[&str]); 4] = [
-    ("node ls", &["id", "name", "role", "status", "revision"]),
-    ("network ls", &["id", "name", "vni", "subnets", "revision"]),
-    (
-        "endpoint ls",
-        &["id", "name", "node", "ipv4", "mac", "revision"],
-    ),
-    ("service ls", &["id", "name", "networks", "revision"]),
-];
-
-/// Returns the agreed fields of all lists on a node.
-fn lists(cluster: &Cluster, host: usize) -> Result<Vec<Value>> {
-    let mut agreed = Vec::new();
-    for (list, fields) in AGREED {
-        let rows = cluster.json(host, list)?;
-        let rows = rows.as_array().into_iter().flatten();
-        agreed.extend(rows.map(|row| fields.iter().map(|field| row[field].clone()).collect()));
     }
-    Ok(agreed)
-}
 
-/// Compares the lists of all nodes and the complete state of all managers; checks the history.
-fn look(cluster: &Cluster, history: &History) -> Result<()> {
-    eventually("all nodes have the same lists", || {
-        let first = lists(cluster, 1)?;
-        (2..=HOSTS).try_for_each(|host| {
-            let other = lists(cluster, host)?;
-            ensure!(other == first, "h1 has {first:?}, h{host} has {other:?}");
+    /// Injects one round of faults, which a container on each host must survive, and checks the result.
+    fn temporary_faults(&mut self, breaker: &Breaker<'_>, random: &mut Random) -> Result<()> {
+        let witnesses = (1..=HOSTS).map(|host| self.witness(host, GIVEN));
+        let mut witnesses = witnesses.collect::<Result<Vec<_>>>()?;
+        let done_before = self.requests.done;
+        self.while_clients_ask(random, |chaos, random| {
+            for kind in deck::shuffled(random) {
+                let roles = Roles::reported(chaos.cluster, random)?;
+                let faults = fault::choose(kind, random, &roles);
+                chaos.note(format!("{faults:?}"));
+                if let [Fault::Revert(host)] = faults[..] {
+                    Roles::settled(chaos.cluster)?;
+                    disk::snapshot(chaos.cluster, host)?;
+                    witnesses.push(chaos.witness(host, GIVEN)?);
+                }
+                breaker.inject(&faults, random)?;
+                chaos.faults += faults.len();
+            }
             Ok(())
-        })
-    })?;
-    eventually("all managers have the same state", || same_state(cluster))?;
-    let asked = history.now();
-    history.looked(asked, &held(&Api::of(cluster, 1)?)?);
-    history.check()
-}
-
-/// Compares the managers' backups, except for the parts that depend on the manager.
-fn same_state(cluster: &Cluster) -> Result<()> {
-    let nodes = Api::of(cluster, 1)?.nodes()?;
-    let mut first: Option<(String, u64, Vec<u8>)> = None;
-    for node in nodes.iter().filter(|node| node.role == Role::Manager) {
-        let api = Api::of(cluster, node.name.trim_start_matches('h').parse()?)?;
-        let backup = api.ask(async |api| api.backup().await)?;
-        let end = backup.bytes.len().saturating_sub(BACKUP_TAIL);
-        let state = &backup.bytes[..end];
-        let Some((name, revision, known)) = &first else {
-            first = Some((node.name.clone(), backup.revision, state.to_vec()));
-            continue;
-        };
+        })?;
+        let requests = self.requests;
         ensure!(
-            *revision == backup.revision,
-            "{name} is at {revision}, {} at {}",
-            node.name,
-            backup.revision
+            requests.done > done_before,
+            "nothing was done: {requests:?}"
         );
-        let common = known.len().min(state.len()).saturating_sub(BACKUP_HEAD);
-        ensure!(common > BACKUP_HEAD, "a state of {common} bytes");
-        let (one, other) = (&known[known.len() - common..], &state[end - common..]);
-        ensure!(
-            one == other && known.len().abs_diff(state.len()) < BACKUP_HEAD,
-            "the states of {name} and {} differ at revision {revision}",
-            node.name
-        );
+        self.check()?;
+        for witness in &witnesses {
+            witness.check(self.cluster, 1)?;
+        }
+        clear(self.cluster, &self.history)
     }
-    Ok(())
+
+    /// Starts a container that no client knows.
+    fn witness(&self, host: usize, network: &str) -> Result<Witness> {
+        let name = format!("w{host}-{}-{network}", self.steps.len());
+        self.history.may_have_come(&name, self.history.now());
+        able(&Api::of(self.cluster, host)?)?;
+        Witness::run(self.cluster, host, network, &name, "")
+    }
+
+    /// Runs a client on each host in parallel with `meanwhile`, and stops the clients after it.
+    fn while_clients_ask<T>(
+        &mut self,
+        random: &mut Random,
+        meanwhile: impl FnOnce(&mut Self, &mut Random) -> Result<T>,
+    ) -> Result<T> {
+        self.round += 1;
+        let history = Arc::clone(&self.history);
+        let clients = (1..=HOSTS).map(|host| {
+            let own = Random::new(random.next());
+            Client::of(self.cluster, host, &history, own, self.round)
+        });
+        let clients = clients.collect::<Result<Vec<_>>>()?;
+        let enough = &AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let asking = { clients.into_iter() }.map(|client| scope.spawn(|| client.run(enough)));
+            let asking: Vec<_> = asking.collect();
+            let done = meanwhile(self, random);
+            enough.store(true, Ordering::Relaxed);
+            for client in asking {
+                self.requests += client.join().map_err(|_| anyhow!("a client panicked"))??;
+            }
+            done
+        })
+    }
+
+    /// Waits until all nodes have the same state, and checks the history that has led to it.
+    fn check(&mut self) -> Result<()> {
+        self.note("full check".to_owned());
+        let mended = Instant::now();
+        state::until_equal(self.cluster)?;
+        self.slowest = self.slowest.max(mended.elapsed());
+        let asked = self.history.now();
+        let held = held(&Api::of(self.cluster, 1)?)?;
+        self.history.looked(asked, &held);
+        self.history.check()
+    }
 }
 
 /// Returns the holder of each resource, as a node reports it. Fails if a resource has two holders.

@@ -287,8 +287,7 @@ fn killed_leader_loses_no_write() -> Result<()> {
         )?;
         worst = worst.max(killed.elapsed());
         made.push(name);
-        cluster.host(leader)?.start_agent()?;
-        cluster.host(leader)?.wait_ready(PATIENCE)?;
+        cluster.start_agent(leader)?;
         let revision = cluster.revision(survivor)?;
         eventually("the killed manager has caught up", || {
             ensure!(cluster.revision(leader)? >= revision, "it is behind");
@@ -338,8 +337,7 @@ fn quorum_loss_keeps_traffic() -> Result<()> {
         networks.as_array().map(Vec::len) == Some(2),
         "reads fail: {networks}"
     );
-    cluster.host(2)?.start_agent()?;
-    cluster.host(2)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(2)?;
     create_eventually(&cluster, 1, "again")?;
     let report = ping.finish()?;
     ensure!(report.lost == 0 && report.sent > 0, "{report:?}");

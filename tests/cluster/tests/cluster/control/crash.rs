@@ -380,8 +380,7 @@ fn reused_namespace_is_distinguished() -> Result<()> {
     let other = "echo 00000000-0000-4000-8000-000000000000 > /run/boot_id && \
                  mount --bind /run/boot_id /proc/sys/kernel/random/boot_id";
     cluster.sh(2, &["sh", "-c", other])?;
-    cluster.host(2)?.start_agent()?;
-    cluster.host(2)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(2)?;
     eventually("the endpoint and its interface are removed", || {
         let endpoints = Api::of(&cluster, 1)?.endpoints()?;
         ensure!(

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::weft::probe_exe;
-use weft_cluster_tests::{PATIENCE, eventually, kernel};
+use weft_cluster_tests::{eventually, kernel};
 
 cases![damaged_file_is_named, damaged_page_is_detected,];
 
@@ -97,14 +97,12 @@ fn damaged_file_is_named() -> Result<()> {
         damaged_copy(&cluster, how, says)?;
     }
     damage(&cluster, DAMAGED_COPY[0].0)?;
-    cluster.host(1)?.start_agent()?;
-    cluster.host(1)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(1)?;
     cluster.refused(1, "network create more", 4, &["0 of 1", "1 needed"])?;
     cluster.host(1)?.stop_agent()?;
     // The saved files are intact: the agent adopts all kernel state again.
     damage(&cluster, "true")?;
-    cluster.host(1)?.start_agent()?;
-    cluster.host(1)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(1)?;
     let address = eventually("the log is replayed", || cluster.address(1, "a.web"))?;
     let spec = PingSpec::once(address.parse::<std::net::IpAddr>()?);
     let report = cluster.host(1)?.ping(Some("a.web"), &spec)?;
@@ -116,8 +114,7 @@ fn damaged_file_is_named() -> Result<()> {
 fn damaged_copy(cluster: &Cluster, how: &str, says: &str) -> Result<()> {
     damage(cluster, how)?;
     let (before, sandboxes) = (sums(cluster)?, kernel::sandboxes(cluster, 1)?);
-    cluster.host(1)?.start_agent()?;
-    cluster.host(1)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(1)?;
     let said = store_trouble(cluster)?.unwrap_or_default();
     ensure!(said.contains(says), "{how}: {said}");
     let passes = how.contains("mkdir");
@@ -164,8 +161,7 @@ fn damaged_page_is_detected() -> Result<()> {
         // The first byte of a page is its type; the first byte of the file identifies the store.
         let how = format!("FLIP raft.redb {}", page * PAGE);
         damage(&cluster, &how)?;
-        cluster.host(1)?.start_agent()?;
-        cluster.host(1)?.wait_ready(PATIENCE)?;
+        cluster.start_agent(1)?;
         // If the page was unused or a copy, the state must be complete.
         let said = eventually(&format!("{how} is reported, or harmless"), || {
             let said = store_trouble(&cluster)?;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use weft_agent::lab::PingSpec;
 use weft_cluster_tests::backend::spread;
 use weft_cluster_tests::cluster::Cluster;
-use weft_cluster_tests::{PATIENCE, eventually, kernel};
+use weft_cluster_tests::{eventually, kernel};
 
 use crate::services::site::{PORT, PUBLISHED, Site, underlay};
 
@@ -117,8 +117,7 @@ fn removed_host_learns_on_return() -> Result<()> {
         Ok(())
     })?;
     for host in [3, 5] {
-        cluster.host(host)?.start_agent()?;
-        cluster.host(host)?.wait_ready(PATIENCE)?;
+        cluster.start_agent(host)?;
         until_dismissed(&cluster, host)?;
     }
     let token = cluster.weft(1, "token manager -q")?;

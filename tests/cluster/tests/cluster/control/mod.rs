@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
 
@@ -15,10 +16,14 @@ mod damaged_files;
 mod many_workers;
 mod members;
 mod memory;
+mod partitions;
 mod recovery;
+mod restore;
 mod roles;
 mod stores;
+mod timing;
 mod upgrades;
+mod witness;
 
 /// Test cases of this folder.
 pub(crate) const CASES: &[&[crate::Case]] = &[
@@ -32,9 +37,12 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     many_workers::CASES,
     members::CASES,
     memory::CASES,
+    partitions::CASES,
     recovery::CASES,
+    restore::CASES,
     roles::CASES,
     stores::CASES,
+    timing::CASES,
     upgrades::CASES,
 ];
 
@@ -56,4 +64,35 @@ fn ready_endpoints(cluster: &Cluster, host: usize) -> Result<Value> {
         ensure!(rows.all(|row| row["state"] == "ready"), "{endpoints}");
         Ok(endpoints)
     })
+}
+
+/// Waits until one problem or warning in a host's status contains each of `says`.
+fn until_reported(cluster: &Cluster, host: usize, says: &[&str]) -> Result<()> {
+    eventually(&format!("h{host} reports {says:?}"), || {
+        let reports = reports(cluster, host)?;
+        let found = reports.iter().any(|report| contains_all(report, says));
+        ensure!(found, "{reports:?}");
+        Ok(())
+    })
+}
+
+/// Waits until no problem or warning in a host's status contains `word`.
+fn until_not_reported(cluster: &Cluster, host: usize, word: &str) -> Result<()> {
+    eventually(&format!("h{host} no longer reports {word:?}"), || {
+        let reports = reports(cluster, host)?;
+        let found = reports.iter().any(|report| report.contains(word));
+        ensure!(!found, "{reports:?}");
+        Ok(())
+    })
+}
+
+/// Returns the problems and warnings in a host's status.
+fn reports(cluster: &Cluster, host: usize) -> Result<Vec<String>> {
+    let status = Api::of(cluster, host)?.status()?;
+    let problems = status.problems.into_iter().map(|problem| problem.message);
+    Ok(problems.chain(status.warnings).collect())
+}
+
+fn contains_all(text: &str, words: &[&str]) -> bool {
+    words.iter().all(|word| text.contains(word))
 }

@@ -7,13 +7,15 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::Cluster;
-use weft_cluster_tests::{PATIENCE, eventually, kernel};
+use weft_cluster_tests::{PATIENCE, eventually, kernel, partition};
 
-use super::ready_endpoints;
+use super::witness::Witness;
+use super::{create_eventually, ready_endpoints};
 
 cases![
     promotion_keeps_traffic,
     unsafe_role_changes_are_rejected,
+    absent_manager_learns_its_role,
     stopping_leader_hands_over,
     manager_address_change_is_found,
     all_managers_change_address,
@@ -39,6 +41,43 @@ fn until_managers(cluster: &Cluster, asked: usize, wanted: u64) -> Result<()> {
         ensure!(all, "{managers}");
         Ok(())
     })
+}
+
+/// Demotes a leader that is cut off, and then a follower whose agent is stopped.
+fn absent_manager_learns_its_role() -> Result<()> {
+    const HOSTS: usize = 3;
+    let cluster = Cluster::up(HOSTS)?;
+    cluster.weft(1, "network create web")?;
+    for is_cut in [true, false] {
+        until_managers(&cluster, 1, 3)?;
+        let leader = cluster.leader(1)?;
+        let absent = if is_cut { leader } else { leader % HOSTS + 1 };
+        let other = absent % HOSTS + 1;
+        let witness = Witness::run(&cluster, absent, "web", &format!("c-{is_cut}"), "")?;
+        if is_cut {
+            let cuts = partition::cuts(HOSTS, |to, from| (to == absent) != (from == absent));
+            partition::set(&cluster, HOSTS, &cuts)?;
+        } else {
+            cluster.host(absent)?.kill_agent()?;
+        }
+        eventually("the absent manager is demoted", || {
+            cluster.weft(other, &format!("node demote h{absent}"))
+        })?;
+        until_managers(&cluster, other, 2)?;
+        if is_cut {
+            partition::set(&cluster, HOSTS, &partition::cuts(HOSTS, |_, _| false))?;
+        } else {
+            cluster.start_agent(absent)?;
+        }
+
+        until_role(&cluster, absent, "worker")?;
+        create_eventually(&cluster, absent, &format!("after-{is_cut}"))?;
+        witness.check(&cluster, other)?;
+        eventually("it is promoted again", || {
+            cluster.weft(other, &format!("node promote h{absent}"))
+        })?;
+    }
+    until_managers(&cluster, 1, 3)
 }
 
 fn promotion_keeps_traffic() -> Result<()> {
@@ -189,8 +228,7 @@ fn manager_address_change_is_found() -> Result<()> {
     // The address changes while the agent is stopped.
     cluster.host(3)?.kill_agent()?;
     move_host(&cluster, 3)?;
-    cluster.host(3)?.start_agent()?;
-    cluster.host(3)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(3)?;
     until_moved(&cluster, 1, &[3])?;
     until_managers(&cluster, 3, 3)?;
     cluster.weft(3, "network create more")?;

@@ -7,12 +7,15 @@ use serde_json::Value;
 use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::weft::probe_exe;
-use weft_cluster_tests::{PATIENCE, eventually, kernel};
+use weft_cluster_tests::{eventually, kernel};
+
+use super::{until_not_reported, until_reported};
 
 cases![
     full_disk_moves_leadership,
     read_only_manager_follows,
     damaged_manager_rejoins,
+    worker_runs_on_read_only_disk,
 ];
 
 /// Data directory of agents.
@@ -30,8 +33,7 @@ fn on_small_disks() -> Result<Cluster> {
     for host in 1..=3 {
         let mount = format!("mkdir -p {DIR}; mount -t tmpfs -o size=6m,mode=0700 small {DIR}");
         script(&cluster, host, &mount)?;
-        cluster.host(host)?.start_agent()?;
-        cluster.host(host)?.wait_ready(PATIENCE)?;
+        cluster.start_agent(host)?;
     }
     cluster.weft(1, "init")?;
     let token = cluster.weft(1, "token manager -q")?;
@@ -104,8 +106,7 @@ fn votes(cluster: &Cluster, host: usize) -> Result<()> {
     cluster.host(lost)?.kill_agent()?;
     let name = format!("by-h{host}");
     cluster.weft(host, &format!("network create {name}"))?;
-    cluster.host(lost)?.start_agent()?;
-    Ok(cluster.host(lost)?.wait_ready(PATIENCE)?)
+    cluster.start_agent(lost)
 }
 
 fn full_disk_moves_leadership() -> Result<()> {
@@ -155,8 +156,7 @@ fn full_disk_moves_leadership() -> Result<()> {
 
     // An agent that starts on a full disk behaves in the same way.
     cluster.host(full)?.kill_agent()?;
-    cluster.host(full)?.start_agent()?;
-    cluster.host(full)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(full)?;
     hears_of_others(&cluster, full, "later")?;
 
     script(&cluster, full, &format!("rm {DIR}/fill"))?;
@@ -178,8 +178,7 @@ fn read_only_manager_follows() -> Result<()> {
     let cluster = on_small_disks()?;
     cluster.host(3)?.stop_agent()?;
     script(&cluster, 3, &format!("mount -o remount,ro {DIR}"))?;
-    cluster.host(3)?.start_agent()?;
-    cluster.host(3)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(3)?;
     until_says(&cluster, 3, &[DIR, "Read-only file system"])?;
     let refused = ["while the disk fails", "Read-only"];
     cluster.refused(3, "rejoin", 1, &refused)?;
@@ -206,8 +205,7 @@ fn damaged_manager_rejoins() -> Result<()> {
     cluster.host(3)?.kill_agent()?;
     let flip = format!("'{}' flip {DIR}/seal.key 4", probe_exe()?.display());
     script(&cluster, 3, &flip)?;
-    cluster.host(3)?.start_agent()?;
-    cluster.host(3)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(3)?;
     until_says(
         &cluster,
         3,
@@ -222,8 +220,7 @@ fn damaged_manager_rejoins() -> Result<()> {
     eventually("h3 needs another manager", || {
         cluster.refused(3, "rejoin", 4, &["1 of 3 reachable", "2 needed"])
     })?;
-    cluster.host(1)?.start_agent()?;
-    cluster.host(1)?.wait_ready(PATIENCE)?;
+    cluster.start_agent(1)?;
     until_managers(&cluster, 3, 2)?;
 
     let said = cluster.weft(3, "rejoin")?;
@@ -233,5 +230,37 @@ fn damaged_manager_rejoins() -> Result<()> {
     votes(&cluster, 3)?;
     let report = pinger.finish()?;
     ensure!(report.sent > 0 && report.lost == 0, "{report:?}");
+    Ok(())
+}
+
+fn worker_runs_on_read_only_disk() -> Result<()> {
+    let cluster = Cluster::with(&options(2)?.without_agents())?;
+    let mount = format!("mkdir -p {DIR}; mount -t tmpfs -o mode=0700 disk {DIR}");
+    script(&cluster, 2, &mount)?;
+    for host in 1..=2 {
+        cluster.start_agent(host)?;
+    }
+    cluster.weft(1, "init --cert-expiry 10s")?;
+    cluster.join(2, "worker", 1)?;
+    cluster.host(2)?.kill_agent()?;
+    script(&cluster, 2, &format!("mount -o remount,ro {DIR}"))?;
+    cluster.start_agent(2)?;
+    let on_disk = || script(&cluster, 2, &format!("cksum {DIR}/node.crt"));
+    let expiry =
+        || Ok::<_, anyhow::Error>(cluster.json(2, "status")?["certificate"]["not_after"].take());
+    let (saved, first_expiry) = (on_disk()?, expiry()?);
+    eventually("the certificate is renewed", || {
+        ensure!(
+            expiry()? != first_expiry,
+            "it still expires at {first_expiry}"
+        );
+        Ok(())
+    })?;
+    until_reported(&cluster, 2, &["certificate", "in memory only"])?;
+    cluster.weft(2, "network create web")?;
+
+    script(&cluster, 2, &format!("mount -o remount,rw {DIR}"))?;
+    until_not_reported(&cluster, 2, "in memory only")?;
+    ensure!(on_disk()? != saved, "the certificate is not saved");
     Ok(())
 }

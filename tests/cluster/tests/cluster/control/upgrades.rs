@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::{Cluster, options};
-use weft_cluster_tests::{PATIENCE, eventually, kernel};
+use weft_cluster_tests::{eventually, kernel};
 
 use super::create_eventually;
 
@@ -13,15 +13,9 @@ cases![mixed_versions_interoperate, locked_manager_waits_for_key,];
 
 const CONFIG: &str = "/etc/weft/weft.toml";
 
-fn start(cluster: &Cluster, host: usize) -> Result<()> {
-    cluster.host(host)?.start_agent()?;
-    cluster.host(host)?.wait_ready(PATIENCE)?;
-    Ok(())
-}
-
 fn restart(cluster: &Cluster, host: usize) -> Result<()> {
     cluster.host(host)?.kill_agent()?;
-    start(cluster, host)
+    cluster.start_agent(host)
 }
 
 fn older(cluster: &Cluster, host: usize) -> Result<()> {
@@ -45,7 +39,7 @@ fn mixed_versions_interoperate() -> Result<()> {
         older(&cluster, host)?;
     }
     for host in 1..=4 {
-        start(&cluster, host)?;
+        cluster.start_agent(host)?;
     }
     cluster.weft(1, "init")?;
     for (host, role) in [(2, "manager"), (3, "manager"), (4, "worker")] {

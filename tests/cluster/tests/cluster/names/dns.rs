@@ -237,7 +237,7 @@ fn service_names_follow_nodes() -> Result<()> {
             &shop[..2],
         )?;
         says(&ask(&cluster, 1, "shop1", "shop")?, "NOERROR", &[vip])?;
-        says(&ask(&cluster, 1, "shop1", "list3")?, "NOERROR", &[])
+        says(&ask(&cluster, 1, "shop1", "list3")?, "NOERROR", &list[2..])
     })?;
     Ok(())
 }

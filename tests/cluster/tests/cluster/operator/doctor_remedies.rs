@@ -22,7 +22,11 @@ cases![
 ];
 
 /// Waits until a host has exactly these findings. Returns them in the same order.
-fn finds_only(cluster: &Cluster, host: usize, expected: &[Expected<'_>]) -> Result<Vec<Value>> {
+pub(super) fn finds_only(
+    cluster: &Cluster,
+    host: usize,
+    expected: &[Expected<'_>],
+) -> Result<Vec<Value>> {
     eventually(&format!("h{host} finds only {expected:?}"), || {
         let found = findings(cluster, host)?;
         ensure!(found.len() == expected.len(), "{found:#?}");
@@ -39,7 +43,7 @@ fn finds_only(cluster: &Cluster, host: usize, expected: &[Expected<'_>]) -> Resu
 }
 
 /// Runs the first command in a finding's remedy.
-fn follow_remedy(cluster: &Cluster, host: usize, finding: &Value) -> Result<()> {
+pub(super) fn follow_remedy(cluster: &Cluster, host: usize, finding: &Value) -> Result<()> {
     let remedy = finding["remedy"].as_str().unwrap_or_default();
     let command = remedy.strip_prefix("allow them with: ");
     let command = command.or_else(|| remedy.split('\'').nth(1));
@@ -47,7 +51,7 @@ fn follow_remedy(cluster: &Cluster, host: usize, finding: &Value) -> Result<()> 
 }
 
 /// Drops packets before a host's firewall sees them, like the network.
-fn drop_on_path(cluster: &Cluster, host: usize, packets: &str) -> Result<()> {
+pub(super) fn drop_on_path(cluster: &Cluster, host: usize, packets: &str) -> Result<()> {
     shell(
         cluster,
         host,
@@ -57,7 +61,7 @@ fn drop_on_path(cluster: &Cluster, host: usize, packets: &str) -> Result<()> {
     filter(cluster, host, "prerouting priority -400", &rule)
 }
 
-fn manager_and_worker() -> Result<LabOptions> {
+pub(super) fn manager_and_worker() -> Result<LabOptions> {
     let mut options = options(2)?;
     options.managers = 1;
     Ok(options)
@@ -151,15 +155,20 @@ fn data_path_faults_are_named() -> Result<()> {
     is_healthy(&cluster, 1)
 }
 
-/// The stalled process holds the device and the port that its successor needs.
+/// The stalled process holds the device and the port that its successor needs. The agent of h1 finds it at its
+/// start, that of h2 while it runs.
 fn stalled_dataplane_is_replaced() -> Result<()> {
     let cluster = encrypted(&options(2)?)?;
     stop_dataplane(&cluster, 1)?;
+    stop_dataplane(&cluster, 2)?;
     let host = cluster.host(1)?;
     host.kill_agent()?;
     host.start_agent()?;
     host.wait_ready(PATIENCE)?;
-    is_reached(&cluster)
+    is_reached(&cluster)?;
+    let process = &cluster.json(2, "status")?["dataplane"];
+    ensure!(process["lost"] == 1, "{process}");
+    Ok(())
 }
 
 fn backends_without_server_are_found() -> Result<()> {

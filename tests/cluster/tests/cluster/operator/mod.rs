@@ -6,6 +6,7 @@ mod doctor_remedies;
 mod invalid_input;
 pub(crate) mod quickstart;
 mod second_agent;
+mod underlay;
 
 /// Test cases of this folder.
 pub(crate) const CASES: &[&[crate::Case]] = &[
@@ -15,4 +16,5 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     invalid_input::CASES,
     quickstart::CASES,
     second_agent::CASES,
+    underlay::CASES,
 ];

@@ -118,14 +118,16 @@ fn host_returns_empty_after_power_loss() -> Result<()> {
     host.set_cable(Cable::Silent)?;
     host.kill_agent()?;
     power::off(&cluster, 3, [netns])?;
-    // The other hosts remove its names at once.
-    let lookup = "exec c1.web -- dig +short +tries=1 +time=5 c3";
-    eventually("its name no longer resolves", || {
-        let found = cluster.weft(1, lookup)?;
-        ensure!(found.trim().is_empty(), "{found}");
+    eventually("the node is down", || {
+        let node = cluster.json(1, "node inspect h3")?;
+        ensure!(node["status"] == "down", "{node}");
         Ok(())
     })?;
     println!("    given up after {:?}", off.elapsed());
+    // The other hosts cannot tell whether its containers still run, and keep their names.
+    cluster.settle(1)?;
+    let found = cluster.weft(1, "exec c1.web -- dig +short +tries=1 +time=5 c3")?;
+    ensure!(found.trim() == address, "{found}");
     // The other hosts continue to work.
     cluster.container(2, "web", "d")?;
     std::thread::sleep(AWAY.saturating_sub(off.elapsed()));

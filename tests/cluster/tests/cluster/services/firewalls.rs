@@ -41,8 +41,7 @@ struct Hosts {
 
 impl Hosts {
     fn up() -> Result<Self> {
-        let mut options = options(2)?.without_cluster().without_agents();
-        options.agent_args.clear();
+        let options = options(2)?.without_cluster().without_agents();
         let cluster = Cluster::with(&options)?;
         for (host, [_, address]) in [(1, H1), (2, H2), (OUTSIDE, CLIENT)] {
             let add = format!("ip address add {address}/64 dev eth0 nodad");

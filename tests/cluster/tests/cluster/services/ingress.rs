@@ -8,7 +8,7 @@ use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::eventually;
 
 cases![
-    dead_node_resets_connection,
+    down_node_keeps_connections,
     unpublished_ports_leave_nothing,
     allow_from_is_enforced,
     dead_node_is_skipped,
@@ -152,14 +152,15 @@ fn dead_node_is_skipped() -> Result<()> {
     })
 }
 
-fn dead_node_resets_connection() -> Result<()> {
-    let cluster = publishing("--publish 8080:80")?;
+fn down_node_keeps_connections() -> Result<()> {
+    let cluster = publishing("--publish 8080:80 --publish 8080:80/udp")?;
     backend(&cluster, 3, "c")?;
-    let mut held = cluster.client(OUTSIDE).hold(&underlay(1), 8080)?;
-    held.tell()?;
-    ensure!(held.line()? == format!("c {OUTSIDE_ADDRESS}"));
-    backend(&cluster, 2, "b")?;
-    cluster.host(3)?.set_cable(weft_agent::lab::Cable::Silent)?;
+    let outside = cluster.client(OUTSIDE);
+    let mut held = outside.hold(&underlay(1), 8080)?;
+    let mut datagrams = outside.hold_udp(&underlay(1), 8080)?;
+    ensure!(held.ask()? == "c" && datagrams.ask()? == "c");
+    // Without its agent, the only backend still gets new connections.
+    cluster.host(3)?.kill_agent()?;
     eventually("the backend is down", || {
         let service = cluster.json(1, "service inspect web")?;
         let endpoints = service["endpoints"].as_array().context("no endpoints")?;
@@ -167,6 +168,26 @@ fn dead_node_resets_connection() -> Result<()> {
         ensure!(down, "{service}");
         Ok(())
     })?;
+    cluster.settle(1)?;
+    all_from(
+        &outside.tcp(&underlay(2), 8080, 2)?,
+        &["c"],
+        OUTSIDE_ADDRESS,
+    )?;
+
+    cluster.host(3)?.set_cable(weft_agent::lab::Cable::Silent)?;
+    backend(&cluster, 2, "b")?;
+    eventually("the datagrams go to b", || {
+        ensure!(datagrams.ask()? == "b", "to another");
+        Ok(())
+    })?;
+    held.tell()?;
+    cluster.host(3)?.set_cable(weft_agent::lab::Cable::In)?;
+    let heard = held.line()?;
+    ensure!(heard == format!("c {OUTSIDE_ADDRESS}"), "{heard}");
+
+    cluster.weft(1, "detach c --force")?;
+    cluster.settle(1)?;
     // The client's next segment is answered with a reset, instead of a timeout.
     held.tell()?;
     let heard = held.line()?;

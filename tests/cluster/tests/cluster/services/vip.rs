@@ -406,9 +406,12 @@ fn dead_node_loses_its_backends() -> Result<()> {
         ensure!(backend == "b2", "{backend}");
         Ok(())
     })?;
-    eventually("the connection is reset", || is_reset(&mut tcp))?;
-    println!("    its flows given up after {:?}", started.elapsed());
+    println!("    its datagrams moved after {:?}", started.elapsed());
+    // The connection survives, although it is in use during the pause.
+    tcp.tell()?;
     shop.cluster.host(3)?.set_cable(Cable::In)?;
+    let line = tcp.line()?;
+    ensure!(line.starts_with("b3 "), "{line}");
     shop.until_state(1, "b3", "ready")?;
     shop.cluster.settle(1)?;
     let spread = shop.spread(1, 10)?;

@@ -1,29 +1,33 @@
 //! Random faults of a cluster.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use weft_agent::api::types::{NodeUpdateRequest, Role};
-use weft_agent::lab::AgentStatus;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::partition::{self, Cuts};
 use weft_cluster_tests::random::Random;
+use weft_cluster_tests::slow::{self, SlowLinks};
+use weft_cluster_tests::{disk, eventually};
 
-/// Maximum duration of a fault and of the pause after it, in milliseconds.
-const AWAY_MS: u64 = 1_000;
-const BETWEEN_MS: u64 = 500;
-/// One in this many eligible faults is combined with a partition.
+use super::HOSTS;
+use super::deck::Kind;
+use super::roles::{Hosts, Roles};
+
+/// Maximum duration of a short fault and of the pause after a fault, in milliseconds.
+const SHORT_MS: u64 = 1_000;
+const BETWEEN_MS: u64 = 300;
+/// Additional duration of a long fault, which outlasts an election timeout.
+const LONG: Duration = Duration::from_millis(1_500);
+/// One in this many faults is long. Delays always are.
+const LONG_ONE_IN: u64 = 5;
+/// One in this many killed or suspended agents is combined with a partition.
 const DOUBLE: u64 = 4;
-
-/// The test's packet filter on a host: drops all packets from the addresses in the set.
-const FILTER: &str = "add table ip chaos; add set ip chaos deaf { type ipv4_addr; }; \
-                      add chain ip chaos in { type filter hook prerouting priority -400; }; \
-                      add rule ip chaos in ip saddr @deaf drop";
-
-/// Host numbers.
-type Hosts = Vec<usize>;
+/// Round trips and flush times in milliseconds: below, at and beyond the limits of the default timing.
+const ROUND_TRIPS_MS: [u64; 3] = [60, 150, 800];
+const FLUSHES_MS: [u64; 3] = [50, 100, 1_000];
 
 /// A temporary fault.
 #[derive(Clone, Debug)]
@@ -38,10 +42,16 @@ pub(super) enum Fault {
     Hold(Hosts),
     /// Stops agents (SIGTERM) and restarts them, one after another or all at once.
     Restart(Hosts, Order),
-    /// Drops packets from the second host of each pair to the first.
-    Part(&'static str, BTreeSet<(usize, usize)>),
+    /// Drops packets between hosts.
+    Part(&'static str, Cuts),
     /// Promotes a worker, then demotes the leader.
     Swap(usize, usize),
+    /// Sets the round trip to these hosts.
+    Delay(Hosts, Duration),
+    /// Sets the duration of a flush on these hosts.
+    SlowFlush(Hosts, Duration),
+    /// Kills a manager and returns its disk to its last [`disk::snapshot`].
+    Revert(usize),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,124 +60,106 @@ pub(super) enum Order {
     AtOnce,
 }
 
-/// Current roles, as an agent reports them.
-#[derive(Clone, Debug, Default)]
-struct Roles {
-    leader: Option<usize>,
-    workers: Hosts,
+/// Chooses a fault of this kind, and sometimes a second one for the same time.
+pub(super) fn choose(kind: Kind, random: &mut Random, roles: &Roles) -> Vec<Fault> {
+    let first = choose_one(kind, random, roles);
+    match kind {
+        Kind::Kill | Kind::Hold if random.below(DOUBLE) == 0 => {
+            let kinds = [Kind::Partition, Kind::OneWay, Kind::Partial];
+            let kind = kinds[random.index(kinds.len())];
+            vec![choose_partition(kind, random, roles), first]
+        }
+        Kind::Delay | Kind::SlowFlush if random.below(2) == 0 => {
+            vec![first, Fault::Kill(vec![roles.leader_or_any(random)])]
+        }
+        _ => vec![first],
+    }
+}
+
+fn choose_one(kind: Kind, random: &mut Random, roles: &Roles) -> Fault {
+    let leader = roles.leader_or_any(random);
+    let hosts = match random.below(9) {
+        0..4 => vec![leader],
+        4..6 => vec![1 + random.index(HOSTS)],
+        6 => some(random),
+        _ => all(),
+    };
+    let time = |of: [u64; 3], random: &mut Random| Duration::from_millis(of[random.index(3)]);
+    match kind {
+        Kind::Kill => Fault::Kill(hosts),
+        Kind::Hold => Fault::Hold(hosts),
+        Kind::Restart if random.below(2) == 0 => Fault::Restart(hosts, Order::AtOnce),
+        Kind::Restart => Fault::Restart(hosts, Order::OneByOne),
+        Kind::Swap => Fault::Swap(*random.pick(&roles.workers).unwrap_or(&leader), leader),
+        Kind::Partition | Kind::OneWay | Kind::Partial => choose_partition(kind, random, roles),
+        Kind::Delay => Fault::Delay(hosts, time(ROUND_TRIPS_MS, random)),
+        Kind::SlowFlush => Fault::SlowFlush(hosts, time(FLUSHES_MS, random)),
+        Kind::Revert => Fault::Revert(*random.pick(&roles.managers).unwrap_or(&leader)),
+    }
+}
+
+fn choose_partition(kind: Kind, random: &mut Random, roles: &Roles) -> Fault {
+    let leader = roles.leader_or_any(random);
+    let followers = roles.managers_except(leader);
+    let follower = *random.pick(&followers).unwrap_or(&leader);
+    let minority = &some(random)[..HOSTS / 2];
+    let inside = |host: usize| minority.contains(&host);
+    let (what, is_cut): (_, &dyn Fn(usize, usize) -> bool) = match (kind, random.below(3)) {
+        (Kind::OneWay, 0) => ("the leader unheard", &|_, b| b == leader),
+        (Kind::OneWay, 1) => ("the leader deaf", &|a, _| a == leader),
+        (Kind::OneWay, _) => ("a minority deaf", &|a, b| inside(a) && !inside(b)),
+        (Kind::Partial, 0) => ("ring", &|a, b| ![1, HOSTS - 1].contains(&a.abs_diff(b))),
+        (Kind::Partial, 1) => ("one link of the leader", &|a, b| {
+            [(leader, follower), (follower, leader)].contains(&(a, b))
+        }),
+        (Kind::Partial, _) => ("star around a follower", &|a, b| {
+            a != follower && b != follower
+        }),
+        (_, 0) => ("whole", &|_, _| true),
+        (_, 1) => ("the leader alone", &|a, b| a == leader || b == leader),
+        _ => ("minority", &|a, b| inside(a) != inside(b)),
+    };
+    Fault::Part(what, partition::cuts(HOSTS, is_cut))
+}
+
+fn all() -> Hosts {
+    (1..=HOSTS).collect()
+}
+
+/// Picks at least two hosts, but not all.
+fn some(random: &mut Random) -> Hosts {
+    let mut hosts = all();
+    let count = 2 + random.index(HOSTS - 2);
+    while hosts.len() > count {
+        hosts.swap_remove(random.index(hosts.len()));
+    }
+    hosts
 }
 
 /// Injects faults into a cluster and ends them.
 pub(super) struct Breaker<'a> {
     cluster: &'a Cluster,
-    apis: Vec<Api>,
+    links: SlowLinks<'a>,
 }
 
 impl<'a> Breaker<'a> {
-    pub(super) fn new(cluster: &'a Cluster, hosts: usize) -> Result<Self> {
-        for host in 1..=hosts {
-            cluster.sh(host, &["nft", FILTER])?;
-        }
-        let apis = (1..=hosts).map(|host| Api::of(cluster, host));
-        let apis = apis.collect::<Result<_>>()?;
-        Ok(Self { cluster, apis })
+    pub(super) fn new(cluster: &'a Cluster) -> Result<Self> {
+        let links = SlowLinks::new(cluster, HOSTS)?;
+        Ok(Self { cluster, links })
     }
 
-    /// Runs one fault, or two in parallel, from start to end, and returns them.
-    pub(super) fn once(&self, random: &mut Random) -> Result<Vec<Fault>> {
-        let roles = self.roles(random);
-        let mut faults = vec![self.choose(random, &roles)];
-        let at_once = matches!(faults[0], Fault::Kill(_) | Fault::Hold(_));
-        if at_once && random.below(DOUBLE) == 0 {
-            faults.insert(0, self.partition(random, &roles));
+    /// Runs faults in parallel, from start to end.
+    pub(super) fn inject(&self, faults: &[Fault], random: &mut Random) -> Result<()> {
+        let mut duration = Duration::from_millis(random.below(SHORT_MS));
+        let is_delay = matches!(faults, [Fault::Delay(..) | Fault::SlowFlush(..), ..]);
+        if random.below(LONG_ONE_IN) == 0 || is_delay {
+            duration += LONG;
         }
-        for fault in &faults {
-            self.strike(fault)?;
-        }
-        std::thread::sleep(Duration::from_millis(random.below(AWAY_MS)));
-        for fault in &faults {
-            self.mend(fault)?;
-        }
+        faults.iter().try_for_each(|fault| self.strike(fault))?;
+        std::thread::sleep(duration);
+        faults.iter().try_for_each(|fault| self.mend(fault))?;
         std::thread::sleep(Duration::from_millis(random.below(BETWEEN_MS)));
-        Ok(faults)
-    }
-
-    fn hosts(&self) -> Hosts {
-        (1..=self.apis.len()).collect()
-    }
-
-    /// Returns the roles that the first agent to answer reports, starting at a random host.
-    fn roles(&self, random: &mut Random) -> Roles {
-        let mut hosts = self.hosts();
-        let first = usize::try_from(random.below(hosts.len() as u64)).unwrap_or(0);
-        hosts.rotate_left(first);
-        let mut answers = hosts
-            .iter()
-            .filter_map(|host| self.apis[host - 1].nodes().ok());
-        let nodes = answers.next().unwrap_or_default();
-        let number = |name: &str| name.trim_start_matches('h').parse().ok();
-        let leader = nodes.iter().find(|node| node.leader);
-        let workers = nodes.iter().filter(|node| node.role == Role::Worker);
-        Roles {
-            leader: leader.and_then(|node| number(&node.name)),
-            workers: workers.filter_map(|node| number(&node.name)).collect(),
-        }
-    }
-
-    fn choose(&self, random: &mut Random, roles: &Roles) -> Fault {
-        let one = |random: &mut Random| vec![1 + pick(random, self.apis.len())];
-        let leader = roles.leader.map(|leader| vec![leader]);
-        match random.below(20) {
-            0..4 => Fault::Kill(leader.unwrap_or_else(|| one(random))),
-            4..7 => Fault::Kill(one(random)),
-            7 => Fault::Kill(self.some(random)),
-            8 => Fault::Kill(self.hosts()),
-            9..11 => Fault::Hold(leader.unwrap_or_else(|| one(random))),
-            11 => Fault::Hold(self.some(random)),
-            12 => Fault::Restart(leader.unwrap_or_else(|| one(random)), Order::AtOnce),
-            13 => Fault::Restart(self.hosts(), Order::OneByOne),
-            14 => Fault::Restart(self.hosts(), Order::AtOnce),
-            15 => match (random.pick(&roles.workers), roles.leader) {
-                (Some(worker), Some(leader)) => Fault::Swap(*worker, leader),
-                _ => Fault::Kill(one(random)),
-            },
-            _ => self.partition(random, roles),
-        }
-    }
-
-    /// Picks at least two hosts, but not all.
-    fn some(&self, random: &mut Random) -> Hosts {
-        let mut hosts = self.hosts();
-        let count = 2 + pick(random, hosts.len() - 2);
-        while hosts.len() > count {
-            hosts.swap_remove(pick(random, hosts.len()));
-        }
-        hosts
-    }
-
-    fn partition(&self, random: &mut Random, roles: &Roles) -> Fault {
-        let hosts = self.hosts();
-        let count = hosts.len();
-        let one = 1 + pick(random, count);
-        let leader = roles.leader.unwrap_or(one);
-        let minority = self.some(random);
-        let minority = &minority[..count / 2];
-        let ring = |a: usize, b: usize| a.abs_diff(b) == 1 || a.abs_diff(b) == count - 1;
-        let (what, cut): (_, &dyn Fn(usize, usize) -> bool) = match random.below(7) {
-            0 => ("whole", &|_, _| true),
-            1 => ("the leader alone", &|a, b| a == leader || b == leader),
-            2 => ("the leader unheard", &|_, b| b == leader),
-            3 => ("the leader deaf", &|a, _| a == leader),
-            4 => ("one way", &|a, b| {
-                minority.contains(&a) && !minority.contains(&b)
-            }),
-            5 => ("ring", &|a, b| !ring(a, b)),
-            _ => ("minority", &|a, b| {
-                minority.contains(&a) != minority.contains(&b)
-            }),
-        };
-        let pairs = hosts.iter().flat_map(|a| hosts.iter().map(|b| (*a, *b)));
-        Fault::Part(what, pairs.filter(|(a, b)| a != b && cut(*a, *b)).collect())
+        Ok(())
     }
 
     fn strike(&self, fault: &Fault) -> Result<()> {
@@ -179,14 +171,17 @@ impl<'a> Breaker<'a> {
                 self.cluster.host(*host)?.stop_agent()?;
                 self.start(*host)
             }),
-            Fault::Part(_, pairs) => self.filter(pairs),
+            Fault::Part(_, cuts) => partition::set(self.cluster, HOSTS, cuts),
             Fault::Swap(up, down) => {
                 // Either change may be rejected, since not all managers may be available.
-                if self.set_role(*down, *up, Role::Manager) {
-                    self.set_role(*up, *down, Role::Worker);
+                if self.set_role(*down, *up, Role::Manager)? {
+                    self.set_role(*up, *down, Role::Worker)?;
                 }
                 Ok(())
             }
+            Fault::Delay(hosts, time) => self.links.set_round_trip(hosts, *time),
+            Fault::SlowFlush(hosts, time) => slow::set_flush_time(self.cluster, hosts, *time),
+            Fault::Revert(host) => self.revert(*host),
         }
     }
 
@@ -196,9 +191,38 @@ impl<'a> Breaker<'a> {
                 hosts.iter().try_for_each(|host| self.start(*host))
             }
             Fault::Hold(hosts) => self.signal(hosts, Signal::SIGCONT),
-            Fault::Part(..) => self.filter(&BTreeSet::new()),
+            Fault::Part(..) => partition::end(self.cluster, HOSTS),
             Fault::Restart(_, Order::OneByOne) | Fault::Swap(..) => Ok(()),
+            Fault::Delay(..) => self.links.set_round_trip(&[], Duration::ZERO),
+            Fault::SlowFlush(hosts, _) => slow::set_flush_time(self.cluster, hosts, Duration::ZERO),
+            Fault::Revert(host) => self.start(*host),
         }
+    }
+
+    /// Reverts a disk once all other managers have the changes that it loses. Otherwise, the fault itself
+    /// could destroy the majority of an acknowledged change.
+    fn revert(&self, host: usize) -> Result<()> {
+        let roles = Roles::settled(self.cluster)?;
+        self.replicate_change(&roles.managers)?;
+        self.cluster.host(host)?.kill_agent()?;
+        self.replicate_change(&roles.managers_except(host))?;
+        disk::revert(self.cluster, host)
+    }
+
+    /// Makes a change and waits until these managers have applied it.
+    fn replicate_change(&self, managers: &[usize]) -> Result<()> {
+        let asked = *managers.first().context("no manager")?;
+        eventually("the cluster takes a change", || {
+            self.cluster.weft(asked, "token worker --rotate -q")
+        })?;
+        let revision = self.cluster.revision(asked)?;
+        managers.iter().try_for_each(|host| {
+            eventually(&format!("h{host} has revision {revision}"), || {
+                let own = Api::of(self.cluster, *host)?.status()?.revision;
+                ensure!(own >= revision, "it has {own}");
+                Ok(())
+            })
+        })
     }
 
     fn signal(&self, hosts: &[usize], signal: Signal) -> Result<()> {
@@ -210,55 +234,22 @@ impl<'a> Breaker<'a> {
     /// Starts an agent once the previous one has exited.
     fn start(&self, host: usize) -> Result<()> {
         let host = self.cluster.host(host)?;
-        weft_cluster_tests::eventually("the agent has ended", || {
-            let alive = host
-                .agent()?
-                .is_some_and(|agent| AgentStatus::is_alive(&agent));
-            anyhow::ensure!(!alive, "it is running");
+        eventually("the agent has ended", || {
+            let alive = host.agent()?.is_some_and(|agent| agent.is_alive());
+            ensure!(!alive, "it is running");
             Ok(())
         })?;
         Ok(host.start_agent()?)
     }
 
-    /// Drops packets from the second host of each pair to the first, and accepts all others.
-    fn filter(&self, pairs: &BTreeSet<(usize, usize)>) -> Result<()> {
-        std::thread::scope(|scope| {
-            let set = |host: usize| {
-                let deaf: Vec<String> = { pairs.iter() }
-                    .filter(|(to, _)| *to == host)
-                    .map(|(_, from)| format!("198.18.0.{from}"))
-                    .collect();
-                let mut rules = "flush set ip chaos deaf".to_owned();
-                if !deaf.is_empty() {
-                    rules += &format!("; add element ip chaos deaf {{ {} }}", deaf.join(", "));
-                }
-                self.cluster.sh(host, &["nft", &rules])
-            };
-            let setting = self
-                .hosts()
-                .into_iter()
-                .map(|host| scope.spawn(move || set(host)));
-            let setting: Vec<_> = setting.collect();
-            for set in setting {
-                set.join()
-                    .map_err(|_| anyhow::anyhow!("a thread panicked"))??;
-            }
-            Ok(())
-        })
-    }
-
     /// Changes a host's role; returns whether it succeeded.
-    fn set_role(&self, asked: usize, host: usize, role: Role) -> bool {
+    fn set_role(&self, asked: usize, host: usize, role: Role) -> Result<bool> {
         let request = NodeUpdateRequest {
             role: Some(role),
             ..Default::default()
         };
-        let name = format!("h{host}");
-        let done = self.apis[asked - 1].ask(async |api| api.node_update(&name, &request).await);
-        done.is_ok()
+        let (api, name) = (Api::of(self.cluster, asked)?, format!("h{host}"));
+        let done = api.ask(async |api| api.node_update(&name, &request).await);
+        Ok(done.is_ok())
     }
-}
-
-fn pick(random: &mut Random, limit: usize) -> usize {
-    usize::try_from(random.below(limit as u64)).unwrap_or(0)
 }

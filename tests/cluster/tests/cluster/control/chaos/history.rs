@@ -101,11 +101,6 @@ impl History {
         }
     }
 
-    /// Returns the number of answers.
-    pub(super) fn len(&self) -> usize {
-        self.lock().keys.values().map(Vec::len).sum()
-    }
-
     /// Fails if the history of a key is not linearizable.
     pub(super) fn check(&self) -> Result<()> {
         let inner = self.lock();
