@@ -4,13 +4,18 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// The Raft library.
 const RAFT: &str = "openraft";
-/// Its module that logs requests as errors if a stopping agent no longer answers them. weft reports failures of
-/// Raft itself.
-const RAFT_REQUESTS: &str = "openraft::raft";
+/// Its modules that log an error if their work is in progress while the agent stops. Real failures also reach
+/// the library's core, which logs them.
+const RAFT_TASKS: [&str; 4] = [
+    "openraft::raft",
+    "openraft::core::heartbeat",
+    "openraft::core::sm",
+    "openraft::replication::stream_state",
+];
 
 /// Parses `--log-level`. A bare level applies to weft; libraries then log only warnings and errors. The Raft
 /// library logs only errors unless the level is `debug` or `trace`, because it warns about every message to an
-/// unreachable manager, 20 times a second.
+/// unreachable manager.
 ///
 /// # Errors
 /// If a level is unknown. Treating it as a target would disable weft's log.
@@ -25,7 +30,7 @@ pub fn parse(text: &str) -> Result<Targets, String> {
             "" => with_bare(filter, level),
             RAFT => filter
                 .with_target(RAFT, level)
-                .with_target(RAFT_REQUESTS, level),
+                .with_targets(RAFT_TASKS.map(|task| (task, level))),
             _ => filter.with_target(target, level),
         });
     Ok(filter)
@@ -50,7 +55,7 @@ fn one(part: &str) -> Result<(&str, LevelFilter), String> {
 
 /// Adds a bare level.
 fn with_bare(filter: Targets, level: LevelFilter) -> Targets {
-    let (raft, requests) = match level {
+    let (raft, tasks) = match level {
         LevelFilter::DEBUG | LevelFilter::TRACE => (LevelFilter::WARN, LevelFilter::WARN),
         _ => (level.min(LevelFilter::ERROR), LevelFilter::OFF),
     };
@@ -58,7 +63,7 @@ fn with_bare(filter: Targets, level: LevelFilter) -> Targets {
         .with_default(level.min(LevelFilter::WARN))
         .with_target("weft", level)
         .with_target(RAFT, raft)
-        .with_target(RAFT_REQUESTS, requests)
+        .with_targets(RAFT_TASKS.map(|task| (task, tasks)))
 }
 
 /// Parses a level. Also accepts the names that syslog, Docker and Python use.
@@ -152,6 +157,18 @@ mod tests {
     }
 
     #[test]
+    fn interrupted_raft_tasks_need_debug() {
+        for task in [
+            "openraft::core::heartbeat::worker",
+            "openraft::core::sm::worker",
+            "openraft::replication::stream_state",
+        ] {
+            let shown = |text| parse(text).unwrap().would_enable(task, &Level::ERROR);
+            assert_eq!(["info", "debug"].map(shown), [false, true], "{task}");
+        }
+    }
+
+    #[test]
     fn openraft_warnings_need_debug() {
         for (text, shown) in [
             ("info", false),
@@ -163,13 +180,9 @@ mod tests {
             ("openraft=warn,info", true),
         ] {
             let filter = parse(text).unwrap();
-            let heartbeats = "openraft::core::heartbeat::worker";
-            assert_eq!(
-                filter.would_enable(heartbeats, &Level::WARN),
-                shown,
-                "{text}"
-            );
-            assert!(filter.would_enable(heartbeats, &Level::ERROR), "{text}");
+            let core = "openraft::core::raft_core";
+            assert_eq!(filter.would_enable(core, &Level::WARN), shown, "{text}");
+            assert!(filter.would_enable(core, &Level::ERROR), "{text}");
         }
     }
 

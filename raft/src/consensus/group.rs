@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::errors::{ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use openraft::network::RPCOption;
 use openraft::{
     ChangeMembers, Instant as _, RaftMetrics, RaftNetworkFactory as _, RaftNetworkV2 as _,
@@ -75,7 +75,7 @@ pub(crate) enum WriteError {
     NotLeader(Option<RaftMember>),
     /// The outcome is unknown; retry with the same request ID.
     Unknown,
-    /// openraft has stopped.
+    /// openraft has stopped after a failure.
     Stopped(String),
     /// The cluster was recovered without this manager, so its log is obsolete.
     LeftBehind,
@@ -260,7 +260,10 @@ impl RaftGroup {
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 Err(WriteError::NotLeader(to.leader_node))
             }
-            Err(RaftError::APIError(_)) => Err(WriteError::Unknown),
+            // An orderly stop is no failure, and the next leader may still commit the entry.
+            Err(RaftError::APIError(_) | RaftError::Fatal(Fatal::Stopped)) => {
+                Err(WriteError::Unknown)
+            }
             Err(RaftError::Fatal(fatal)) => Err(WriteError::Stopped(fatal.to_string())),
         }
     }

@@ -1,6 +1,19 @@
 use super::*;
 use crate::command::{Refusal, RefusalKind};
+use crate::consensus::WriteError;
+use crate::state::testing::proposal;
 use crate::store::Store;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_during_shutdown_is_no_failure() {
+    let host = TestAgent::first().await;
+    // Another node's request holds the group like this.
+    let group = host.plane.inner.running().unwrap().group().unwrap();
+    host.plane.shutdown().await;
+    let late = Arc::new(proposal(1, create_network("late")));
+    let written = group.write(late).await;
+    assert!(matches!(written, Err(WriteError::Unknown)), "{written:?}");
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_manager_survives_a_restart() {
