@@ -54,6 +54,14 @@ pub struct Endpoint {
 /// share names and a service within such a set.
 pub const REPLICA_SET: &str = "weft.replica-set";
 
+/// Label of an endpoint: the Kubernetes namespace of its pod.
+pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
+
+/// Returns the [`REPLICA_SET`] of the instances of a pod.
+pub fn pod_replicas(namespace: &str, name: &str) -> String {
+    format!("pod:{namespace}/{name}")
+}
+
 /// State of a container in which it must get no new flows, as its runtime reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
@@ -89,6 +97,22 @@ impl fmt::Display for Hold {
 }
 
 impl Endpoint {
+    /// Whether it belongs to a [`REPLICA_SET`]. Pods that release 0.2.0 has attached lack that label.
+    pub fn is_replica_of(&self, set: &str) -> bool {
+        match (self.labels.get(REPLICA_SET), self.labels.get(POD_NAMESPACE)) {
+            (Some(own), _) => own == set,
+            (None, Some(namespace)) => self
+                .names()
+                .any(|name| pod_replicas(namespace, name) == set),
+            (None, None) => false,
+        }
+    }
+
+    /// Its name and aliases.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        [&self.name].into_iter().chain(&self.aliases)
+    }
+
     /// Its addresses, IPv4 first.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + Clone + use<> {
         let v4 = self.ipv4.map(IpAddr::V4).into_iter();
@@ -124,6 +148,11 @@ impl Attachment {
             inode: u64::from_be_bytes([a, b, c, d, e, f, g, h]),
             boot_id: PENDING.to_owned(),
         }
+    }
+
+    /// Whether both identify the same namespace of a node, by whichever path.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (self.device, self.inode, &self.boot_id) == (other.device, other.inode, &other.boot_id)
     }
 
     /// Whether the endpoint is reserved.

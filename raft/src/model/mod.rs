@@ -7,6 +7,7 @@
 mod driver;
 mod endpoint;
 mod endpoint_index;
+mod host_port;
 mod id;
 mod mac;
 pub mod name;
@@ -25,8 +26,11 @@ use serde::{Deserialize, Serialize};
 use crate::codec::since;
 
 pub use driver::{Driver, Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
-pub use endpoint::{Attachment, Endpoint, EndpointKind, Hold, REPLICA_SET};
+pub use endpoint::{
+    Attachment, Endpoint, EndpointKind, Hold, POD_NAMESPACE, REPLICA_SET, pod_replicas,
+};
 pub use endpoint_index::EndpointIndex;
+pub use host_port::{HostPort, LABEL_HOST_PORTS};
 pub use id::{ClusterId, EndpointId, Id, IdError, NetworkId, NodeId, ServiceId};
 pub use mac::MacAddr;
 pub use network::{IpFamily, Network, Subnet, Vni};

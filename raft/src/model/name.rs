@@ -9,6 +9,11 @@ pub const NAME_FORM: &str = "1 to 63 of a-z, A-Z, 0-9, _ and -, not beginning or
 pub const ALIAS_FORM: &str = "parts of 1 to 63 of a-z, A-Z, 0-9, _ and -, joined by dots, at most 253 \
                               characters and not beginning with -";
 
+/// [`is_name`] as a regular expression, without the length.
+pub const NAME_PATTERN: &str = "^[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?$";
+/// [`is_alias`] as a regular expression, without the total length.
+pub const ALIAS_PATTERN: &str = r"^[A-Za-z0-9_][A-Za-z0-9_-]{0,62}(\.[A-Za-z0-9_-]{1,63})*$";
+
 /// Whether a network, endpoint or service can have this name.
 pub fn is_name(text: &str) -> bool {
     is_label(text) && !text.starts_with('-') && !text.ends_with('-')

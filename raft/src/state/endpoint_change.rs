@@ -7,7 +7,8 @@ use super::refuse::{conflict, exhausted, invalid, not_found};
 use super::{Change, CommandDecision, Object, Revision, State, check, cost, limits};
 use crate::command::{EndpointChange, Refusal};
 use crate::model::{
-    Attachment, BackendState, Endpoint, EndpointId, EndpointKind, Network, NodeId, ServiceId,
+    Attachment, BackendState, Endpoint, EndpointId, EndpointKind, LABEL_HOST_PORTS, Network,
+    NodeId, ServiceId,
 };
 
 impl State {
@@ -64,6 +65,9 @@ impl State {
         }
         if let Some(attachment) = &change.attachment {
             self.complete(network, row, attachment)?;
+        }
+        if change.service.flatten().is_some() || change.labels_add.contains_key(LABEL_HOST_PORTS) {
+            self.check_endpoint_ports(row)?;
         }
         self.check_room(cost::of_endpoint(row).saturating_sub(before))
     }

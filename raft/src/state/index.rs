@@ -35,6 +35,7 @@ pub(super) struct StateIndex {
     pub(super) ingress: Option<NetworkId>,
     pub(super) service_names: NameMap<ServiceId>,
     pub(super) published: PortTable,
+    pub(super) with_host_ports: BTreeSet<EndpointId>,
     backends: BTreeSet<(ServiceId, EndpointId)>,
     namespaces: BTreeSet<(NodeId, NamespaceKey, EndpointId)>,
     pub(super) floors: Floors,
@@ -271,6 +272,9 @@ impl StateIndex {
         if let Some(service) = endpoint.service {
             self.backends.insert((service, endpoint.id));
         }
+        if endpoint.has_host_ports() {
+            self.with_host_ports.insert(endpoint.id);
+        }
         let holder = AddressOwner::Endpoint(endpoint.id);
         for address in endpoint.addresses() {
             self.take(endpoint.network, address, holder);
@@ -297,6 +301,7 @@ impl StateIndex {
         if let Some(service) = endpoint.service {
             self.backends.remove(&(service, endpoint.id));
         }
+        self.with_host_ports.remove(&endpoint.id);
         let kept = |address| next.is_some_and(|next| next.addresses().any(|a| a == address));
         for address in endpoint.addresses().filter(|address| !kept(*address)) {
             self.free(endpoint.network, address);

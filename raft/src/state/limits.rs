@@ -26,6 +26,8 @@ pub const ENDPOINTS_PER_SERVICE: usize = 512;
 pub const NETWORKS_PER_SERVICE: usize = 16;
 /// Published ports of one service.
 pub const PORTS_PER_SERVICE: usize = 1024;
+/// Host ports of one endpoint.
+pub const PORTS_PER_ENDPOINT: usize = 1024;
 /// Client prefixes that one published port accepts.
 pub const ALLOW_FROM: usize = 64;
 /// Endpoints per command, so that their rows fit into one frame of a watch session.

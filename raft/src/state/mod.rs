@@ -20,6 +20,7 @@ pub(crate) mod cost;
 mod endpoint;
 mod endpoint_change;
 mod host;
+mod host_ports;
 mod index;
 mod ingress;
 pub mod limits;
@@ -53,6 +54,7 @@ use pool::AddressPool;
 use removed::RemovedNodes;
 use requests::Requests;
 
+pub use host_ports::check_host_ports;
 pub use ports::reserved_port;
 pub use subnet::{AddressUsage, overlap, reserved as reserved_range};
 pub(crate) use takeover::TakeoverAddresses;
@@ -73,6 +75,9 @@ pub const REPLICAS: u16 = 12;
 /// Protocol version from which nodes verify their position in the cluster's history, restore services with their
 /// addresses, and use the longer default timing.
 pub const HISTORIES: u16 = 12;
+
+/// Protocol version from which managers check the host ports of endpoints.
+pub const ENDPOINT_PORTS: u16 = 12;
 
 /// Replicated state. Serialises into a snapshot; equal states produce equal bytes.
 #[derive(Clone, Debug, Default)]

@@ -319,8 +319,9 @@ impl RequestingWorker<'_> {
 
     /// Accepts an endpoint of another node, unless it is a replica on a worker.
     fn of_stranger<'a>(&self, endpoint: &'a Endpoint) -> Option<&'a Endpoint> {
-        let is_replica = self.replica_set.is_some()
-            && endpoint.labels.get(REPLICA_SET) == self.replica_set
+        let is_replica = self
+            .replica_set
+            .is_some_and(|set| endpoint.is_replica_of(set))
             && self.state.is_worker(endpoint.node);
         self.of_another(endpoint).filter(|_| !is_replica)
     }

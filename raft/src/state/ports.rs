@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
+use super::host_ports::taken;
 use super::refuse::{conflict, exhausted, invalid};
-use super::{HOST_PORTS, State, check, limits};
+use super::{ENDPOINT_PORTS, HOST_PORTS, State, check, limits};
 use crate::command::Refusal;
 use crate::model::{
-    EndpointMode, Listener, Node, NodeId, Protocol, PublishMode, PublishedPort, ServiceId,
-    SourceMode, View,
+    Endpoint, EndpointMode, HostPort, Listener, Node, NodeId, Protocol, PublishMode, PublishedPort,
+    ServiceId, SourceMode, View,
 };
 
 /// A published port on one address of the nodes, or on all (`None`).
@@ -28,6 +29,19 @@ pub fn reserved_port(view: &View, port: u16) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// Rejects a port that weft itself needs.
+pub(super) fn check_reserved(view: &View, port: &PublishedPort) -> Result<(), Refusal> {
+    if port.protocol == Protocol::Udp
+        && let Some(used_for) = reserved_port(view, port.published)
+    {
+        return Err(conflict(format_args!(
+            "port {}/udp is in use by weft's own {used_for}; publish another port",
+            port.published
+        )));
+    }
+    Ok(())
 }
 
 /// Maps each published port to its service.
@@ -82,6 +96,10 @@ impl State {
                 limits::PORTS_PER_SERVICE,
             ));
         }
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        let host_ports: Vec<_> = self.host_ports().collect();
         let before = self.view.services.get(&service);
         let mut choice = PortAllocation {
             state: self,
@@ -99,8 +117,8 @@ impl State {
             check_port(mode, port)?;
             self.check_carried(port)?;
             choice.claim(port)?;
-            if !choice.before.iter().any(|old| key(old) == key(port)) {
-                self.check_unused(service, port, first)?;
+            if !choice.before.iter().any(|old| self.is_kept(old, port)) {
+                self.check_unused(service, port, first, &host_ports)?;
             }
         }
         for same_address in [true, false] {
@@ -117,24 +135,41 @@ impl State {
         Ok(ports)
     }
 
-    /// Rejects a port that weft itself needs. Also rejects one on which a program of a host listens, unless
-    /// the request forces it.
+    /// Whether a port needs nothing that an earlier one did not have.
+    fn is_kept(&self, old: &PublishedPort, new: &PublishedPort) -> bool {
+        let spreads = (old.mode, new.mode) == (PublishMode::Host, PublishMode::Ingress);
+        key(old) == key(new) && !(spreads && self.is_at(ENDPOINT_PORTS))
+    }
+
+    /// Returns the node of each endpoint of a service.
+    fn nodes_of(&self, service: ServiceId) -> impl Iterator<Item = NodeId> {
+        let endpoints = self.index.backends(service);
+        endpoints.filter_map(|id| Some(self.view.endpoints.get(&id)?.node))
+    }
+
+    /// Rejects a port that weft itself or a container has. Also rejects one on which a program of a host listens,
+    /// unless the request forces it.
     fn check_unused(
         &self,
         service: ServiceId,
         port: &PublishedPort,
         first: Option<NodeId>,
+        host_ports: &[(&Endpoint, HostPort)],
     ) -> Result<(), Refusal> {
         if port.published == 0 || !self.is_at(HOST_PORTS) {
             return Ok(());
         }
-        if port.protocol == Protocol::Udp
-            && let Some(used_for) = reserved_port(&self.view, port.published)
-        {
-            return Err(conflict(format_args!(
-                "port {}/udp is in use by weft's own {used_for}; publish another port",
-                port.published
-            )));
+        check_reserved(&self.view, port)?;
+        let is_published_on = |node| {
+            port.mode == PublishMode::Ingress
+                || self
+                    .nodes_of(service)
+                    .chain(first)
+                    .any(|other| other == node)
+        };
+        let mut holders = host_ports.iter().filter(|(_, held)| held.includes(port));
+        if let Some((holder, _)) = holders.find(|(holder, _)| is_published_on(holder.node)) {
+            return Err(taken(&self.view, holder, port.protocol, port.published));
         }
         match self
             .program_on(service, port, first)
@@ -156,10 +191,8 @@ impl State {
         port: &PublishedPort,
         first: Option<NodeId>,
     ) -> Option<(&Node, &Listener)> {
-        let endpoints = self.index.backends(service);
-        let nodes = endpoints.filter_map(|id| Some(self.view.endpoints.get(&id)?.node));
         let answering: BTreeSet<NodeId> = match port.mode {
-            PublishMode::Host => nodes.chain(first).collect(),
+            PublishMode::Host => self.nodes_of(service).chain(first).collect(),
             PublishMode::Ingress => BTreeSet::new(),
         };
         let nodes = self.view.nodes.values();
@@ -177,7 +210,10 @@ impl State {
         let programs = listeners.map(|listener| (listener.protocol, listener.port));
         let own = limits::DYNAMIC_PORTS.filter(|port| reserved_port(&self.view, *port).is_some());
         let own = own.map(|port| (Protocol::Udp, port));
-        let used = programs.chain(own);
+        let containers = self.host_ports().flat_map(|(_, port)| port.each());
+        let used = programs
+            .chain(own)
+            .chain(containers.map(|port| (port.protocol, port.published)));
         used.filter(|(_, port)| limits::DYNAMIC_PORTS.contains(port))
             .collect()
     }

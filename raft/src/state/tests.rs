@@ -10,6 +10,7 @@ mod cluster;
 mod endpoint;
 mod endpoint_change;
 mod host;
+mod host_ports;
 mod ingress;
 mod mode;
 mod names;

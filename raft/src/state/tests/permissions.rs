@@ -603,6 +603,26 @@ fn replicas_on_workers_share_names() {
 }
 
 #[test]
+fn pod_of_an_earlier_release_is_a_replica() {
+    let pair = &mut cluster();
+    let labels = [(crate::model::POD_NAMESPACE.to_owned(), "prod".to_owned())].into();
+    pair.endpoint(EndpointSpec {
+        labels,
+        ..on(3, 3, 1, "pg-0")
+    });
+    let moved = |set| {
+        let aliases = vec!["pg-0".to_owned()];
+        Command::CreateEndpoint(Box::new(EndpointSpec {
+            aliases,
+            labels: of_set(set),
+            ..on(2, 4, 1, "pg-0-h2")
+        }))
+    };
+    allowed(pair, moved("pod:prod/pg-0"));
+    only_managers(pair, moved("pod:test/pg-0"), &["`pg-0`"]);
+}
+
+#[test]
 fn replicas_on_workers_change_their_ports() {
     let pair = &mut cluster();
     pair.service(ServiceSpec {
