@@ -6,6 +6,9 @@ use weft_raft::state::limits::{DNS_LABEL_BYTES, NODE_NAME_BYTES};
 /// `IFNAMSIZ` without the terminating zero byte.
 const MAX_IFNAME: usize = 15;
 
+/// Length of the short form of a runtime's random ids.
+pub(crate) const SHORT_ID: usize = 12;
+
 /// Checks the name of a node. Accepts all usual host names.
 pub fn check_node(name: &str) -> Result<(), String> {
     let bytes = name.as_bytes();
@@ -90,6 +93,59 @@ pub fn to_alias(text: &str) -> Option<String> {
     alias.map(str::to_owned).or_else(|| to_name(text))
 }
 
+/// Derives an endpoint name from a container's id. A random id is shortened as its runtime displays it.
+pub(crate) fn name_of_container(id: &str) -> Option<String> {
+    let random = id.rsplit('-').next().unwrap_or(id);
+    if random.len() == 64 && random.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return to_label(&random[..SHORT_ID]);
+    }
+    to_name(id)
+}
+
+/// Returns names for a container in order of preference: runtimes give equal names on different hosts, but
+/// names of endpoints are unique in a network.
+pub(crate) fn similar_names(name: &str, node: &str, container: &str) -> Vec<String> {
+    let with = |suffix: Option<String>| with_suffix(name, &suffix?);
+    let others = [with(to_label(node)), with(name_of_container(container))];
+    let mut names = vec![name.to_owned()];
+    names.extend(others.into_iter().flatten());
+    names
+}
+
+/// Returns `NAME-SUFFIX`. Shortens the name, which must be a valid one, so that the suffix fits.
+pub(crate) fn with_suffix(name: &str, suffix: &str) -> Option<String> {
+    let room = DNS_LABEL_BYTES.saturating_sub(suffix.len() + 1);
+    let name = name[..name.len().min(room)].trim_end_matches('-');
+    to_name(&format!("{name}-{suffix}"))
+}
+
+/// How a cluster spells the names of containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Spelling {
+    /// As users write them.
+    Original,
+    /// As DNS labels, until all nodes accept the original.
+    Converted,
+}
+
+impl Spelling {
+    /// Returns the nearest name of an endpoint or service.
+    pub(crate) fn name(self, text: &str) -> Option<String> {
+        match self {
+            Self::Original => to_name(text),
+            Self::Converted => to_label(text),
+        }
+    }
+
+    /// Returns the nearest alias.
+    pub(crate) fn alias(self, text: &str) -> Option<String> {
+        match self {
+            Self::Original => to_alias(text),
+            Self::Converted => to_label(text),
+        }
+    }
+}
+
 fn check(what: &str, name: &str) -> Result<(), String> {
     if is_name(name) {
         return Ok(());
@@ -139,6 +195,33 @@ mod tests {
             assert_eq!(check_endpoint(label), Ok(()));
         }
         assert_eq!(to_label("_._"), None);
+    }
+
+    #[test]
+    fn random_container_id_is_shortened() {
+        let random = "0220104b895f".to_owned() + &"a".repeat(52);
+        for (id, name) in [
+            (random.as_str(), "0220104b895f"),
+            (&format!("default-{random}"), "0220104b895f"),
+            ("default-k1", "default-k1"),
+            ("8F3C_a", "8F3C_a"),
+        ] {
+            assert_eq!(name_of_container(id).as_deref(), Some(name), "{id}");
+        }
+    }
+
+    #[test]
+    fn similar_names_are_dns_labels() {
+        assert_eq!(
+            similar_names("web", "H2.example", "k1"),
+            ["web", "web-h2-example", "web-k1"]
+        );
+        assert_eq!(similar_names("Shop_db", "h2", "k1")[1], "Shop_db-h2");
+        let long = "x".repeat(63);
+        for name in similar_names(&long, &"n".repeat(64), "k1") {
+            assert_eq!(check_endpoint(&name), Ok(()));
+        }
+        assert_eq!(similar_names(&long, "h2", "k1")[1], "x".repeat(60) + "-h2");
     }
 
     #[test]

@@ -1,29 +1,19 @@
 //! Network driver for Podman 4.5 and later: netavark starts `weft` for each network and container.
 
-mod convert;
-
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Subcommand;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use weft_lb::dns::address_for;
+use weft_plugins::netavark::{self, NetworkConfig, SetupInput};
 
-use self::convert::{NetworkConfig, SetupInput};
 use crate::api::client::Client;
-use crate::api::types::{AttachRequest, ErrorCode};
+use crate::api::types::Network;
 use crate::cli::CliContext;
 use crate::exit::{CliError, EXIT_REFUSED};
 use crate::runtime;
-
-/// Largest input; a container with 65,535 separate port mappings fits.
-const MAX_INPUT: u64 = 16 << 20;
-
-/// Time for removing an endpoint. If it fails, the agent removes the endpoint when the namespace has ended.
-const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Commands of netavark's plugin interface, version 1.0.0.
 #[derive(Debug, Subcommand)]
@@ -76,63 +66,50 @@ async fn serve(command: &NetavarkCommand, client: &Client) -> Result<Option<Valu
             "api_version": "1.0.0",
         }))),
         NetavarkCommand::Create => {
-            let wanted: Value = input()?;
-            let config = NetworkConfig::parse(&wanted)?;
-            client.network(config.network()).await?;
-            Ok(Some(convert::created(wanted)))
+            let (config, answer) =
+                NetworkConfig::create(&runtime::input()?).map_err(CliError::Failed)?;
+            let network = network(client, &config).await?;
+            if config.ipv6_enabled && network.subnets.iter().all(|it| it.cidr.addr().is_ipv4()) {
+                return Err(lacks(&network, "--ipv6"));
+            }
+            Ok(Some(answer))
         }
         NetavarkCommand::Setup { netns } => setup(client, netns).await.map(Some),
         NetavarkCommand::Teardown { .. } => {
-            let interface = input::<SetupInput>()?.interface();
-            // A failure would keep Podman from removing the container.
-            let _ = timeout(DETACH_TIMEOUT, runtime::detach(client, &interface)).await;
+            runtime::detach(client, &input()?.interface()).await?;
             Ok(None)
         }
     }
 }
 
 async fn setup(client: &Client, netns: &Path) -> Result<Value, CliError> {
-    let input: SetupInput = input()?;
-    let (name, request) = convert::attach_request(&input, netns)?;
-    let network = client.network(&request.network).await?;
-    let interface = input.interface();
-    let attach = async || {
-        let request = with_replicas(client, &name, request.clone()).await;
-        runtime::attach(client, &interface, &network.name, &name, request).await
-    };
-    let mut endpoint = attach().await;
-    let is_outdated = |code| matches!(code, ErrorCode::Conflict | ErrorCode::NotFound);
-    if let Err(CliError::Api(error)) = &endpoint
-        && request.publish.is_some()
-        && is_outdated(error.code)
-    {
-        // The service was created for a replica on another host, or ended with an earlier endpoint.
-        endpoint = attach().await;
+    let input = input()?;
+    let container = input.container().map_err(CliError::Failed)?;
+    if input.network.internal {
+        // weft's network may have been replaced since `create`.
+        network(client, &input.network).await?;
     }
-    Ok(convert::result(&endpoint?, &network))
+    let (link, _) = runtime::attach(client, &input.interface(), netns, container).await?;
+    Ok(netavark::result(&link, address_for(&link.name)))
 }
 
-/// Lets a container join the service of containers with the same name and host ports on other hosts.
-async fn with_replicas(client: &Client, name: &str, request: AttachRequest) -> AttachRequest {
-    let Some(wanted) = &request.publish else {
-        return request;
-    };
-    match client.service(name).await {
-        Ok(service) if convert::is_replicated(&service, &wanted.ports) => AttachRequest {
-            service: Some(service.id),
-            publish: None,
-            ..request
-        },
-        _ => request,
+/// Returns weft's network, unless it lacks the isolation that Podman's promises.
+async fn network(client: &Client, config: &NetworkConfig) -> Result<Network, CliError> {
+    let network = runtime::patiently(async || client.network(config.network()).await).await?;
+    if config.internal && !network.settings.internal {
+        return Err(lacks(&network, "--internal"));
     }
+    Ok(network)
 }
 
-fn input<T: DeserializeOwned>() -> Result<T, CliError> {
-    let mut input = Vec::new();
-    io::stdin().take(MAX_INPUT).read_to_end(&mut input)?;
-    serde_json::from_slice(&input)
-        .map_err(|error| CliError::failed(format!("invalid input from Podman: {error}")))
+fn lacks(network: &Network, flag: &str) -> CliError {
+    CliError::failed(format!(
+        "Podman's network has {flag}, but weft's network {} does not; omit {flag} in Podman, or use a network from \
+         'weft network create {flag}'",
+        network.name
+    ))
 }
 
-#[cfg(test)]
-mod tests;
+fn input() -> Result<SetupInput, CliError> {
+    SetupInput::parse(&runtime::input()?).map_err(CliError::Failed)
+}

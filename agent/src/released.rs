@@ -151,7 +151,17 @@ fn is_offered(openapi: &str) {
     assert!(before.offered.len() > 500, "{}", before.offered.len());
     let lost: Vec<&String> = before.offered.difference(&now.offered).collect();
     assert!(lost.is_empty(), "missing: {lost:#?}");
+    // The releases refuse requests without these, although their documents do not say so.
+    let always = [
+        "POST /v1/join request.remotes",
+        "POST /v1/join request.token",
+        "POST /v1/networks request.name",
+        "POST /v1/services request.name",
+        "POST /v1/services request.networks",
+    ];
+    assert!(always.iter().all(|line| now.required.contains(*line)));
     let needed = now.required.difference(&before.required);
+    let needed = needed.filter(|line| !always.contains(&line.as_str()));
     // New operations, objects and alternatives may require anything.
     let known = |line: &&String| {
         let parent = line.rsplit_once('.').map_or("", |(parent, _)| parent);

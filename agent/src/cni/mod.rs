@@ -1,44 +1,28 @@
 //! CNI plugin (specification 0.3.0 to 1.1.0): container runtimes start `weft` for each container, and it
 //! attaches the container through the agent's API.
-//!
-//! `call` parses the runtime's input, `convert` translates between CNI and the API. Nothing is stored here:
-//! labels on an endpoint identify its container.
 
-mod call;
-mod config;
-mod convert;
-mod error;
-mod ports;
-mod version;
+mod portmap;
 
-use std::ffi::{OsStr, OsString};
-use std::io::{self, Read, Write};
+use std::ffi::OsString;
+use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
+use weft_lb::dns::address_for;
+use weft_plugins::ContainerInterface;
+use weft_plugins::cni::{self, Call, CniError, CniVersion, Code, Command, NetworkConfig};
 
-use self::call::{Call, Command, NetworkConfig};
-pub(crate) use self::config::network_config;
-use self::error::{CniError, Code};
-use self::version::CniVersion;
 use crate::api::client::Client;
-use crate::api::types::{EndpointState, EndpointsQuery};
+use crate::api::types::{EndpointsQuery, ErrorCode};
 use crate::cli::CliContext;
 use crate::exit::{CliError, EXIT_REFUSED};
-use crate::runtime::{self, ContainerInterface};
+use crate::runtime::links::Links;
+use crate::runtime::{self, AGENT_TIMEOUT};
 
 /// Variable by which a runtime passes the command.
 const COMMAND: &str = "CNI_COMMAND";
-
-/// Largest network configuration; a list of 10,000 valid attachments fits.
-const MAX_INPUT: u64 = 4 << 20;
-
-/// Time for removing an endpoint. Without a leader the removal fails anyway, and the agent completes it when
-/// the container's namespace has ended.
-const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a runtime started this process as a plugin: it passes the command in the environment and no
 /// arguments.
@@ -55,16 +39,14 @@ pub(crate) fn run(context: &CliContext) -> Result<ExitCode, CliError> {
              configuration for them"
         )));
     }
-    let mut input = Vec::new();
-    io::stdin().take(MAX_INPUT).read_to_end(&mut input)?;
-    let config = call::config(&input);
+    let config = cni::config(&runtime::input()?);
     let version = config.as_ref().map(NetworkConfig::version);
     let version = version
         .ok()
         .and_then(Result::ok)
         .unwrap_or(CniVersion::LATEST);
     let variable = |name: &str| std::env::var(name).ok();
-    let outcome = match config.and_then(|config| call::call(&variable, config)) {
+    let outcome = match config.and_then(|config| cni::call(&variable, config)) {
         Ok(call) => {
             let socket = call.config.socket.as_ref().unwrap_or(&context.socket);
             context.block_on(serve(&call, &Client::new(socket)))?
@@ -82,22 +64,29 @@ pub(crate) fn run(context: &CliContext) -> Result<ExitCode, CliError> {
 }
 
 async fn serve(call: &Call, client: &Client) -> Result<Option<Value>, CniError> {
-    let path = std::env::var_os("CNI_PATH").unwrap_or_default();
     match &call.command {
-        Command::Add { interface, netns } => {
-            add(call, client, interface, netns, &path).await.map(Some)
+        Command::Add(interface, netns) => {
+            let previous = call.previous()?;
+            let (own, gateway) =
+                runtime::attach(client, interface, netns, call.container()?).await?;
+            let links = (&own, gateway.as_ref());
+            Ok(Some(call.result(
+                previous,
+                netns,
+                links,
+                address_for(&own.name),
+            )))
         }
-        Command::Del { interface } => {
-            // A failure would keep the runtime from removing the container.
-            let _ = timeout(DETACH_TIMEOUT, runtime::detach(client, interface)).await;
-            ports::withdraw(&call.config, &path).await?;
+        Command::Del(interface) => {
+            portmap::withdraw(&call.config);
+            runtime::detach(client, interface).await?;
             Ok(None)
         }
-        Command::Check { interface } => {
-            check(client, interface).await?;
+        Command::Check(interface, netns) => {
+            check(call, client, interface, netns).await?;
             Ok(None)
         }
-        Command::Gc { valid } => {
+        Command::Gc(valid) => {
             collect(call.config.network(), client, valid).await?;
             Ok(None)
         }
@@ -112,39 +101,39 @@ async fn serve(call: &Call, client: &Client) -> Result<Option<Value>, CniError> 
     }
 }
 
-async fn add(
+/// Verifies a container's interface. Runtimes end a container after a failure, so an absent agent is none.
+async fn check(
     call: &Call,
     client: &Client,
     interface: &ContainerInterface,
     netns: &Path,
-    path: &OsStr,
-) -> Result<Value, CniError> {
-    let (name, request) = convert::attach_request(call, interface, netns)?;
-    let network = client.network(call.config.network()).await?;
-    if ports::are_wanted(&call.config) && !runtime::endpoints(client, interface).await?.is_empty() {
-        // The rules of an earlier ADD may lead to another address.
-        ports::withdraw(&call.config, path).await?;
-    }
-    let endpoint = runtime::attach(client, interface, &network.name, &name, request).await?;
-    if let Err(error) = ports::publish(&call.config, path, netns).await {
-        // The runtime may give up without a DEL.
-        let _ = ports::withdraw(&call.config, path).await;
-        let _ = runtime::remove(client, &endpoint).await;
-        return Err(error);
-    }
-    Ok(convert::result(call.version, netns, &endpoint, &network))
-}
-
-/// Verifies a container's endpoint. Host ports are not verified: `portmap` fails if the container has only IPv4.
-async fn check(client: &Client, interface: &ContainerInterface) -> Result<(), CniError> {
-    let found = runtime::endpoints(client, interface).await?;
-    let Some(endpoint) = found.first() else {
-        let message = format!("container {} is not attached", interface.container);
-        return Err(CniError::new(Code::UnknownContainer, message));
+) -> Result<(), CniError> {
+    let ContainerInterface {
+        container,
+        ifname,
+        network,
+    } = interface;
+    let id = match timeout(AGENT_TIMEOUT, runtime::find(client, interface)).await {
+        Ok(Ok(None)) => {
+            let message =
+                format!("container {container} is not attached to network {network} as {ifname}");
+            return Err(CniError::new(Code::UnknownContainer, message));
+        }
+        Ok(Ok(id)) => id,
+        Ok(Err(CliError::Api(error))) if error.code == ErrorCode::NotFound => {
+            return Err(CliError::Api(error).into());
+        }
+        _ => None,
     };
-    if endpoint.state != EndpointState::Ready {
-        let reason = endpoint.error.as_deref().unwrap_or("see 'weft status'");
-        let message = format!("endpoint {} is {}: {reason}", endpoint.name, endpoint.state);
+    let previous = call.previous()?;
+    Links::open(netns)
+        .and_then(|mut links| links.verify(ifname, id.as_deref(), previous.addresses(ifname)))
+        .map_err(|why| CniError::new(Code::Refused, why))?;
+    if let Some(id) = id
+        && let Ok(Ok(endpoint)) = timeout(AGENT_TIMEOUT, client.endpoint(&id)).await
+        && let Some(reason) = endpoint.error
+    {
+        let message = format!("endpoint {} has failed: {reason}", endpoint.name);
         return Err(CniError::new(Code::Refused, message));
     }
     Ok(())
@@ -167,7 +156,7 @@ async fn collect(
                 && endpoint.ifname == interface.ifname
         });
         if endpoint.network_id == network.id && !is_valid {
-            runtime::remove(client, &endpoint).await?;
+            runtime::remove(client, &endpoint.id).await?;
         }
     }
     Ok(())
@@ -189,11 +178,54 @@ async fn available(network: &str, client: &Client) -> Result<(), CniError> {
             "no manager leads the cluster; see 'weft status'".to_owned(),
         ));
     }
+    let (v4, v6): (Vec<_>, Vec<_>) = network
+        .subnets
+        .iter()
+        .partition(|it| it.cidr.addr().is_ipv4());
+    if [v4, v6]
+        .iter()
+        .any(|all| !all.is_empty() && all.iter().all(|it| it.free == 0))
+    {
+        return Err(unavailable(format!(
+            "network {} has no free address; add a subnet with 'weft network update'",
+            network.name
+        )));
+    }
     match network.error {
         None => Ok(()),
         Some(error) => Err(unavailable(format!("network {}: {error}", network.name))),
     }
 }
 
+impl From<CliError> for CniError {
+    fn from(error: CliError) -> Self {
+        let code = match &error {
+            _ if runtime::is_temporary(&error) => Code::TryAgainLater,
+            CliError::Api(error) => match error.code {
+                ErrorCode::Locked | ErrorCode::NotMember => Code::TryAgainLater,
+                ErrorCode::Invalid | ErrorCode::NotFound => Code::InvalidConfig,
+                _ => Code::Refused,
+            },
+            _ => Code::Io,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+    use crate::api::types::ApiError;
+
+    #[test]
+    fn busy_agent_asks_for_another_attempt() {
+        let error = CniError::from(CliError::Api(ApiError::busy()));
+        let message = "weft: too many concurrent requests to the agent; try again";
+        assert_eq!(
+            error.to_json(CniVersion::V0_4_0),
+            json!({"cniVersion": "0.4.0", "code": 11, "msg": message})
+        );
+        let full = ApiError::new(ErrorCode::Exhausted, "no free address");
+        assert_eq!(CniError::from(CliError::Api(full)).code, 100);
+    }
+}

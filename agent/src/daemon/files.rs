@@ -13,6 +13,7 @@ use super::node::reconcile::GATEWAY_HUB;
 use super::{SEGMENTS, VIEW_FILE, run_lock};
 use crate::config::Config;
 use crate::dataplane::DataplanePaths;
+use crate::runtime::records::Records;
 use crate::{container, docker, install};
 
 /// Returns the files that a data directory may contain.
@@ -26,6 +27,7 @@ pub(crate) fn data_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
 pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
     let dir = &config.run_dir;
     container::remove_files(dir)?;
+    Records::of(&config.socket).clear()?;
     let names = [
         applied_revision::FILE,
         run_lock::FILE,

@@ -56,6 +56,7 @@ use crate::core_dumps;
 use crate::docker;
 use crate::metrics::PageSource;
 use crate::private;
+use crate::runtime::records::Records;
 use crate::supervision::{self, Tasks};
 use crate::task::{self, Failures};
 
@@ -202,6 +203,7 @@ async fn with_control(
         host_netns: host_netns()?,
         node_name: config.node_name.clone(),
         run_dir: config.run_dir.clone(),
+        records: Records::of(&config.socket),
         netns_dir: config.netns_dir(),
         resync: config.resync,
         gateway_subnet: config.gateway_subnet,
@@ -259,6 +261,12 @@ async fn with_control(
     tasks.spawn("former addresses", remembering);
     let expiring = api::idle_services::keep(daemon.clone(), stop.clone());
     tasks.spawn("idle services", expiring);
+    let naming = api::runtime_containers::keep_names(daemon.clone(), stop.clone());
+    tasks.spawn("missing names", naming);
+    tasks.spawn(
+        "former host ports",
+        api::portmap::take_over(daemon.clone(), stop.clone()),
+    );
     tasks.spawn("path MTU", pmtu::keep(control.clone(), stop.clone()));
     // Before the service manager starts Docker, which starts containers at once.
     let plugin = docker::start(

@@ -19,13 +19,13 @@ use super::driver::Driver;
 use super::engine::{EngineError, REQUESTS, TIMEOUT};
 use super::identity::{Identity, Settings, identity};
 use super::membership::Applicant;
-use super::naming::is_refusal;
 use super::networks::DRIVER;
 use super::objects::{Connection, Container, Event};
 use super::report::{DockerReport, Findings};
 use super::service_plan::{Choice, Planner};
 use super::state::{check_addresses, hold};
 use crate::api::types::ApiError;
+use crate::daemon::api::naming::is_refusal;
 use crate::daemon::api::reserve::complete;
 use crate::mutex::lock;
 
@@ -326,7 +326,7 @@ impl Follower {
                 hold: (can_hold && row.service.is_some() && row.hold != hold).then_some(hold),
                 ..EndpointChange::default()
             };
-            note(driver.change(&row, held).await, &mut lacks)?;
+            note(driver.daemon.change(&row, held).await, &mut lacks)?;
             if row.attachment.is_reserved() {
                 let netns = &container.network_settings.sandbox_key;
                 note(complete(&driver.daemon, row.id, netns).await, &mut lacks)?;
@@ -348,10 +348,14 @@ impl Follower {
                 None => {}
             }
             let refused = note(
-                driver.name(row.id, identity, &connection.aliases).await,
+                driver
+                    .daemon
+                    .name(row.id, &identity.names(&connection.aliases))
+                    .await,
                 &mut lacks,
             )?;
-            lacks.extend(refused.into_iter().flatten());
+            let refused = refused.into_iter().flatten();
+            lacks.extend(refused.map(|(name, why)| format!("lacks the name {name}: {why}")));
             lacks.extend(check_addresses(&connection.requested, &row, network).err());
             problems.extend(
                 lacks

@@ -3,7 +3,8 @@
 
 use weft_raft::model::{LABEL_PORTS, Labels};
 
-use crate::runtime::SHORT_ID;
+use crate::daemon::api::naming::ContainerNames;
+use crate::name::SHORT_ID;
 use crate::{name, publish};
 
 /// Label of a container: the service to join.
@@ -38,6 +39,17 @@ pub(super) struct Identity {
     pub(super) service: Option<Result<ServiceWish, String>>,
     /// Labels that have no effect, with the reason.
     pub(super) ignored: Vec<String>,
+}
+
+impl Identity {
+    /// Returns its names on a network, where it has further `aliases`.
+    pub(super) fn names(&self, aliases: &[String]) -> ContainerNames {
+        ContainerNames {
+            name: self.name.clone(),
+            aliases: [&self.aliases, aliases].concat(),
+            replica_set: self.replica_set.clone(),
+        }
+    }
 }
 
 /// Service that a container's labels request.
@@ -126,33 +138,6 @@ fn check(wish: ServiceWish, named: Option<&String>) -> Result<ServiceWish, Strin
         name::check_service(named).map_err(|why| format!("label {SERVICE}: {why}"))?;
     }
     Ok(wish)
-}
-
-/// How a cluster spells the names of containers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Spelling {
-    /// As users write them.
-    Original,
-    /// As DNS labels, until all nodes accept the original.
-    Converted,
-}
-
-impl Spelling {
-    /// Returns the nearest name of an endpoint or service.
-    pub(super) fn name(self, text: &str) -> Option<String> {
-        match self {
-            Self::Original => name::to_name(text),
-            Self::Converted => name::to_label(text),
-        }
-    }
-
-    /// Returns the nearest alias.
-    pub(super) fn alias(self, text: &str) -> Option<String> {
-        match self {
-            Self::Original => name::to_alias(text),
-            Self::Converted => name::to_label(text),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -138,7 +138,10 @@ impl Driver {
             };
             applicant.join().await?;
         }
-        self.name(row.id, &newcomer.identity, &[]).await.map(drop)
+        self.daemon
+            .name(row.id, &newcomer.identity.names(&[]))
+            .await
+            .map(drop)
     }
 
     /// Finds the container in Docker's lists, because inspecting it would block.

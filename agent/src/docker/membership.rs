@@ -11,11 +11,11 @@ use weft_raft::state::REPLICAS;
 
 use super::driver::Driver;
 use super::identity::ServiceWish;
-use super::naming::{is_refusal, new_labels};
 use super::service_plan::{Choice, Planner, requests};
 use crate::api::types::{ApiError, ErrorCode, PublishRequest};
 use crate::daemon::api::endpoint_update::command;
 use crate::daemon::api::idle_services::make_room;
+use crate::daemon::api::naming::{is_refusal, new_labels};
 use crate::daemon::api::service_spec::check_ports;
 use crate::daemon::api::services::with_endpoint;
 
@@ -40,7 +40,12 @@ pub(super) struct Applicant<'a> {
 impl Applicant<'_> {
     /// Creates or updates the service, and joins it. Returns a problem that does not prevent the start.
     pub(super) async fn join(self) -> Result<Option<String>, ApiError> {
-        let is_new = !self.driver.row(self.endpoint)?.labels.contains_key(JOINED);
+        let is_new = !self
+            .driver
+            .daemon
+            .row(self.endpoint)?
+            .labels
+            .contains_key(JOINED);
         let mut attempts = 1;
         loop {
             let before = self.plan(|planner| planner.choose());
@@ -62,7 +67,7 @@ impl Applicant<'_> {
     }
 
     async fn attempt(self, is_new: bool) -> Result<Option<String>, ApiError> {
-        let row = self.driver.row(self.endpoint)?;
+        let row = self.driver.daemon.row(self.endpoint)?;
         let Some(service) = self.service(&row).await? else {
             return Ok(None);
         };
@@ -89,7 +94,8 @@ impl Applicant<'_> {
             Err(error) if is_alone || !is_refusal(&error) => return Err(error),
             Err(error) => return Ok(self.lack(&service, Some(error))),
         };
-        self.enter(&self.driver.row(row.id)?, &service).await?;
+        self.enter(&self.driver.daemon.row(row.id)?, &service)
+            .await?;
         Ok(self.lack(&service, None))
     }
 
@@ -165,7 +171,7 @@ impl Applicant<'_> {
             labels_add: self.labels(&row.labels, Some(&service.id.to_string())),
             ..EndpointChange::default()
         };
-        self.driver.change(row, change).await.map(drop)
+        self.driver.daemon.change(row, change).await.map(drop)
     }
 
     /// Returns the labels that record the request, except those that are present.

@@ -19,7 +19,6 @@ mod identity;
 mod joining;
 mod known;
 mod membership;
-mod naming;
 mod networks;
 mod objects;
 mod report;

@@ -8,7 +8,7 @@ use weft_raft::model::Labels;
 
 use super::call::NETWORK;
 use super::networks::DRIVER;
-use crate::runtime::SHORT_ID;
+use crate::name::SHORT_ID;
 
 /// A network of Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -17,10 +17,11 @@ use weft_raft::model::{
 };
 use weft_raft::state::limits::DYNAMIC_PORTS;
 
-use super::identity::{ServiceWish, Spelling};
-use super::naming::{new_labels, spelling};
+use super::identity::ServiceWish;
 use crate::api::lookup;
 use crate::api::types::Port;
+use crate::daemon::api::naming::{new_labels, spelling};
+use crate::name::Spelling;
 use crate::publish;
 
 /// A container's request for a service, with the state of the cluster.

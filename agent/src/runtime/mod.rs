@@ -1,201 +1,184 @@
-//! Endpoints of containers that a runtime attaches through a plugin. Labels identify them, because runtimes
-//! know only their own container ids.
+//! What the CNI and netavark plugins share: they attach and detach containers through the agent.
 
-use std::collections::BTreeSet;
+pub(crate) mod links;
+pub(crate) mod records;
 
-use weft_raft::model::name::is_plain;
-use weft_raft::state::WRITTEN_NAMES;
+use std::io::{self, Read};
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
 
+use tokio::time::{Instant, sleep, timeout};
+use weft_plugins::{Container, ContainerInterface, Link, MAX_INPUT, PortRange};
+use weft_raft::model::{HostPort, LABEL_HOST_PORTS, Labels, POD_NAMESPACE, Protocol};
+
+use self::links::Links;
+use self::records::Records;
 use crate::api::client::Client;
-use crate::api::types::{AttachRequest, Endpoint, EndpointsQuery, ErrorCode};
+use crate::api::types::{ApiError, AttachRequest, EndpointsQuery, ErrorCode, RuntimeContainer};
 use crate::exit::CliError;
-use crate::name;
 
 /// Label with the container's id in its runtime.
 pub(crate) const CONTAINER: &str = "weft.container";
 
-/// Length of the short form of a runtime's random ids.
-pub(crate) const SHORT_ID: usize = 12;
+/// Time to wait for the agent and a leader, as at boot or during an upgrade.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between attempts.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Time after which a plugin removes an interface itself.
+const CUT_AFTER: Duration = Duration::from_millis(500);
+/// Time to wait for the agent if a plugin can do without it.
+pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A container's interface, as its runtime identifies it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ContainerInterface {
-    /// The runtime's id of the container.
-    pub(crate) container: String,
-    /// Name of the interface in the container.
-    pub(crate) ifname: String,
+/// Reads standard input, as far as needed to notice that it is too large.
+pub(crate) fn input() -> io::Result<Vec<u8>> {
+    let mut input = Vec::new();
+    io::stdin()
+        .take(MAX_INPUT as u64 + 1)
+        .read_to_end(&mut input)?;
+    Ok(input)
 }
 
-/// Attaches a container's interface to `network`, under `name` or a similar free name; `name` is an alias then.
-/// Runtimes repeat failed requests without removing the endpoint first, so an earlier endpoint of the interface is
-/// replaced.
+/// Attaches a container. Returns its new interface, and its gateway interface if it has one.
 pub(crate) async fn attach(
     client: &Client,
     interface: &ContainerInterface,
-    network: &str,
-    name: &str,
-    mut request: AttachRequest,
-) -> Result<Endpoint, CliError> {
-    network.clone_into(&mut request.network);
-    request.ifname = Some(interface.ifname.clone());
-    let container = interface.container.clone();
-    request.labels.insert(CONTAINER.to_owned(), container);
-    let mut names = vec![name.to_owned()];
-    names.append(&mut request.aliases);
-    let mut convert: fn(&str) -> Option<String> = name::to_name;
-    // The container must also start while the cluster is being upgraded.
-    if !names.iter().all(|name| is_plain(name)) && !accepts_written_names(client).await? {
-        convert = name::to_label;
-        names = names.iter().filter_map(|name| convert(name)).collect();
+    netns: &Path,
+    container: Container,
+) -> Result<(Link, Option<Link>), CliError> {
+    let request = request(interface, netns, container).map_err(ApiError::invalid)?;
+    let endpoint = patiently(async || client.attach(&request).await).await?;
+    let links = Links::open(netns).and_then(|mut links| links.describe(&endpoint.ifname));
+    if links.is_err() {
+        // The runtime may give up without another call.
+        let _ = remove(client, &endpoint.id).await;
     }
-    request.name = convert(name).or_else(|| convert(&name_of_container(&interface.container)?));
-    let name = request.name.clone().unwrap_or_default();
-    request.aliases = other_names(&names, &name);
-    let mut result = client.attach(&request).await;
-    if !is_conflict(&result) {
-        return result;
-    }
-    detach(client, interface).await?;
-    let node = client.node("self").await?.name;
-    let candidates = similar_names(&name, &node, &interface.container);
-    for candidate in candidates.iter().filter_map(|name| convert(name)) {
-        request.aliases = other_names(&names, &candidate);
-        request.name = Some(candidate.clone());
-        result = client.attach(&request).await;
-        // Services that are created with an endpoint have its name.
-        let name_is_taken = async || {
-            let endpoint = format!("{candidate}.{network}");
-            client.endpoint(&endpoint).await.is_ok()
-                || (request.publish.is_some() && client.service(&candidate).await.is_ok())
-        };
-        if !is_conflict(&result) || !name_is_taken().await {
-            break;
+    links.map_err(CliError::Failed)
+}
+
+/// Repeats a request for some seconds while the agent or its cluster is unavailable.
+pub(crate) async fn patiently<T>(
+    request: impl AsyncFn() -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        match request().await {
+            Err(error) if is_temporary(&error) && Instant::now() < deadline => sleep(PAUSE).await,
+            result => return result,
         }
     }
-    result
 }
 
-/// Whether all nodes support names with `_`, dots and upper case.
-async fn accepts_written_names(client: &Client) -> Result<bool, CliError> {
-    let nodes = client.nodes().await?;
-    Ok(nodes.iter().all(|node| node.protocol >= WRITTEN_NAMES))
+/// Whether a request may succeed soon, without an operator.
+pub(crate) fn is_temporary(error: &CliError) -> bool {
+    match error {
+        CliError::Api(error) => {
+            matches!(error.code, ErrorCode::NoLeader | ErrorCode::TimedOut)
+                || *error == ApiError::busy()
+        }
+        other => matches!(other, CliError::Unreachable { .. }),
+    }
 }
 
-/// Returns each of a container's names once, except the name of its endpoint.
-fn other_names(names: &[String], endpoint: &str) -> Vec<String> {
-    let mut seen = BTreeSet::from([endpoint.to_ascii_lowercase()]);
-    let others = { names.iter() }.filter(|name| seen.insert(name.to_ascii_lowercase()));
-    others.cloned().collect()
-}
-
-/// Returns the endpoints of a container's interface on this node: one, or none if it is not attached.
-pub(crate) async fn endpoints(
+/// Returns the id of an interface's endpoint; `None` if it is not attached.
+pub(crate) async fn find(
     client: &Client,
     interface: &ContainerInterface,
-) -> Result<Vec<Endpoint>, CliError> {
+) -> Result<Option<String>, CliError> {
+    if let Some(record) = Records::of(client.socket()).find(interface) {
+        return Ok(Some(record.endpoint));
+    }
     let query = EndpointsQuery {
         node: Some("self".to_owned()),
         label: Some(format!("{CONTAINER}={}", interface.container)),
     };
-    let mut found = client.endpoints_with(&query).await?;
-    found.retain(|endpoint| endpoint.ifname == interface.ifname);
-    Ok(found)
+    let mut found = client.endpoints_with(&query).await?.into_iter();
+    let Some(endpoint) = found.find(|endpoint| endpoint.ifname == interface.ifname) else {
+        return Ok(None);
+    };
+    let network = client.network(&interface.network).await?;
+    Ok((endpoint.network_id == network.id).then_some(endpoint.id))
 }
 
-/// Detaches a container's interface; succeeds if it is not attached. Does not wait for open connections,
-/// because the container has ended.
+/// Detaches a container's interface; succeeds if it is not attached. Without the agent or a leader, it removes the
+/// interface itself and leaves the rest to the agent: a failure would keep the runtime from stopping the container.
 pub(crate) async fn detach(
     client: &Client,
     interface: &ContainerInterface,
 ) -> Result<(), CliError> {
-    for endpoint in endpoints(client, interface).await? {
-        remove(client, &endpoint).await?;
+    let mut removal = pin!(async {
+        match find(client, interface).await? {
+            Some(endpoint) => remove(client, &endpoint).await,
+            None => Ok(()),
+        }
+    });
+    let is_slow = timeout(CUT_AFTER, &mut removal).await.is_err();
+    let records = Records::of(client.socket());
+    if let Some(record) = records.find(interface) {
+        // First, so that the agent does not repair the interface.
+        records.mark_detached(&record)?;
+        if !record.netns.is_gone()
+            && let Err(why) = Links::open(&record.netns.path).and_then(|mut links| links.cut(&record.endpoint))
+            // The container may have ended meanwhile.
+            && !record.netns.is_gone()
+        {
+            return Err(CliError::Failed(why));
+        }
+    }
+    if is_slow {
+        // The container may start on another host next, and needs its name and address there.
+        let _ = timeout(AGENT_TIMEOUT, removal).await;
     }
     Ok(())
 }
 
-/// Removes an endpoint, which another request may have removed already.
-pub(crate) async fn remove(client: &Client, endpoint: &Endpoint) -> Result<(), CliError> {
-    match client.detach(&endpoint.id, true).await {
+/// Removes an endpoint without draining it. Another request may have removed it already.
+pub(crate) async fn remove(client: &Client, endpoint: &str) -> Result<(), CliError> {
+    match client.detach(endpoint, true).await {
         Err(CliError::Api(error)) if error.code == ErrorCode::NotFound => Ok(()),
         result => result.map(drop),
     }
 }
 
-/// Derives an endpoint name from a container's id. A random id is shortened as its runtime displays it.
-pub(crate) fn name_of_container(id: &str) -> Option<String> {
-    let random = id.rsplit('-').next().unwrap_or(id);
-    if random.len() == 64 && random.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return name::to_label(&random[..SHORT_ID]);
+fn request(
+    interface: &ContainerInterface,
+    netns: &Path,
+    container: Container,
+) -> Result<AttachRequest, String> {
+    let mut labels = Labels::new();
+    labels.extend(container.namespace.map(|it| (POD_NAMESPACE.to_owned(), it)));
+    if !container.ports.is_empty() {
+        let ports = HostPort::label(container.ports.into_iter().map(host_port).collect())?;
+        labels.insert(LABEL_HOST_PORTS.to_owned(), ports);
     }
-    name::to_name(id)
+    Ok(AttachRequest {
+        netns: Some(netns.to_owned()),
+        ifname: Some(interface.ifname.clone()),
+        ip: container.ip,
+        ip6: container.ip6,
+        mac: container.mac.map(|mac| mac.parse()).transpose()?,
+        service: container.service,
+        labels,
+        container: Some(RuntimeContainer {
+            id: interface.container.clone(),
+            name: container.name,
+            aliases: container.aliases,
+            reserves_ports: container.reserves_ports,
+        }),
+        ..AttachRequest::new(&interface.network)
+    })
 }
 
-/// Converts additional names of a container into aliases.
-pub(crate) fn aliases(names: &[String]) -> Vec<String> {
-    let aliases: BTreeSet<String> = names
-        .iter()
-        .filter_map(|name| name::to_alias(name))
-        .collect();
-    aliases.into_iter().collect()
-}
-
-/// Returns names for a container in order of preference: runtimes give equal names on different hosts, but
-/// names of endpoints are unique in a network.
-pub(crate) fn similar_names(name: &str, node: &str, container: &str) -> Vec<String> {
-    let with = |suffix: Option<String>| {
-        let suffix = suffix?;
-        let room = 62_usize.saturating_sub(suffix.len());
-        let name = name[..name.len().min(room)].trim_end_matches('-');
-        name::to_name(&format!("{name}-{suffix}"))
-    };
-    let others = [
-        with(name::to_label(node)),
-        with(name_of_container(container)),
-    ];
-    let mut names = vec![name.to_owned()];
-    names.extend(others.into_iter().flatten());
-    names
-}
-
-fn is_conflict<T>(result: &Result<T, CliError>) -> bool {
-    matches!(result, Err(CliError::Api(error)) if error.code == ErrorCode::Conflict)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn random_container_id_is_shortened() {
-        let random = "0220104b895f".to_owned() + &"a".repeat(52);
-        for (id, name) in [
-            (random.as_str(), "0220104b895f"),
-            (&format!("default-{random}"), "0220104b895f"),
-            ("default-k1", "default-k1"),
-            ("8F3C_a", "8F3C_a"),
-        ] {
-            assert_eq!(name_of_container(id).as_deref(), Some(name), "{id}");
-        }
-    }
-
-    #[test]
-    fn alias_differs_from_other_names() {
-        let names = ["my.app", "Web", "web", "MY-app"].map(str::to_owned);
-        assert_eq!(other_names(&names, "my-app"), ["my.app", "Web"]);
-    }
-
-    #[test]
-    fn similar_names_are_dns_labels() {
-        assert_eq!(
-            similar_names("web", "H2.example", "k1"),
-            ["web", "web-h2-example", "web-k1"]
-        );
-        assert_eq!(similar_names("Shop_db", "h2", "k1")[1], "Shop_db-h2");
-        let long = "x".repeat(63);
-        for name in similar_names(&long, &"n".repeat(64), "k1") {
-            assert_eq!(name::check_endpoint(&name), Ok(()));
-        }
-        assert_eq!(similar_names(&long, "h2", "k1")[1], "x".repeat(60) + "-h2");
+fn host_port(range: PortRange) -> HostPort {
+    HostPort {
+        protocol: if range.is_udp {
+            Protocol::Udp
+        } else {
+            Protocol::Tcp
+        },
+        ip: range.ip,
+        first: range.first,
+        last: range.last,
+        target: range.target,
     }
 }

@@ -7,11 +7,11 @@ mod records;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use weft_lb::dns::{SrvTarget, Zone};
+use weft_lb::dns::{OWN_ADDRESS, SrvTarget, Zone, address_for, is_pod_name};
 use weft_netns::NamespaceIdentity;
 use weft_raft::model::{
-    Change, Endpoint, EndpointKind, EndpointMode, Network, NetworkId, Node, NodeId, Service,
-    ServiceId, View,
+    Change, Endpoint, EndpointKind, EndpointMode, Network, NetworkId, Node, NodeId, POD_NAMESPACE,
+    Service, ServiceId, View,
 };
 
 pub(crate) use self::current::{ContainerDns, ExpectedEndpoints, container_key};
@@ -19,6 +19,7 @@ use super::services::{LocalNode, weight, weights};
 use super::{EndpointIndex, netns};
 use crate::dataplane::dns::PlaceSpec;
 use crate::name::{to_label, to_name};
+use crate::runtime::CONTAINER;
 
 /// Returns the networks whose whole zones may be affected by a change to `before`.
 fn affected_networks(before: &View, index: &EndpointIndex, change: &Change) -> Vec<NetworkId> {
@@ -66,6 +67,13 @@ fn places<'a>(
         // One network with external connectivity is enough for external DNS.
         place.forwards |= !network.settings.internal;
         place.of_docker |= matches!(row.kind, EndpointKind::Docker { .. });
+        if let Some(namespace) = row.labels.get(POD_NAMESPACE) {
+            place.namespace = Some(namespace.to_ascii_lowercase());
+        }
+        let reported = row.labels.get(CONTAINER).map(|_| address_for(&row.ifname));
+        place
+            .further
+            .extend(reported.filter(|address| *address != OWN_ADDRESS));
     }
     for (place, mut on) in zones {
         // If several networks have a name, the first network's meaning applies.
@@ -141,7 +149,7 @@ fn set_name(view: &View, name: &String, rows: &[&Endpoint], zone: &mut Zone) {
     }
     let has_owner = rows.iter().any(|row| !is_substitute(row, name));
     let resolves = |row: &&&Endpoint| {
-        let is_own = row.name.eq_ignore_ascii_case(name);
+        let is_own = row.name.eq_ignore_ascii_case(name) || is_pod_name(name);
         let is_ready = || weight(view, row).is_some_and(|weight| weight > 0);
         view.nodes.contains_key(&row.node)
             && (is_own || row.service.is_none() || is_ready())

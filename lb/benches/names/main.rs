@@ -74,6 +74,7 @@ fn site() -> ContainerZones {
         recent: Vec::new(),
         forwards: true,
         has_other_server: false,
+        namespace: None,
     }
 }
 

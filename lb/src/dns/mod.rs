@@ -23,6 +23,7 @@ mod exchange;
 mod forwarded;
 mod negative;
 mod packet;
+mod pods;
 mod precedence;
 mod private;
 mod records;
@@ -36,10 +37,11 @@ pub use datagrams::Datagrams;
 pub use exchange::{Exchange, ExchangeStep, RetryPolicy};
 pub use forwarded::QueryKey;
 pub use packet::{DnsTransport, ForwardedQuery, QueryOutcome, ResponseKind, resolve};
+pub use pods::{is_pod_name, pod_name};
 pub use precedence::{DnsPrecedence, MARK, has_legacy_nat, remove_leftovers};
 pub use private::{barrier, probe, probed};
 pub use records::Records;
-pub use resolv_conf::{NameServer, OWN_ADDRESS, ResolvConf};
+pub use resolv_conf::{NameServer, OWN_ADDRESS, ResolvConf, address_for};
 pub use zones::{ContainerZones, SrvTarget, Zone};
 
 /// Port of the DNS server, for UDP and TCP.

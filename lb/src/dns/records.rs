@@ -58,6 +58,18 @@ impl<K: Ord, V> Records<K, V> {
         page.get(page.partition_point(|(other, _)| other.borrow() < key))
     }
 
+    /// Returns the entries from this key on.
+    pub fn iter_from<Q: Ord + ?Sized>(&self, key: &Q) -> impl Iterator<Item = &(K, V)>
+    where
+        K: Borrow<Q>,
+    {
+        let pages = self.pages.iter().skip(self.page_of(key));
+        pages.flat_map(move |page| {
+            page.iter()
+                .skip(page.partition_point(|(other, _)| other.borrow() < key))
+        })
+    }
+
     /// Returns the entries in the order of their keys.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         let entries = self.pages.iter().flat_map(|page| page.iter());

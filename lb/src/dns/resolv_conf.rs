@@ -3,6 +3,22 @@ use std::time::Duration;
 
 /// Address of the DNS server inside containers.
 pub const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// Returns the server's address that a plugin reports for an interface. Podman removes a network's servers from a
+/// container that leaves it, so each interface needs its own.
+pub fn address_for(ifname: &str) -> Ipv4Addr {
+    match ifname
+        .strip_prefix("eth")
+        .and_then(|number| number.parse().ok())
+    {
+        Some(0) => OWN_ADDRESS,
+        Some(number) => Ipv4Addr::new(127, 0, 11, number),
+        None => {
+            let [.., high, low] = weft_netns::fnv1a(ifname.as_bytes()).to_be_bytes();
+            Ipv4Addr::new(127, 11, high, low)
+        }
+    }
+}
 /// Limit for name servers (`MAXNS`, resolv.conf(5)).
 const NAME_SERVERS_MAX: usize = 3;
 /// Limit for search domains (resolv.conf(5): "unlimited" since glibc 2.26; six before).

@@ -67,6 +67,7 @@ fn site() -> ContainerZones {
         )],
         forwards: true,
         has_other_server: false,
+        namespace: None,
     }
 }
 

@@ -58,6 +58,8 @@ pub struct ContainerZones {
     pub forwards: bool,
     /// Whether the container has another DNS server, Docker's. It gets all unknown names instead.
     pub has_other_server: bool,
+    /// Kubernetes namespace of a pod, in lower case.
+    pub namespace: Option<String>,
 }
 
 /// Result of looking up a name in a [`ContainerZones`].
@@ -92,7 +94,11 @@ type ZoneLookup = for<'a> fn(&'a Zone, &str) -> Option<NameRecords<'a>>;
 impl ContainerZones {
     /// Looks up a name, given in lower case and without the final dot.
     pub(super) fn meaning(&self, name: &str) -> LookupResult<'_> {
-        if let Some(known) = self.find(name) {
+        let found = self.find(name);
+        if let Some(result) = self.in_namespace(name, found.as_ref()) {
+            return result;
+        }
+        if let Some(known) = found {
             return LookupResult::Known(known);
         }
         if let Some(address) = reverse_address(name) {

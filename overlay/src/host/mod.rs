@@ -10,6 +10,7 @@ mod facts;
 pub mod firewall;
 mod monitor;
 mod pick;
+pub mod portmap;
 mod read;
 mod route;
 mod routes;

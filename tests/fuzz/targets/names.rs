@@ -42,6 +42,7 @@ fuzz_target!(|data: &[u8]| {
         recent: Vec::new(),
         forwards: flags & 1 == 0,
         has_other_server: flags & 4 != 0,
+        namespace: (flags & 8 != 0).then(|| "prod".to_owned()),
     };
     let (transport, most) = match flags & 2 {
         0 => (DnsTransport::Udp, usize::from(UDP_MAX)),

@@ -1,73 +1,65 @@
 //! Parses a runtime's call: environment variables, and the network configuration on standard input.
 
-#![deny(clippy::disallowed_methods)]
-
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::error::{CniError, Code};
 use super::version::CniVersion;
-use crate::runtime::ContainerInterface;
+use crate::ContainerInterface;
 
 /// A call of the plugin.
 #[derive(Debug)]
-pub(super) struct Call {
-    pub(super) version: CniVersion,
-    pub(super) command: Command,
-    pub(super) config: NetworkConfig,
+pub struct Call {
+    /// Version of the result.
+    pub version: CniVersion,
+    /// `CNI_COMMAND`.
+    pub command: Command,
+    /// Standard input.
+    pub config: NetworkConfig,
     /// `CNI_ARGS`.
     pub(super) args: BTreeMap<String, String>,
 }
 
+/// What a runtime asks for.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Command {
-    Add {
-        interface: ContainerInterface,
-        netns: PathBuf,
-    },
-    Del {
-        interface: ContainerInterface,
-    },
-    Check {
-        interface: ContainerInterface,
-    },
-    /// Removes the endpoints of all other containers.
-    Gc {
-        valid: Vec<ContainerInterface>,
-    },
+pub enum Command {
+    /// Creates an interface in this namespace.
+    Add(ContainerInterface, PathBuf),
+    /// Removes an interface.
+    Del(ContainerInterface),
+    /// Verifies an interface in this namespace.
+    Check(ContainerInterface, PathBuf),
+    /// Removes the interfaces of all other containers.
+    Gc(Vec<ContainerInterface>),
+    /// Asks whether containers can be attached.
     Status,
+    /// Asks for the supported versions.
     Version,
 }
 
-/// Network configuration, with the runtime's additions.
+/// Network configuration, with the runtime's additions. These are decoded on demand, so that a value that fails
+/// `ADD` does not fail the following `DEL`.
 #[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct NetworkConfig {
+#[serde(default, rename_all = "camelCase")]
+pub struct NetworkConfig {
     cni_version: Option<String>,
     name: Option<String>,
     network: Option<String>,
     /// The agent's socket, if it is not the usual one.
-    pub(super) socket: Option<PathBuf>,
-    runtime_config: Option<RuntimeConfig>,
-    #[serde(rename = "cni.dev/valid-attachments")]
+    pub socket: Option<PathBuf>,
+    /// Settings of one container, as far as the configuration's `capabilities` request them.
+    pub runtime_config: Value,
+    pub(super) args: Value,
+    pub(super) prev_result: Value,
+    #[serde(
+        rename = "cni.dev/valid-attachments",
+        deserialize_with = "null_is_empty"
+    )]
     valid_attachments: Option<Vec<ValidAttachment>>,
-}
-
-/// Settings of one container, as far as the configuration's `capabilities` request them.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct RuntimeConfig {
-    pub(super) ips: Option<Vec<String>>,
-    pub(super) mac: Option<String>,
-    /// DNS names by network configuration.
-    pub(super) aliases: Option<BTreeMap<String, Option<Vec<String>>>>,
-    /// Passed on to `portmap`.
-    pub(super) port_mappings: Option<Vec<Value>>,
-    #[serde(rename = "io.kubernetes.cri.pod-annotations")]
-    pub(super) annotations: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -79,21 +71,17 @@ struct ValidAttachment {
 
 impl NetworkConfig {
     /// Name of the configuration.
-    pub(super) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.name.as_deref().unwrap_or_default()
     }
 
     /// Name or id of weft's network.
-    pub(super) fn network(&self) -> &str {
+    pub fn network(&self) -> &str {
         self.network.as_deref().unwrap_or_else(|| self.name())
     }
 
-    pub(super) fn runtime(&self) -> RuntimeConfig {
-        self.runtime_config.clone().unwrap_or_default()
-    }
-
     /// The requested version, or the latest one to report an error about the version.
-    pub(super) fn version(&self) -> Result<CniVersion, CniError> {
+    pub fn version(&self) -> Result<CniVersion, CniError> {
         let wanted = self.cni_version.as_deref().unwrap_or("0.1.0");
         wanted.parse().map_err(|()| {
             let all = CniVersion::ALL.map(CniVersion::text).join(", ");
@@ -104,18 +92,28 @@ impl NetworkConfig {
 }
 
 /// Parses the configuration. Only `VERSION` may omit it.
-pub(super) fn config(input: &[u8]) -> Result<NetworkConfig, CniError> {
+pub fn config(input: &[u8]) -> Result<NetworkConfig, CniError> {
     if input.trim_ascii().is_empty() {
         return Ok(NetworkConfig::default());
     }
-    serde_json::from_slice(input).map_err(|error| {
-        let message = format!("invalid network configuration on standard input: {error}");
-        CniError::new(Code::Decoding, message)
-    })
+    crate::decode(input).map_err(|why| CniError::new(Code::Decoding, why))
+}
+
+/// Decodes the part of the configuration under `key`, which may be missing.
+pub(super) fn part<T: DeserializeOwned + Default>(key: &str, value: &Value) -> Result<T, CniError> {
+    let part = Option::deserialize(value).map(Option::unwrap_or_default);
+    part.map_err(|error| CniError::new(Code::Decoding, format!("`{key}` is invalid: {error}")))
+}
+
+/// Go writes an empty list as `null`.
+fn null_is_empty<'de, D: Deserializer<'de>>(
+    list: D,
+) -> Result<Option<Vec<ValidAttachment>>, D::Error> {
+    Ok(Some(Option::deserialize(list)?.unwrap_or_default()))
 }
 
 /// Parses a call. `variable` returns environment variables.
-pub(super) fn call(
+pub fn call(
     variable: &dyn Fn(&str) -> Option<String>,
     config: NetworkConfig,
 ) -> Result<Call, CniError> {
@@ -150,27 +148,19 @@ pub(super) fn call(
         Ok(ContainerInterface {
             container: required("CNI_CONTAINERID")?,
             ifname: required("CNI_IFNAME")?,
+            network: config.network().to_owned(),
         })
     };
     let command = match wanted.as_str() {
-        "ADD" => Command::Add {
-            interface: interface()?,
-            netns: required("CNI_NETNS")?.into(),
-        },
-        "DEL" => Command::Del {
-            interface: interface()?,
-        },
+        "ADD" => Command::Add(interface()?, required("CNI_NETNS")?.into()),
+        "DEL" => Command::Del(interface()?),
         "CHECK" => {
             needs(CniVersion::V0_4_0)?;
-            Command::Check {
-                interface: interface()?,
-            }
+            Command::Check(interface()?, required("CNI_NETNS")?.into())
         }
         "GC" => {
             needs(CniVersion::V1_1_0)?;
-            Command::Gc {
-                valid: valid_attachments(&config)?,
-            }
+            Command::Gc(valid_attachments(&config)?)
         }
         "STATUS" => {
             needs(CniVersion::V1_1_0)?;
@@ -200,6 +190,7 @@ fn valid_attachments(config: &NetworkConfig) -> Result<Vec<ContainerInterface>, 
     let valid = valid.iter().map(|valid| ContainerInterface {
         container: valid.container_id.clone(),
         ifname: valid.ifname.clone(),
+        network: config.network().to_owned(),
     });
     Ok(valid.collect())
 }

@@ -1,16 +1,15 @@
 //! Network configuration file for CNI runtimes.
 
-#![deny(clippy::disallowed_methods)]
-
 use std::path::Path;
 
 use serde_json::{Value, json};
 
 /// Builds the configuration of a network. `socket` is the agent's, unless the plugin finds it by itself.
 ///
-/// Runtimes that know `cniVersions` use the latest version that they support, the others `cniVersion`.
+/// It does not offer version 1.1.0, because runtimes select one version for the whole chain, and the plugins of
+/// Debian 12 lack that one.
 /// Garbage collection is disabled, because a runtime would remove the containers of other runtimes.
-pub(crate) fn network_config(network: &str, socket: Option<&Path>) -> Value {
+pub fn network_config(network: &str, socket: Option<&Path>) -> Value {
     let mut plugin = json!({
         "type": "weft",
         "network": network,
@@ -27,7 +26,7 @@ pub(crate) fn network_config(network: &str, socket: Option<&Path>) -> Value {
     }
     json!({
         "cniVersion": "1.0.0",
-        "cniVersions": ["0.4.0", "1.0.0", "1.1.0"],
+        "cniVersions": ["0.4.0", "1.0.0"],
         "disableGC": true,
         "name": network,
         "plugins": [plugin],

@@ -1,161 +1,96 @@
-//! Converts between CNI and weft's API.
+//! Reads the settings of a container from a call.
 
-#![deny(clippy::disallowed_methods)]
+use serde::Deserialize;
+use serde_json::Value;
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-
-use ipnet::IpNet;
-use serde_json::{Value, json};
-use weft_lb::dns::OWN_ADDRESS;
-
-use super::call::Call;
+use super::call::{Call, Command, part};
 use super::error::{CniError, Code};
-use super::version::CniVersion;
-use crate::api::types::{AttachRequest, Endpoint, Network};
-use crate::name;
-use crate::runtime::{self, ContainerInterface};
+use crate::{Container, PortRange, SERVICE, address};
 
-/// Annotation of a pod with the service that it joins.
-const SERVICE: &str = "weft.service";
+/// Argument with the name of a pod, or of a container of Podman.
+const POD_NAME: &str = "K8S_POD_NAME";
+const POD_NAMESPACE: &str = "K8S_POD_NAMESPACE";
+const NERDCTL_NAME: &str = "NERDCTL_CNI_DHCP_HOSTNAME";
+const ANNOTATIONS: &str = "io.kubernetes.cri.pod-annotations";
 
-/// Arguments with a container's name, by preference: of Kubernetes and Podman, and of nerdctl.
-const NAMES: [&str; 2] = ["K8S_POD_NAME", "NERDCTL_CNI_DHCP_HOSTNAME"];
-
-/// Label and argument with a pod's Kubernetes namespace.
-const POD_NAMESPACE: (&str, &str) = ("io.kubernetes.pod.namespace", "K8S_POD_NAMESPACE");
-
-/// Returns the container's name, and the request that attaches it.
-pub(super) fn attach_request(
-    call: &Call,
-    interface: &ContainerInterface,
-    netns: &Path,
-) -> Result<(String, AttachRequest), CniError> {
-    let runtime = call.config.runtime();
-    let named = NAMES
-        .iter()
-        .find_map(|key| name::to_alias(call.args.get(*key)?));
-    let named = named.or_else(|| runtime::name_of_container(&interface.container));
-    let named = named.ok_or_else(|| {
-        let message = format!(
-            "CNI_CONTAINERID {:?} has no letter or digit",
-            interface.container
-        );
-        CniError::new(Code::InvalidEnvironment, message)
-    })?;
-    let mut request = AttachRequest {
-        netns: Some(PathBuf::from(netns)),
-        ..AttachRequest::new(call.config.network())
-    };
-    let ips = runtime.ips.unwrap_or_default();
-    let ips = match call.args.get("IP") {
-        Some(ip) if ips.is_empty() => ip.split(',').map(str::to_owned).collect(),
-        _ => ips,
-    };
-    for ip in ips {
-        match address(&ip)? {
-            IpAddr::V4(ip) => request.ip = Some(ip),
-            IpAddr::V6(ip) => request.ip6 = Some(ip),
-        }
-    }
-    let mac = runtime.mac.filter(|mac| !mac.is_empty());
-    let mac = mac.as_ref().or(call.args.get("MAC"));
-    request.mac = mac.map(|mac| mac.parse().map_err(invalid)).transpose()?;
-    let aliases = runtime
-        .aliases
-        .unwrap_or_default()
-        .remove(call.config.name());
-    let aliases = aliases.flatten().unwrap_or_default();
-    request.aliases = runtime::aliases(&aliases);
-    let annotations = runtime.annotations.unwrap_or_default();
-    request.service = annotations
-        .get(SERVICE)
-        .filter(|name| !name.is_empty())
-        .cloned();
-    let (label, argument) = POD_NAMESPACE;
-    let namespace = call.args.get(argument);
-    request.labels = namespace
-        .map(|value| (label.to_owned(), value.clone()))
-        .into_iter()
-        .collect();
-    Ok((named, request))
+/// Go ignores the case of keys, so runtimes differ in it.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PortMapping {
+    #[serde(alias = "HostPort")]
+    host_port: u16,
+    #[serde(alias = "ContainerPort")]
+    container_port: u16,
+    #[serde(alias = "Protocol")]
+    protocol: Option<String>,
+    #[serde(alias = "hostIP", alias = "HostIP", alias = "HostIp", alias = "hostip")]
+    host_ip: Option<String>,
 }
 
-/// Parses an address with or without a prefix length.
-fn address(text: &str) -> Result<IpAddr, CniError> {
-    let address = text.split_once('/').map_or(text, |(address, _)| address);
-    address.parse().map_err(|_| {
-        invalid(format!(
-            "{text:?} is not an IP address; write it like 10.0.1.9/24"
-        ))
-    })
+impl Call {
+    /// Returns what the runtime requests.
+    pub fn container(&self) -> Result<Container, CniError> {
+        let runtime = &self.config.runtime_config;
+        let argument = |key: &str| self.args.get(key).cloned();
+        let text = |key: &str, value: &Value| {
+            part::<String>(key, value).map(|text| Some(text).filter(|text| !text.is_empty()))
+        };
+        // Podman lists the aliases of each network.
+        let aliases = match &runtime["aliases"] {
+            by_network @ Value::Object(_) => &by_network[self.config.name()],
+            list => list,
+        };
+        let mut container = Container {
+            name: argument(POD_NAME).or_else(|| argument(NERDCTL_NAME)),
+            namespace: argument(POD_NAMESPACE).filter(|_| !self.is_of_podman()),
+            aliases: part("aliases", aliases)?,
+            mac: text("mac", &runtime["mac"])?
+                .or(text("args.cni.mac", &self.config.args["cni"]["mac"])?)
+                .or_else(|| argument("MAC")),
+            service: text(SERVICE, &runtime[ANNOTATIONS][SERVICE])?.or_else(|| argument(SERVICE)),
+            ..Container::default()
+        };
+        for text in self.addresses()? {
+            address(&text)
+                .and_then(|ip| container.set_address(ip))
+                .map_err(invalid)?;
+        }
+        for port in part::<Vec<PortMapping>>("portMappings", &runtime["portMappings"])? {
+            let (protocol, ip) = (port.protocol.unwrap_or_default(), port.host_ip.as_deref());
+            let port = PortRange::single(&protocol, ip, port.host_port, port.container_port);
+            container.ports.push(port.map_err(invalid)?);
+        }
+        Ok(container)
+    }
+
+    /// Whether Podman adds a container. It passes a pod's name, but no namespace; version 3 repeats the name there.
+    pub(super) fn is_of_podman(&self) -> bool {
+        let has_long_id = matches!(&self.command, Command::Add(of, _) if of.container.len() == 64);
+        let lacks_namespace = |name| self.args.get(POD_NAMESPACE).is_none_or(|it| it == name);
+        has_long_id
+            && self.args.get(POD_NAME).is_some_and(lacks_namespace)
+            && !self.args.contains_key("K8S_POD_UID")
+    }
+
+    /// Returns the requested addresses, from the first source that has any.
+    fn addresses(&self) -> Result<Vec<String>, CniError> {
+        let listed = self
+            .args
+            .get("IP")
+            .into_iter()
+            .flat_map(|all| all.split(','));
+        let sources: [Vec<String>; 3] = [
+            part("ips", &self.config.runtime_config["ips"])?,
+            part("args.cni.ips", &self.config.args["cni"]["ips"])?,
+            listed.map(str::to_owned).collect(),
+        ];
+        Ok(sources
+            .into_iter()
+            .find(|all| !all.is_empty())
+            .unwrap_or_default())
+    }
 }
 
 fn invalid(message: String) -> CniError {
     CniError::new(Code::InvalidConfig, message)
-}
-
-/// Describes an attached container in the form of a version.
-pub(super) fn result(
-    version: CniVersion,
-    netns: &Path,
-    endpoint: &Endpoint,
-    network: &Network,
-) -> Value {
-    let mut interface = json!({"name": endpoint.ifname, "sandbox": netns});
-    if let Some(mac) = &endpoint.mac {
-        interface["mac"] = json!(mac);
-    }
-    let ips = endpoint.addresses().map(|address| {
-        let subnet = network
-            .subnets
-            .iter()
-            .find(|subnet| subnet.cidr.contains(&address));
-        let len = subnet.map_or_else(
-            || IpNet::from(address).prefix_len(),
-            |s| s.cidr.prefix_len(),
-        );
-        let mut ip = json!({"address": format!("{address}/{len}"), "interface": 0});
-        if let Some(subnet) = subnet.filter(|_| !network.settings.internal) {
-            ip["gateway"] = json!(subnet.gateway);
-        }
-        if version < CniVersion::V1_0_0 {
-            ip["version"] = json!(if address.is_ipv4() { "4" } else { "6" });
-        }
-        ip
-    });
-    json!({
-        "cniVersion": version.text(),
-        "interfaces": [interface],
-        "ips": ips.collect::<Vec<_>>(),
-        "routes": routes(endpoint, network),
-        "dns": {"nameservers": [OWN_ADDRESS], "options": ["ndots:0"]},
-    })
-}
-
-/// Lists the network's static routes, and the default routes unless these replace them.
-fn routes(endpoint: &Endpoint, network: &Network) -> Vec<Value> {
-    let fixed = network
-        .routes
-        .iter()
-        .filter(|route| !endpoint.addresses().any(|a| a == route.via));
-    let mut routes: BTreeMap<String, Value> = fixed
-        .map(|route| {
-            (
-                route.destination.to_string(),
-                json!({"dst": route.destination, "gw": route.via}),
-            )
-        })
-        .collect();
-    let defaults = endpoint.addresses().map(|address| match address {
-        IpAddr::V4(_) => "0.0.0.0/0",
-        IpAddr::V6(_) => "::/0",
-    });
-    for default in defaults.filter(|_| !network.settings.internal) {
-        routes
-            .entry(default.to_owned())
-            .or_insert_with(|| json!({"dst": default}));
-    }
-    routes.into_values().collect()
 }

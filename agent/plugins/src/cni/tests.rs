@@ -2,12 +2,9 @@ use serde_json::{Value, json};
 
 use super::call::{self, Call, Command};
 use super::error::{CniError, Code};
+use super::network_config;
 use super::version::CniVersion;
-use super::{convert, network_config};
-use crate::api::fake::{a_network, an_endpoint};
-use crate::api::types::AttachRequest;
-use crate::exit::CliError;
-use crate::runtime::ContainerInterface;
+use crate::{Container, ContainerInterface, Link, MAX_INPUT, PortRange};
 
 const NETNS: &str = "/var/run/netns/cni-2aa76601";
 
@@ -32,86 +29,139 @@ fn parse(variables: &[(&str, &str)], config: &Value) -> Result<Call, CniError> {
     call::call(&variable, call::config(config.to_string().as_bytes())?)
 }
 
-/// Parses `ADD` with further arguments, and converts it.
-fn request(args: &str, config: &Value) -> Result<(String, AttachRequest), CniError> {
+/// Parses `ADD` with further arguments.
+fn add(args: &str, config: &Value) -> Call {
+    let id = "212cea2b".repeat(8);
     let variables = [
         ("CNI_COMMAND", "ADD"),
-        ("CNI_CONTAINERID", "212cea2b"),
+        ("CNI_CONTAINERID", &id),
         ("CNI_IFNAME", "eth0"),
         ("CNI_NETNS", NETNS),
         ("CNI_ARGS", args),
     ];
-    let call = parse(&variables, config)?;
-    match &call.command {
-        Command::Add { interface, netns } => convert::attach_request(&call, interface, netns),
-        other => panic!("{other:?}"),
-    }
+    parse(&variables, config).unwrap()
 }
 
 #[test]
-fn pod_becomes_attach_request() {
+fn pod_is_read() {
     let args = "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0;K8S_POD_UID=uid-web-0";
-    let (name, request) = request(args, &pod()).unwrap();
-    assert_eq!(name, "web-0");
-    let expected = AttachRequest {
-        netns: Some(NETNS.into()),
+    let expected = Container {
+        name: Some("web-0".to_owned()),
+        namespace: Some("shop".to_owned()),
         service: Some("site".to_owned()),
-        labels: [("io.kubernetes.pod.namespace".to_owned(), "shop".to_owned())].into(),
-        ..AttachRequest::new("web")
+        ports: vec![PortRange {
+            is_udp: false,
+            ip: None,
+            first: 8080,
+            last: 8080,
+            target: 80,
+        }],
+        ..Container::default()
     };
-    assert_eq!(request, expected);
+    assert_eq!(add(args, &pod()).container(), Ok(expected));
 }
 
 #[test]
-fn podman_options_are_converted() {
+fn settings_have_several_sources() {
     let mut config = json!({"cniVersion": "1.0.0", "name": "app", "type": "weft",
         "runtimeConfig": {"aliases": {"app": ["My_db", "db"], "other": ["x"]}}});
-    let args = "IgnoreUnknown=1;K8S_POD_NAME=shop_db;IP=10.0.1.9;MAC=02:00:00:00:00:77";
-    let (name, found) = request(args, &config).unwrap();
-    assert_eq!(name, "shop_db");
-    assert_eq!(found.network, "app");
-    assert_eq!(found.ip, Some("10.0.1.9".parse().unwrap()));
-    assert_eq!(found.mac.unwrap().to_string(), "02:00:00:00:00:77");
+    let args =
+        "IgnoreUnknown=1;K8S_POD_NAME=shop_db;IP=10.0.1.9;MAC=02:00:00:00:00:77;weft.service=s";
+    let read = |config: &Value| add(args, config).container();
+    let found = read(&config).unwrap();
+    assert_eq!(found.ip, "10.0.1.9".parse().ok());
+    assert_eq!(found.mac.unwrap(), "02:00:00:00:00:77");
     assert_eq!(found.aliases, ["My_db", "db"]);
+    assert_eq!(found.service.unwrap(), "s");
 
-    // Capabilities take precedence over arguments.
-    config["runtimeConfig"] =
-        json!({"ips": ["10.0.1.7/24", "fd00::7/64"], "mac": "02:00:00:00:00:78"});
-    let (_, found) = request(args, &config).unwrap();
-    assert_eq!(found.ip, Some("10.0.1.7".parse().unwrap()));
-    assert_eq!(found.ip6, Some("fd00::7".parse().unwrap()));
-    assert_eq!(found.mac.unwrap().to_string(), "02:00:00:00:00:78");
+    config["args"] = json!({"cni": {"ips": ["10.0.1.8/24"]}});
+    assert_eq!(read(&config).unwrap().ip, "10.0.1.8".parse().ok());
 
-    // Without a name, it is derived from the id.
-    assert_eq!(request("", &config).unwrap().0, "212cea2b");
-    config["runtimeConfig"] = json!({"ips": ["10.0.1"]});
-    let refused = request("", &config).unwrap_err();
-    assert_eq!(refused.code, Code::InvalidConfig as u32);
-    assert!(refused.message.contains("\"10.0.1\""), "{refused:?}");
+    config["runtimeConfig"] = json!({"ips": ["10.0.1.7/24", "fd00::7/64"], "mac": "02:00:00:00:00:78", "aliases": ["one"]});
+    let found = read(&config).unwrap();
+    assert_eq!(
+        (found.ip, found.ip6),
+        ("10.0.1.7".parse().ok(), "fd00::7".parse().ok())
+    );
+    assert_eq!(found.mac.unwrap(), "02:00:00:00:00:78");
+    assert_eq!(found.aliases, ["one"]);
+
+    for (ips, reason) in [
+        (json!(["10.0.1"]), "\"10.0.1\""),
+        (json!(["10.0.1.7", "10.0.1.8"]), "at most one"),
+    ] {
+        config["runtimeConfig"] = json!({"ips": ips});
+        let refused = read(&config).unwrap_err();
+        assert_eq!(refused.code, Code::InvalidConfig as u32);
+        assert!(refused.message.contains(reason), "{refused:?}");
+    }
+}
+
+fn result(args: &str, config: &Value) -> Value {
+    let link = |name: &str, address: &str, routes| Link {
+        name: name.to_owned(),
+        mac: "02:42:0a:00:01:02".to_owned(),
+        addresses: vec![address.parse().unwrap()],
+        routes,
+    };
+    let default = ("0.0.0.0/0".parse().unwrap(), "172.18.0.1".parse().ok());
+    let links = (
+        &link("eth0", "10.0.1.2/24", vec![]),
+        Some(&link("wfgw", "172.18.0.2/16", vec![default])),
+    );
+    let call = add(args, config);
+    call.result(
+        call.previous().unwrap(),
+        NETNS.as_ref(),
+        links,
+        [127, 0, 0, 11].into(),
+    )
 }
 
 #[test]
-fn result_has_the_form_of_its_version() {
-    let (endpoint, network) = (an_endpoint(), a_network());
-    let result = |version| convert::result(version, NETNS.as_ref(), &endpoint, &network);
+fn result_extends_the_previous_one() {
+    let mut config = pod();
+    config["prevResult"] = json!({"interfaces": [{"name": "lo"}], "ips": [{"address": "127.0.0.1/8", "interface": 0}]});
     let expected = json!({
         "cniVersion": "1.1.0",
-        "interfaces": [{"name": "eth0", "mac": "02:42:0a:00:01:02", "sandbox": NETNS}],
-        "ips": [{"address": "10.0.1.2/24", "gateway": "10.0.1.1", "interface": 0}],
-        "routes": [{"dst": "0.0.0.0/0"}, {"dst": "172.16.0.0/12", "gw": "10.0.1.9"}],
+        "interfaces": [
+            {"name": "lo"},
+            {"name": "eth0", "mac": "02:42:0a:00:01:02", "sandbox": NETNS},
+            {"name": "wfgw", "mac": "02:42:0a:00:01:02", "sandbox": NETNS},
+        ],
+        "ips": [
+            {"address": "127.0.0.1/8", "interface": 0},
+            {"address": "10.0.1.2/24", "interface": 1},
+            {"address": "172.18.0.2/16", "gateway": "172.18.0.1", "interface": 2},
+        ],
+        "routes": [{"dst": "0.0.0.0/0", "gw": "172.18.0.1"}],
         "dns": {"nameservers": ["127.0.0.11"], "options": ["ndots:0"]},
     });
-    assert_eq!(result(CniVersion::V1_1_0), expected);
-    for version in [CniVersion::V0_3_0, CniVersion::V0_3_1, CniVersion::V0_4_0] {
-        let mut expected = expected.clone();
-        expected["cniVersion"] = json!(version.text());
-        expected["ips"][0]["version"] = json!("4");
-        assert_eq!(result(version), expected);
+    assert_eq!(result("", &config), expected);
+    for version in ["0.3.0", "0.3.1", "0.4.0"] {
+        config["cniVersion"] = json!(version);
+        assert_eq!(result("", &config)["ips"][1]["version"], "4");
     }
 }
 
 #[test]
-fn repeated_del_without_namespace_is_accepted() {
+fn podman_gets_one_interface() {
+    let count = |args| result(args, &pod())["interfaces"].as_array().unwrap().len();
+    assert_eq!(count("K8S_POD_NAME=api"), 1);
+    assert_eq!(
+        count("K8S_POD_NAME=api;K8S_POD_NAMESPACE=api;K8S_POD_UID=7"),
+        2
+    );
+}
+
+#[test]
+fn large_input_names_the_limit() {
+    let refused = call::config(&vec![b'{'; MAX_INPUT + 1]).unwrap_err();
+    assert!(refused.message.contains("too large"), "{refused:?}");
+}
+
+#[test]
+fn del_needs_neither_namespace_nor_valid_settings() {
     let variables = [
         ("CNI_COMMAND", "DEL"),
         ("CNI_CONTAINERID", "212cea2b"),
@@ -121,9 +171,12 @@ fn repeated_del_without_namespace_is_accepted() {
     let interface = ContainerInterface {
         container: "212cea2b".to_owned(),
         ifname: "eth0".to_owned(),
+        network: "web".to_owned(),
     };
-    let command = parse(&variables, &pod()).unwrap().command;
-    assert_eq!(command, Command::Del { interface });
+    let mut config = pod();
+    config["runtimeConfig"] = json!({"aliases": 7, "portMappings": "none"});
+    let command = parse(&variables, &config).unwrap().command;
+    assert_eq!(command, Command::Del(interface));
 }
 
 #[test]
@@ -153,9 +206,15 @@ fn gc_keeps_the_listed_attachments() {
     let valid = vec![ContainerInterface {
         container: "a".to_owned(),
         ifname: "eth0".to_owned(),
+        network: "app".to_owned(),
     }];
     let command = parse(&[("CNI_COMMAND", "GC")], &config).unwrap().command;
-    assert_eq!(command, Command::Gc { valid });
+    assert_eq!(command, Command::Gc(valid));
+    let none = json!({"cniVersion": "1.1.0", "name": "app", "cni.dev/valid-attachments": null});
+    assert_eq!(
+        parse(&[("CNI_COMMAND", "GC")], &none).unwrap().command,
+        Command::Gc(Vec::new())
+    );
 }
 
 #[test]
@@ -169,24 +228,10 @@ fn version_needs_no_configuration() {
 }
 
 #[test]
-fn error_has_the_form_of_the_protocol() {
-    let error = CliError::Unreachable {
-        socket: "/s".into(),
-        reason: "gone".to_owned(),
-        hint: "start it".into(),
-    };
-    let error = CniError::from(error).to_json(CniVersion::V0_4_0);
-    let message = "weft: cannot reach the agent at /s: gone; start it";
-    assert_eq!(
-        error,
-        json!({"cniVersion": "0.4.0", "code": 11, "msg": message})
-    );
-}
-
-#[test]
 fn configuration_names_the_socket_only_if_needed() {
     let config = network_config("web", None);
     assert_eq!(config["name"], "web");
+    assert_eq!(config["cniVersions"], json!(["0.4.0", "1.0.0"]));
     assert_eq!(config["disableGC"], true);
     assert_eq!(config["plugins"][0].get("socket"), None);
     let config = network_config("web", Some("/run/b/weft.sock".as_ref()));

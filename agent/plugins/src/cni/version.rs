@@ -2,7 +2,8 @@ use std::str::FromStr;
 
 /// Version of the CNI specification, which determines commands and the form of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum CniVersion {
+#[expect(missing_docs, reason = "the names are the versions")]
+pub enum CniVersion {
     V0_3_0,
     V0_3_1,
     V0_4_0,
@@ -12,7 +13,7 @@ pub(super) enum CniVersion {
 
 impl CniVersion {
     /// All supported versions, oldest first.
-    pub(super) const ALL: [Self; 5] = [
+    pub const ALL: [Self; 5] = [
         Self::V0_3_0,
         Self::V0_3_1,
         Self::V0_4_0,
@@ -20,9 +21,11 @@ impl CniVersion {
         Self::V1_1_0,
     ];
 
-    pub(super) const LATEST: Self = Self::V1_1_0;
+    /// The newest version.
+    pub const LATEST: Self = Self::V1_1_0;
 
-    pub(super) const fn text(self) -> &'static str {
+    /// Returns the version as configurations write it.
+    pub const fn text(self) -> &'static str {
         match self {
             Self::V0_3_0 => "0.3.0",
             Self::V0_3_1 => "0.3.1",

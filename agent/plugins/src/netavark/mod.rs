@@ -1,45 +1,136 @@
-//! Converts between netavark's plugin interface and weft's API.
+//! netavark's plugin interface, version 1.0.0.
 
-#![deny(clippy::disallowed_methods)]
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::path::Path;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::Deserialize;
-use serde_json::{Value, json};
-use weft_lb::dns::OWN_ADDRESS;
+use serde_json::{Map, Value, json};
 
-use crate::api::types::{
-    AttachRequest, Endpoint, Network, Port, Protocol, PublishMode, PublishRequest, Service,
-    SourceMode,
-};
-use crate::exit::CliError;
-use crate::name;
-use crate::runtime::{self, ContainerInterface};
+use crate::{Container, ContainerInterface, Link, PortRange, SERVICE, decode};
 
 /// Option of a Podman network with the name of weft's network, if it differs.
 const NETWORK: &str = "weft.network";
 
-/// Option of a container's network with the service that it joins.
-const SERVICE: &str = "weft.service";
+/// Settings of a Podman network that weft cannot honour: the key, Podman's flag, and the alternative.
+const UNSUPPORTED: [(&str, &str, &str); 4] = [
+    ("subnets", "--subnet", "'weft network create --subnet'"),
+    ("routes", "--route", "'weft network create --route'"),
+    (
+        "network_interface",
+        "--interface-name",
+        "'weft network create --opt parent=IFACE'",
+    ),
+    (
+        "network_dns_servers",
+        "--dns",
+        "the host's /etc/resolv.conf",
+    ),
+];
 
 /// Input of `setup` and `teardown`.
 #[derive(Debug, Deserialize)]
-pub(super) struct SetupInput {
+pub struct SetupInput {
     container_id: String,
     container_name: String,
     port_mappings: Option<Vec<PortMapping>>,
-    network: NetworkConfig,
+    /// The network.
+    pub network: NetworkConfig,
     network_options: NetworkOptions,
+}
+
+impl SetupInput {
+    /// Parses standard input.
+    pub fn parse(input: &[u8]) -> Result<Self, String> {
+        decode(input)
+    }
+
+    /// Returns the interface that the call concerns.
+    pub fn interface(&self) -> ContainerInterface {
+        ContainerInterface {
+            container: self.container_id.clone(),
+            ifname: self.network_options.interface_name.clone(),
+            network: self.network.network().to_owned(),
+        }
+    }
+
+    /// Returns what Podman requests.
+    pub fn container(&self) -> Result<Container, String> {
+        let wanted = &self.network_options;
+        let options = wanted.options.as_ref();
+        check_options(options, SERVICE)?;
+        let mut container = Container {
+            name: Some(self.container_name.clone()),
+            aliases: wanted.aliases.clone().unwrap_or_default(),
+            mac: wanted.static_mac.clone().filter(|mac| !mac.is_empty()),
+            service: options.and_then(|options| options.get(SERVICE)).cloned(),
+            reserves_ports: true,
+            ..Container::default()
+        };
+        for ip in wanted.static_ips.iter().flatten() {
+            container.set_address(*ip)?;
+        }
+        for mapping in self.port_mappings.iter().flatten() {
+            // There are only two protocols, so a longer list is refused.
+            for protocol in mapping.protocol.splitn(2, ',') {
+                container.ports.push(mapping.range(protocol)?);
+            }
+        }
+        Ok(container)
+    }
 }
 
 /// A network of Podman.
 #[derive(Debug, Deserialize)]
-pub(super) struct NetworkConfig {
+pub struct NetworkConfig {
     name: String,
     options: Option<BTreeMap<String, String>>,
-    subnets: Option<Vec<Value>>,
+    /// `--internal`.
+    #[serde(default)]
+    pub internal: bool,
+    /// `--ipv6`.
+    #[serde(default)]
+    pub ipv6_enabled: bool,
+}
+
+impl NetworkConfig {
+    /// Parses the input of `create`, and returns it with the answer. Refuses settings that weft cannot honour.
+    pub fn create(input: &[u8]) -> Result<(Self, Value), String> {
+        let config: Self = decode(input)?;
+        let mut answer = Value::Object(decode::<Map<_, _>>(input)?);
+        for (key, flag, alternative) in UNSUPPORTED {
+            if ![Value::Null, json!([]), json!("")].contains(&answer[key]) {
+                return Err(format!(
+                    "weft determines this setting; omit {flag} here, and use {alternative}"
+                ));
+            }
+        }
+        let ipam = answer["ipam_options"]["driver"]
+            .as_str()
+            .unwrap_or_default();
+        if !["", "none", "host-local"].contains(&ipam) {
+            return Err(format!(
+                "the cluster assigns the addresses; omit --ipam-driver {ipam:?}"
+            ));
+        }
+        check_options(config.options.as_ref(), NETWORK).map_err(|why| {
+            format!("{why}, and 'weft network create' has the network's settings")
+        })?;
+        answer["ipam_options"] = json!({"driver": "none"});
+        // `--disable-dns` looks like the default of Podman's API, whose clients need names.
+        answer["dns_enabled"] = json!(true);
+        Ok((config, answer))
+    }
+
+    /// Name or id of weft's network.
+    pub fn network(&self) -> &str {
+        let options = self.options.as_ref();
+        options
+            .and_then(|options| options.get(NETWORK))
+            .unwrap_or(&self.name)
+    }
 }
 
 /// A container's settings on a network.
@@ -63,152 +154,47 @@ struct PortMapping {
     range: Option<u16>,
 }
 
-impl NetworkConfig {
-    /// Parses a new network and refuses settings that belong to weft's network.
-    pub(super) fn parse(config: &Value) -> Result<Self, CliError> {
-        let config: Self = Deserialize::deserialize(config)
-            .map_err(|error| CliError::failed(format!("invalid network from Podman: {error}")))?;
-        if config
-            .subnets
-            .as_ref()
-            .is_some_and(|subnets| !subnets.is_empty())
-        {
-            return Err(CliError::failed(
-                "the cluster assigns the addresses; omit --subnet here, and set it with 'weft network create'",
-            ));
-        }
-        Ok(config)
-    }
-
-    /// Name or id of weft's network.
-    pub(super) fn network(&self) -> &str {
-        let options = self.options.as_ref();
-        options
-            .and_then(|options| options.get(NETWORK))
-            .unwrap_or(&self.name)
-    }
-}
-
-impl SetupInput {
-    pub(super) fn interface(&self) -> ContainerInterface {
-        ContainerInterface {
-            container: self.container_id.clone(),
-            ifname: self.network_options.interface_name.clone(),
-        }
-    }
-}
-
-/// Completes the configuration of a new network: Podman must not assign addresses.
-pub(super) fn created(mut config: Value) -> Value {
-    config["ipam_options"] = json!({"driver": "none"});
-    config
-}
-
-/// Returns the container's name, and the request that attaches it.
-pub(super) fn attach_request(
-    input: &SetupInput,
-    netns: &Path,
-) -> Result<(String, AttachRequest), CliError> {
-    let named = name::to_alias(&input.container_name);
-    let named = named.or_else(|| runtime::name_of_container(&input.container_id));
-    let named = named.ok_or_else(|| CliError::failed("the container has neither name nor id"))?;
-    let wanted = &input.network_options;
-    let mut request = AttachRequest {
-        netns: Some(netns.to_owned()),
-        ..AttachRequest::new(input.network.network())
-    };
-    for ip in wanted.static_ips.iter().flatten() {
-        match ip {
-            IpAddr::V4(ip) => request.ip = Some(*ip),
-            IpAddr::V6(ip) => request.ip6 = Some(*ip),
-        }
-    }
-    let mac = wanted.static_mac.as_ref().filter(|mac| !mac.is_empty());
-    request.mac = mac
-        .map(|mac| mac.parse().map_err(CliError::Failed))
-        .transpose()?;
-    request.aliases = runtime::aliases(wanted.aliases.as_deref().unwrap_or_default());
-    let options = wanted.options.as_ref();
-    request.service = options.and_then(|options| options.get(SERVICE)).cloned();
-    let ports = input.port_mappings.as_deref().unwrap_or_default();
-    if !ports.is_empty() {
-        if let Some(service) = &request.service {
-            return Err(CliError::failed(format!(
-                "a container of service {service} cannot publish its own ports; omit --publish, and use \
-                 'weft service update {service} --publish-add ..'"
-            )));
-        }
-        request.publish = Some(PublishRequest {
-            ports: host_ports(ports)?,
-            ..PublishRequest::default()
-        });
-    }
-    Ok((named, request))
-}
-
-/// Converts port mappings into ports of this host only.
-fn host_ports(mappings: &[PortMapping]) -> Result<Vec<Port>, CliError> {
-    let mut ports = Vec::new();
-    for mapping in mappings {
-        let ip = mapping.host_ip.as_deref().filter(|ip| !ip.is_empty());
-        let ip: Option<IpAddr> = ip.map(str::parse).transpose().map_err(|_| {
-            CliError::failed(format!(
-                "host address {:?} is not an IP address",
-                mapping.host_ip
-            ))
-        })?;
-        let range = mapping.range.unwrap_or(1).max(1);
-        for protocol in mapping.protocol.split(',') {
-            let protocol = match protocol {
-                "tcp" => Protocol::Tcp,
-                "udp" => Protocol::Udp,
-                other => {
-                    let message = format!("cannot publish protocol {other:?}; use tcp or udp");
-                    return Err(CliError::failed(message));
-                }
-            };
-            let numbers = (mapping.host_port..=u16::MAX).zip(mapping.container_port..=u16::MAX);
-            ports.extend(numbers.take(range.into()).map(|(published, target)| Port {
-                published,
-                target,
+impl PortMapping {
+    fn range(&self, protocol: &str) -> Result<PortRange, String> {
+        let (first, count) = (self.host_port, self.range.unwrap_or(1).max(1));
+        let last = first.checked_add(count - 1);
+        Ok(PortRange {
+            last: last.ok_or_else(|| {
+                format!("{count} ports from {first} on are too many; the last is 65535")
+            })?,
+            ..PortRange::single(
                 protocol,
-                mode: PublishMode::Host,
-                ip: ip.filter(|ip| !ip.is_unspecified()),
-                source: SourceMode::default(),
-                allow_from: Vec::new(),
-                // Podman itself listens on the port, to reserve it.
-                force: true,
-            }));
-        }
+                self.host_ip.as_deref(),
+                first,
+                self.container_port,
+            )?
+        })
     }
-    Ok(ports)
 }
 
-/// Whether a service belongs to containers that publish the same ports.
-pub(super) fn is_replicated(service: &Service, ports: &[Port]) -> bool {
-    service.ends_with_endpoints
-        && service.ports.len() == ports.len()
-        && ports.iter().all(|port| service.ports.contains(port))
+fn check_options(options: Option<&BTreeMap<String, String>>, known: &str) -> Result<(), String> {
+    let mut keys = options.into_iter().flat_map(BTreeMap::keys);
+    match keys.find(|key| *key != known) {
+        None => Ok(()),
+        Some(key) => Err(format!(
+            "option {key:?} is not supported; the only one is {known}"
+        )),
+    }
 }
 
-/// Describes an attached container.
-pub(super) fn result(endpoint: &Endpoint, network: &Network) -> Value {
-    let subnets = endpoint.addresses().filter_map(|address| {
-        let subnet = network
-            .subnets
-            .iter()
-            .find(|subnet| subnet.cidr.contains(&address))?;
-        let mut found = json!({"ipnet": format!("{address}/{}", subnet.cidr.prefix_len())});
-        if !network.settings.internal {
-            found["gateway"] = json!(subnet.gateway);
-        }
-        Some(found)
-    });
+/// Describes an attached container. Podman expects one interface for each network.
+pub fn result(link: &Link, name_server: Ipv4Addr) -> Value {
+    let subnets = link
+        .addresses
+        .iter()
+        .map(|address| match link.gateway(address) {
+            Some(gateway) => json!({"ipnet": address, "gateway": gateway}),
+            None => json!({"ipnet": address}),
+        });
     let subnets: Vec<Value> = subnets.collect();
-    let mac = endpoint.mac.as_deref().unwrap_or_default();
     json!({
         "dns_search_domains": [],
-        "dns_server_ips": [OWN_ADDRESS],
-        "interfaces": {&endpoint.ifname: {"mac_address": mac, "subnets": subnets}},
+        "dns_server_ips": [name_server],
+        "interfaces": {&link.name: {"mac_address": link.mac, "subnets": subnets}},
     })
 }

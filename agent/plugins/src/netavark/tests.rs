@@ -1,11 +1,4 @@
-use serde_json::{Value, json};
-
-use super::convert::{self, NetworkConfig, SetupInput};
-use crate::api::fake::{a_network, a_service, an_endpoint};
-use crate::api::types::{AttachRequest, Port, Protocol, PublishMode, Service};
-use crate::exit::CliError;
-
-const NETNS: &str = "/run/netns/netns-1";
+use super::*;
 
 /// Input of `setup` as Podman 5.4 passes it.
 fn setup() -> Value {
@@ -28,97 +21,111 @@ fn setup() -> Value {
     })
 }
 
-fn request(input: Value) -> Result<(String, AttachRequest), CliError> {
-    let input: SetupInput = serde_json::from_value(input).unwrap();
-    convert::attach_request(&input, NETNS.as_ref())
+fn container(input: &Value) -> Result<Container, String> {
+    SetupInput::parse(input.to_string().as_bytes())?.container()
 }
 
 #[test]
-fn setup_becomes_attach_request() {
-    let (name, mut request) = request(setup()).unwrap();
-    assert_eq!(name, "pa");
-    let ports = request.publish.take().unwrap().ports;
-    let expected = AttachRequest {
-        netns: Some(NETNS.into()),
-        ip: Some("10.0.1.9".parse().unwrap()),
-        mac: Some("02:00:00:00:00:77".parse().unwrap()),
-        aliases: vec!["0220104b895f".to_owned(), "web".to_owned()],
-        ..AttachRequest::new("web")
-    };
-    assert_eq!(request, expected);
-    let host = "192.0.2.1".parse().ok();
-    let described = |port: &Port| (port.published, port.target, port.protocol, port.ip);
-    assert_eq!(
-        ports.iter().map(described).collect::<Vec<_>>(),
-        [
-            (8080, 80, Protocol::Tcp, None),
-            (53, 53, Protocol::Tcp, host),
-            (54, 54, Protocol::Tcp, host),
-            (53, 53, Protocol::Udp, host),
-            (54, 54, Protocol::Udp, host),
-        ]
-    );
-    let own = |port: &Port| port.mode == PublishMode::Host && port.force;
-    assert!(ports.iter().all(own));
-}
-
-#[test]
-fn service_member_publishes_no_own_ports() {
+fn container_is_read() {
     let mut input = setup();
     input["network_options"]["options"] = json!({"weft.service": "site"});
-    let refused = request(input.clone()).unwrap_err().to_string();
-    assert!(refused.contains("weft service update site"), "{refused}");
-    input["port_mappings"] = Value::Null;
-    assert_eq!(request(input).unwrap().1.service.as_deref(), Some("site"));
-}
-
-#[test]
-fn replicas_share_a_service() {
-    let ports = request(setup()).unwrap().1.publish.unwrap().ports;
-    let mut service = Service {
-        ports: ports.iter().rev().cloned().collect(),
-        ends_with_endpoints: true,
-        ..a_service()
+    let port = |is_udp, ip: &str, first, last, target| PortRange {
+        is_udp,
+        ip: ip.parse().ok(),
+        first,
+        last,
+        target,
     };
-    assert!(convert::is_replicated(&service, &ports));
-    assert!(!convert::is_replicated(&service, &ports[1..]));
-    service.ends_with_endpoints = false;
-    assert!(!convert::is_replicated(&service, &ports));
+    let expected = Container {
+        name: Some("pa".to_owned()),
+        ip: "10.0.1.9".parse().ok(),
+        mac: Some("02:00:00:00:00:77".to_owned()),
+        aliases: vec!["web".to_owned(), "0220104b895f".to_owned()],
+        service: Some("site".to_owned()),
+        ports: vec![
+            port(false, "", 8080, 8080, 80),
+            port(false, "192.0.2.1", 53, 54, 53),
+            port(true, "192.0.2.1", 53, 54, 53),
+        ],
+        reserves_ports: true,
+        ..Container::default()
+    };
+    assert_eq!(container(&input), Ok(expected));
 }
 
 #[test]
-fn unsupported_protocol_is_refused() {
-    let mut input = setup();
-    input["port_mappings"][0]["protocol"] = json!("sctp");
-    let refused = request(input).unwrap_err().to_string();
-    assert!(refused.contains("\"sctp\""), "{refused}");
+fn unsupported_container_is_refused() {
+    for (path, value, reason) in [
+        ("/port_mappings/0/protocol", json!("sctp"), "\"sctp\""),
+        (
+            "/port_mappings/0/protocol",
+            json!("tcp,tcp,tcp"),
+            "use tcp or udp",
+        ),
+        ("/port_mappings/0/range", json!(65_535), "the last is 65535"),
+        (
+            "/network_options/options",
+            json!({"weft.servce": "a"}),
+            "\"weft.servce\"",
+        ),
+    ] {
+        let mut input = setup();
+        *input.pointer_mut(path).unwrap() = value;
+        let refused = container(&input).unwrap_err();
+        assert!(refused.contains(reason), "{refused}");
+    }
 }
 
 #[test]
-fn new_network_gets_no_addresses_from_podman() {
-    let mut network = setup()["network"].clone();
-    assert_eq!(NetworkConfig::parse(&network).unwrap().network(), "web");
-    network["ipam_options"] = Value::Null;
-    let created = convert::created(network.clone());
-    assert_eq!(created["ipam_options"], json!({"driver": "none"}));
-    assert_eq!(created["id"], network["id"]);
-
-    network["options"] = Value::Null;
-    assert_eq!(NetworkConfig::parse(&network).unwrap().network(), "app");
-    network["subnets"] = json!([{"subnet": "10.9.0.0/24"}]);
-    let refused = NetworkConfig::parse(&network).unwrap_err().to_string();
-    assert!(refused.contains("omit --subnet"), "{refused}");
+fn new_network_has_only_settings_that_apply() {
+    let create = |key: &str, value| {
+        let mut network = setup()["network"].take();
+        network[key] = value;
+        NetworkConfig::create(network.to_string().as_bytes())
+    };
+    let (config, answer) = create("ipam_options", Value::Null).unwrap();
+    assert_eq!(config.network(), "web");
+    assert_eq!(answer, setup()["network"]);
+    assert_eq!(create("options", Value::Null).unwrap().0.network(), "app");
+    for (key, value, reason) in [
+        (
+            "subnets",
+            json!([{"subnet": "10.9.0.0/24"}]),
+            "omit --subnet",
+        ),
+        ("routes", json!([{}]), "omit --route"),
+        ("network_dns_servers", json!(["192.0.2.1"]), "omit --dns"),
+        ("network_interface", json!("br7"), "omit --interface-name"),
+        (
+            "ipam_options",
+            json!({"driver": "dhcp"}),
+            "omit --ipam-driver",
+        ),
+        ("options", json!({"mtu": "1200"}), "\"mtu\""),
+    ] {
+        let refused = create(key, value).unwrap_err();
+        assert!(refused.contains(reason), "{refused}");
+    }
+    assert!(NetworkConfig::create(br#"["web", null, null]"#).is_err());
 }
 
 #[test]
 fn result_describes_the_interface() {
+    let link = Link {
+        name: "eth0".to_owned(),
+        mac: "02:42:0a:00:01:02".to_owned(),
+        addresses: ["10.0.1.2/24", "fd00::2/64"]
+            .map(|net| net.parse().unwrap())
+            .into(),
+        routes: vec![("0.0.0.0/0".parse().unwrap(), "10.0.1.1".parse().ok())],
+    };
     let expected = json!({
         "dns_search_domains": [],
         "dns_server_ips": ["127.0.0.11"],
         "interfaces": {"eth0": {
             "mac_address": "02:42:0a:00:01:02",
-            "subnets": [{"ipnet": "10.0.1.2/24", "gateway": "10.0.1.1"}],
+            "subnets": [{"ipnet": "10.0.1.2/24", "gateway": "10.0.1.1"}, {"ipnet": "fd00::2/64"}],
         }},
     });
-    assert_eq!(convert::result(&an_endpoint(), &a_network()), expected);
+    assert_eq!(result(&link, [127, 0, 0, 11].into()), expected);
 }

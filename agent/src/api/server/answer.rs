@@ -7,7 +7,9 @@ use axum::http::{self, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::api::types::ApiError;
@@ -64,7 +66,7 @@ impl IntoResponse for ErrorResponse {
     }
 }
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
+impl<S: Send + Sync, T: DeserializeOwned + Serialize> FromRequest<S> for JsonBody<T> {
     type Rejection = ErrorResponse;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ErrorResponse> {
@@ -74,9 +76,28 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
         if body.trim_ascii_start().first() != Some(&b'{') {
             return Err(unusable("not a JSON object".to_owned()));
         }
-        serde_json::from_slice(&body)
-            .map(JsonBody)
-            .map_err(|error| unusable(with_fields(error.to_string())))
+        let invalid = |error: serde_json::Error| unusable(with_fields(error.to_string()));
+        let request: T = serde_json::from_slice(&body).map_err(invalid)?;
+        let sent = serde_json::from_slice(&body).map_err(invalid)?;
+        match array_for_object(&sent, &serde_json::to_value(&request).map_err(invalid)?) {
+            Some(path) => Err(unusable(format!("`{path}` is an array; use a JSON object"))),
+            None => Ok(JsonBody(request)),
+        }
+    }
+}
+
+/// Returns the path of an array in a request that was read as an object.
+fn array_for_object(sent: &Value, read: &Value) -> Option<String> {
+    match sent {
+        Value::Array(_) if read.is_object() => Some(String::new()),
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
+            .find_map(|(at, item)| Some(format!("[{at}]{}", array_for_object(item, &read[at])?))),
+        Value::Object(fields) => fields.iter().find_map(|(name, field)| {
+            Some(format!(".{name}{}", array_for_object(field, &read[name])?))
+        }),
+        _ => None,
     }
 }
 

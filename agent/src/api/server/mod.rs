@@ -257,10 +257,7 @@ async fn handle(api: &Api, request: http::Request<Bytes>, next: Next) -> Respons
 }
 
 fn too_many_requests() -> ErrorResponse {
-    ErrorResponse(ApiError::new(
-        ErrorCode::Exhausted,
-        "too many concurrent requests to the agent; try again",
-    ))
+    ErrorResponse(ApiError::busy())
 }
 
 fn timeout_error(limit: Duration) -> ApiError {

@@ -20,6 +20,7 @@ use crate::api::types::{
     ApiError, Applied, AttachRequest, Ca, DetachQuery, Diagnosis, Endpoint, EndpointUpdateRequest,
     EndpointsQuery, ErrorCode, Event, InitRequest, JoinRequest, Joined, LeaveRequest, Network,
     NetworkCreateRequest, NetworkUpdateRequest, Role, Status, Token, WaitRequest, flattened,
+    limits,
 };
 use crate::api::{ApiFuture, DEFAULT_WAIT, DRAIN_TIMEOUT, MAX_WAIT, WaitFor};
 
@@ -99,6 +100,7 @@ fn documented() -> OpenApiRouter<Api> {
         .routes(routes!(events))
         .routes(routes!(applied));
     flattened::merge(router.get_openapi_mut());
+    limits::add(router.get_openapi_mut());
     router
 }
 

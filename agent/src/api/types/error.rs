@@ -100,6 +100,14 @@ impl ApiError {
         Self::new(ErrorCode::Failed, message)
     }
 
+    /// Error for a request that exceeds the agent's limit of concurrent ones.
+    pub fn busy() -> Self {
+        Self::new(
+            ErrorCode::Exhausted,
+            "too many concurrent requests to the agent; try again",
+        )
+    }
+
     /// Error of every command except `init`, `join` and `status` on a node without a cluster.
     pub fn not_member() -> Self {
         Self::new(

@@ -10,6 +10,7 @@ mod error;
 mod event;
 pub(crate) mod flattened;
 mod health;
+pub(crate) mod limits;
 mod network;
 mod node;
 mod node_request;
@@ -35,7 +36,7 @@ pub use port::{Port, PortKey};
 pub use request::{
     AttachRequest, DetachQuery, EndpointUpdateRequest, EndpointsQuery, InitRequest, JoinRequest,
     KeyChange, LeaveRequest, NetworkCreateRequest, NetworkUpdateRequest, RestoreQuery,
-    UnlockRequest, WaitRequest,
+    RuntimeContainer, UnlockRequest, WaitRequest,
 };
 pub(crate) use service::unassigned_address;
 pub use service::{Affinity, BackendState, Service, ServiceEndpoint, ServiceNetwork, Totals};

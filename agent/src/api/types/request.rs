@@ -222,7 +222,8 @@ pub struct AttachRequest {
     /// Share of the service's new flows relative to the other endpoints; 0 receives none. Default: 1.
     #[serde(default)]
     pub weight: Option<u16>,
-    /// Operator annotations.
+    /// Operator annotations. `weft.host-ports` lists ports of this node that lead to the container, as
+    /// `[IP:]FIRST[-LAST]:TARGET[/udp]`, separated by spaces.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// What manages the container.
@@ -231,6 +232,27 @@ pub struct AttachRequest {
     /// Service to create with this endpoint as its first one. Cannot be combined with `service`.
     #[serde(default)]
     pub publish: Option<PublishRequest>,
+    /// The container, if a runtime manages it. Cannot be combined with `name`, `aliases` and `publish`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<RuntimeContainer>,
+}
+
+/// A container of a runtime. Its endpoint gets a similar name if its own is taken, and replaces an earlier endpoint
+/// with the same container, network and interface name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RuntimeContainer {
+    /// The runtime's id of it.
+    pub id: String,
+    /// Its name, in any form. Default: derived from `id`.
+    #[serde(default)]
+    pub name: Option<String>,
+    /// Further names, in any form.
+    #[serde(default)]
+    pub aliases: Vec<String>,
+    /// Whether the runtime listens on the container's host ports, to reserve them.
+    #[serde(default)]
+    pub reserves_ports: bool,
 }
 
 /// Changes an endpoint. Omitted fields keep their value. Removals are applied before additions.
@@ -323,6 +345,7 @@ impl AttachRequest {
             labels: BTreeMap::new(),
             kind: Kind::Attached,
             publish: None,
+            container: None,
         }
     }
 

@@ -13,6 +13,7 @@ pub(super) async fn attach(
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
     let request = AttachRequest {
+        container: None,
         pid: args.pid(),
         netns: args.netns().map(absolute).transpose()?,
         network: args.network,

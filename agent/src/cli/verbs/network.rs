@@ -11,8 +11,8 @@ use super::read;
 use crate::api::client::Client;
 use crate::api::types::{Network, NetworkCreateRequest, NetworkUpdateRequest};
 use crate::cli::args::{Format, InspectArgs, NetworkCreateArgs, NetworkUpdateArgs, ReadArgs};
+use crate::config;
 use crate::exit::CliError;
-use crate::{cni, config};
 
 pub(super) async fn create(
     client: &Client,
@@ -168,10 +168,21 @@ pub(super) async fn cni(
             network.name
         )));
     }
+    let has_access = network
+        .options
+        .get("host-access")
+        .is_some_and(|value| value == "true");
+    if !has_access && network.driver != "host-gw" {
+        crate::cli::warn(&format!(
+            "hosts do not reach the containers of network {}, so a kubelet's probes fail; for Kubernetes, create an \
+             overlay network with --opt host-access=true",
+            network.name
+        ));
+    }
     // A runtime starts the plugin without this command's options and environment.
     let usual = config::client_socket(None, None);
     let socket = Some(client.socket()).filter(|socket| *socket != usual);
-    let config = cni::network_config(&network.name, socket);
+    let config = weft_plugins::cni::network_config(&network.name, socket);
     let Some(file) = file else {
         return read::json(&config, out);
     };

@@ -8,12 +8,13 @@ use tokio::time::Instant;
 use tracing::warn;
 use weft_raft::command::{Command, EndpointSpec, RefusalKind};
 use weft_raft::control::ProposeError;
-use weft_raft::model::{self, BackendState, NetworkId, NodeId, Revision};
+use weft_raft::model::{self, BackendState, EndpointId, NetworkId, NodeId, Revision};
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::endpoint_spec::spec;
+use super::naming::ContainerNames;
 use super::services::PriorState;
-use super::{drain, idle_services, services};
+use super::{drain, host_ports, idle_services, runtime_containers, services};
 use crate::api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Warning};
 use crate::daemon::node::kernel_state::KernelState;
 use crate::translate;
@@ -32,12 +33,25 @@ const PEERS_POLL: (Duration, Duration) = (Duration::from_millis(1), Duration::fr
 
 /// Attaches a namespace. Responds when this node's kernel has the endpoint, and usually those of the
 /// network's other nodes too. A failure leaves no endpoint behind.
-pub(super) async fn attach(daemon: Daemon, request: AttachRequest) -> Result<Endpoint, ApiError> {
+pub(super) async fn attach(
+    daemon: Daemon,
+    mut request: AttachRequest,
+) -> Result<Endpoint, ApiError> {
     let this = daemon.this()?;
     if let Some(publish) = &request.publish {
         let name = publish.name.as_ref().or(request.name.as_ref());
         idle_services::make_room(&daemon, name, &publish.ports, None).await?;
     }
+    let are_reserved = request
+        .container
+        .as_ref()
+        .is_some_and(|it| it.reserves_ports);
+    let names = match request.container.clone() {
+        Some(container) => {
+            Some(runtime_containers::prepare(&daemon, &mut request, container).await?)
+        }
+        None => None,
+    };
     let spec = spec(&daemon, this, request)?;
     let before = match &spec.new_service {
         Some(service) => Some(PriorState::new(&daemon, &service.ports).await),
@@ -49,9 +63,14 @@ pub(super) async fn attach(daemon: Daemon, request: AttachRequest) -> Result<End
         &spec.attachment.boot_id,
     )
     .await?;
-    let row = create(&daemon, spec).await?;
-    match programmed(&daemon, &row).await {
-        Ok(()) => {
+    let turn = host_ports::prepare(&daemon, &spec, are_reserved).await?;
+    let row = match &names {
+        Some(names) => daemon.create_named(spec, names).await?,
+        None => create(&daemon, spec).await?,
+    };
+    drop(turn);
+    match complete(&daemon, row.clone(), names).await {
+        Ok(row) => {
             let row = taking_traffic(&daemon, row).await;
             wait_for_peers(&daemon, &row).await;
             Ok(Endpoint {
@@ -69,6 +88,20 @@ pub(super) async fn attach(daemon: Daemon, request: AttachRequest) -> Result<End
     }
 }
 
+/// Gives a new endpoint the remaining names of its container, and waits for the kernel.
+async fn complete(
+    daemon: &Daemon,
+    mut row: Arc<model::Endpoint>,
+    names: Option<ContainerNames>,
+) -> Result<Arc<model::Endpoint>, ApiError> {
+    if let Some(names) = names {
+        let refused = daemon.name(row.id, &names).await?;
+        row = runtime_containers::set_missing(daemon, row.id, refused).await?;
+    }
+    programmed(daemon, &row).await?;
+    Ok(row)
+}
+
 /// Removes an endpoint of this node with the same name whose namespace is gone. A container that restarts
 /// immediately arrives before the agent has noticed the end of its predecessor.
 pub(crate) async fn remove_predecessor(
@@ -82,23 +115,31 @@ pub(crate) async fn remove_predecessor(
         rows.find(|row| row.network == network && row.name.eq_ignore_ascii_case(name))
             .cloned()
     });
-    let Some(holder) = holder.filter(|row| !row.attachment.is_reserved()) else {
-        return Ok(());
-    };
-    let place = translate::netns(&holder.attachment);
-    let rebooted = holder.attachment.boot_id != boot_id;
-    // The path may be on a file system that does not respond.
-    let gone = rebooted
-        || tokio::task::spawn_blocking(move || place.is_gone())
-            .await
-            .unwrap_or_default();
-    if !gone {
-        return Ok(());
+    match holder {
+        Some(row) if has_ended(&row, boot_id).await => remove(daemon, row.id).await,
+        _ => Ok(()),
     }
-    match daemon
-        .propose(Command::RemoveEndpoint { id: holder.id })
+}
+
+/// Whether the container of a local endpoint has ended.
+pub(super) async fn has_ended(row: &model::Endpoint, boot_id: &str) -> bool {
+    let place = translate::netns(&row.attachment);
+    // The path may be on a file system that does not respond.
+    let is_gone = || tokio::task::spawn_blocking(move || place.is_gone());
+    !row.attachment.is_reserved()
+        && (row.attachment.boot_id != boot_id || is_gone().await.unwrap_or_default())
+}
+
+/// Removes a local endpoint, if it still exists, and waits for the kernel.
+pub(super) async fn remove_now(daemon: &Daemon, id: EndpointId) -> Result<(), ApiError> {
+    remove(daemon, id).await?;
+    seen(daemon, daemon.control.with_view(|view| view.revision))
         .await
-    {
+        .map(drop)
+}
+
+async fn remove(daemon: &Daemon, id: EndpointId) -> Result<(), ApiError> {
+    match daemon.propose(Command::RemoveEndpoint { id }).await {
         Err(error) if error.code != ErrorCode::NotFound => Err(error),
         _ => Ok(()),
     }

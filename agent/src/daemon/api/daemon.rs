@@ -29,6 +29,7 @@ use crate::daemon::node::tunnels::Tunnels;
 use crate::dataplane::DataplanePaths;
 use crate::docker::DockerReport;
 use crate::health;
+use crate::runtime::records::Records;
 
 /// Timeout for committing a change.
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -59,6 +60,8 @@ pub(crate) struct Daemon {
     pub(super) probes: watch::Receiver<health::ProbeCounters>,
     /// Former addresses of this node's endpoints.
     pub(crate) former: FormerAddresses,
+    /// Files that the agent shares with the plugins.
+    pub(super) records: Records,
     /// Tests the paths to other nodes.
     pub(crate) tunnels: Tunnels,
     /// Tests the encrypted tunnels.
@@ -115,6 +118,7 @@ impl Daemon {
             passes: parts.passes,
             probes: parts.probes,
             former: FormerAddresses::open(&config.data_dir),
+            records: Records::of(&config.socket),
             tunnels: Tunnels::default(),
             esp_tester: parts.esp_tester,
             dataplane_paths: DataplanePaths::new(&config.run_dir),

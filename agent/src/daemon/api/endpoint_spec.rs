@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use weft_overlay::gateway::layout::LEG;
 use weft_raft::command::EndpointSpec;
 use weft_raft::model::{self, Attachment, EndpointId, EndpointKind, NetworkId, NodeId, ServiceId};
 
@@ -29,8 +30,11 @@ pub(super) fn spec(
     // Rejects ambiguous namespace references before opening anything.
     request.netns_path()?;
     let identity = identify(daemon, request.pid, request.netns.as_deref())?;
-    if request.name.is_none() {
+    if request.name.is_none() && request.container.is_none() {
         check_second(daemon, this, on.network, &identity)?;
+    }
+    if let Some(ifname) = &request.ifname {
+        check_ifname(daemon, this, ifname, &identity)?;
     }
     let ifname = { request.ifname.clone() }.or_else(|| free_ifname(daemon, this, &identity));
     let id = EndpointId(daemon.random_id()?);
@@ -191,6 +195,32 @@ fn check_second(
             ),
         )),
     }
+}
+
+/// Refuses the name of a foreign interface in the container. The cluster refuses those of endpoints.
+fn check_ifname(
+    daemon: &Daemon,
+    this: NodeId,
+    ifname: &str,
+    identity: &NetnsIdentity,
+) -> Result<(), ApiError> {
+    let has_it =
+        |row: &Arc<model::Endpoint>| row.ifname == ifname && is_in_namespace(row, identity);
+    let exists = ifname == LEG || identity.interfaces.iter().any(|name| name == ifname);
+    if !exists
+        || daemon
+            .control
+            .with_index(|_, index| index.endpoints_on(this).any(has_it))
+    {
+        return Ok(());
+    }
+    Err(ApiError::new(
+        ErrorCode::Conflict,
+        format!(
+            "interface name {ifname} is already taken in this namespace; choose another, or omit \
+             --ifname to get a free one"
+        ),
+    ))
 }
 
 /// Whether an endpoint of this node is in this namespace.

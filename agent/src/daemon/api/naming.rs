@@ -1,22 +1,49 @@
-//! Gives an endpoint the names of its container.
+//! Gives an endpoint the names of its container, for all runtimes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_raft::command::EndpointChange;
-use weft_raft::model::{Endpoint, EndpointId, EndpointKind, Labels, REPLICA_SET, Role, View};
+use weft_lb::dns::pod_name;
+use weft_raft::command::{EndpointChange, EndpointSpec};
+use weft_raft::model::name::is_alias;
+use weft_raft::model::{
+    Endpoint, EndpointId, EndpointIndex, EndpointKind, Labels, NetworkId, NodeId, POD_NAMESPACE,
+    REPLICA_SET, Role, ServiceId, View,
+};
 use weft_raft::state::WRITTEN_NAMES;
 
-use super::driver::Driver;
-use super::identity::{Identity, Spelling};
+use super::attach::{create, remove_predecessor};
+use super::daemon::Daemon;
+use super::endpoint_update::command;
 use crate::api::types::{ApiError, ErrorCode};
-use crate::daemon::api::attach::remove_predecessor;
-use crate::daemon::api::endpoint_update::command;
-use crate::runtime::similar_names;
-use crate::{container, name};
+use crate::container;
+use crate::name::{self, Spelling, similar_names, with_suffix};
+use crate::runtime::CONTAINER;
 
 /// Label of an endpoint: the container's name from which its own name derives. Until the container is renamed, the
 /// endpoint keeps its name, even one that an operator chose.
 const CONTAINER_NAME: &str = "weft.container-name";
+
+/// Names of a container on one network, as users write them.
+#[derive(Debug, Default)]
+pub(crate) struct ContainerNames {
+    pub(crate) name: String,
+    pub(crate) aliases: Vec<String>,
+    /// Containers on other workers that may have the same names, see [`REPLICA_SET`].
+    pub(crate) replica_set: Option<String>,
+}
+
+/// A name that the cluster refuses, and the reason.
+pub(crate) type RefusedName = (String, ApiError);
+
+/// The parts of a new or existing endpoint that its names depend on.
+struct Subject<'a> {
+    network: NetworkId,
+    node: NodeId,
+    service: Option<ServiceId>,
+    labels: &'a Labels,
+    kind: &'a EndpointKind,
+}
 
 /// Names that a container should have on one network.
 #[derive(Debug)]
@@ -27,39 +54,82 @@ struct WantedNames {
     own: String,
     /// All names that should resolve to it.
     all: Vec<String>,
+    /// Its names that pods of other namespaces have.
+    yielded: Vec<String>,
+    replica_set: Option<String>,
 }
 
-impl Driver {
-    /// Gives an endpoint the names of its container, which has `aliases` on this network. Returns the names that the
-    /// cluster refuses, with the reasons.
+impl Daemon {
+    /// Creates an endpoint with all names of its container, or else with the best free one. [`Self::name`] adds the
+    /// rest.
+    pub(super) async fn create_named(
+        &self,
+        mut spec: EndpointSpec,
+        names: &ContainerNames,
+    ) -> Result<Arc<Endpoint>, ApiError> {
+        let subject = Subject {
+            network: spec.network,
+            node: spec.node,
+            service: spec.service,
+            labels: &spec.labels,
+            kind: &spec.kind,
+        };
+        let wanted = self
+            .control
+            .with_index(|view, index| WantedNames::new(view, index, &subject, names));
+        spec.labels
+            .extend(wanted.replica_set.map(|set| (REPLICA_SET.to_owned(), set)));
+        let whole = wanted.candidates.first().map(|name| (name, wanted.all));
+        let alone = wanted.candidates.iter().map(|name| (name, Vec::new()));
+        for (name, mut aliases) in whole.into_iter().chain(alone).collect::<Vec<_>>() {
+            remove_predecessor(self, (spec.network, name), &spec.attachment.boot_id).await?;
+            aliases.retain(|alias| !alias.eq_ignore_ascii_case(name));
+            let name = name.clone();
+            match create(
+                self,
+                EndpointSpec {
+                    name,
+                    aliases,
+                    ..spec.clone()
+                },
+            )
+            .await
+            {
+                Err(error) if error.code == ErrorCode::Conflict => {}
+                created => return created,
+            }
+        }
+        create(self, spec).await
+    }
+
+    /// Gives an endpoint the names of its container. Returns those that the cluster refuses.
     ///
     /// If the container's name is taken in the network, the endpoint gets a longer one and the name as an alias.
-    pub(super) async fn name(
+    pub(crate) async fn name(
         &self,
         id: EndpointId,
-        identity: &Identity,
-        aliases: &[String],
-    ) -> Result<Vec<String>, ApiError> {
+        names: &ContainerNames,
+    ) -> Result<Vec<RefusedName>, ApiError> {
         let mut row = self.row(id)?;
-        let wanted = { &self.daemon.control }
-            .with_view(|view| WantedNames::new(view, &row, identity, aliases));
+        let wanted = self
+            .control
+            .with_index(|view, index| WantedNames::of(view, index, &row, names));
         let first = wanted.candidates.first().unwrap_or(&row.name).clone();
-        let whole = wanted.change(&row, identity, &first);
+        let whole = wanted.change(&row, &first);
         if whole.name.is_some() {
             let boot_id =
                 container::boot_id().map_err(|error| ApiError::failed(error.to_string()))?;
-            remove_predecessor(&self.daemon, (row.network, &first), &boot_id).await?;
+            remove_predecessor(self, (row.network, &first), &boot_id).await?;
         }
         match self.change(&row, whole).await {
             Err(error) if is_refusal(&error) => {}
             changed => return changed.map(|_| Vec::new()),
         }
         // Some name is taken. Every other one must still resolve.
-        let mut refused = Vec::new();
         for name in &wanted.candidates {
             let renamed = EndpointChange {
                 aliases_add: Vec::new(),
-                ..wanted.change(&row, identity, name)
+                ..wanted.change(&row, name)
             };
             match self.change(&row, renamed).await {
                 Err(error) if is_refusal(&error) => {}
@@ -69,15 +139,24 @@ impl Driver {
                 }
             }
         }
-        for alias in wanted.change(&row, identity, &row.name).aliases_add {
+        self.add_aliases(&row, wanted.change(&row, &row.name).aliases_add)
+            .await
+    }
+
+    /// Adds aliases one by one. Returns those that the cluster refuses.
+    pub(super) async fn add_aliases(
+        &self,
+        row: &Arc<Endpoint>,
+        aliases: Vec<String>,
+    ) -> Result<Vec<RefusedName>, ApiError> {
+        let mut refused = Vec::new();
+        for alias in aliases {
             let added = EndpointChange {
                 aliases_add: vec![alias.clone()],
                 ..EndpointChange::default()
             };
-            match self.change(&row, added).await {
-                Err(error) if is_refusal(&error) => {
-                    refused.push(format!("lacks the name {alias}: {}", error.message));
-                }
+            match self.change(row, added).await {
+                Err(error) if is_refusal(&error) => refused.push((alias, error)),
                 changed => drop(changed?),
             }
         }
@@ -85,7 +164,7 @@ impl Driver {
     }
 
     /// Changes an endpoint, unless the change is empty.
-    pub(super) async fn change(
+    pub(crate) async fn change(
         &self,
         row: &Arc<Endpoint>,
         change: EndpointChange,
@@ -93,13 +172,12 @@ impl Driver {
         if change == EndpointChange::default() {
             return Ok(row.clone());
         }
-        self.daemon.propose_endpoint(command(row.id, change)).await
+        self.propose_endpoint(command(row.id, change)).await
     }
 
     /// Returns the current row of an endpoint.
-    pub(super) fn row(&self, id: EndpointId) -> Result<Arc<Endpoint>, ApiError> {
+    pub(crate) fn row(&self, id: EndpointId) -> Result<Arc<Endpoint>, ApiError> {
         let row = self
-            .daemon
             .control
             .with_view(|view| view.endpoints.get(&id).cloned());
         row.ok_or_else(|| ApiError::not_found(format!("its endpoint {id} has been removed")))
@@ -107,46 +185,87 @@ impl Driver {
 }
 
 impl WantedNames {
-    fn new(view: &View, row: &Endpoint, identity: &Identity, aliases: &[String]) -> Self {
-        let spelling = spelling(view);
-        let node = view.nodes.get(&row.node);
-        let own = spelling.alias(&identity.name).unwrap_or_default();
-        let mut candidates = match (spelling.name(&identity.name), &row.kind, node) {
-            (Some(name), EndpointKind::Docker { endpoint }, Some(node)) => {
-                similar_names(&name, &node.name, endpoint)
-            }
-            _ => Vec::new(),
+    fn of(view: &View, index: &EndpointIndex, row: &Endpoint, names: &ContainerNames) -> Self {
+        let subject = Subject {
+            network: row.network,
+            node: row.node,
+            service: row.service,
+            labels: &row.labels,
+            kind: &row.kind,
         };
-        if row.labels.get(CONTAINER_NAME) == Some(&own) || has(&candidates, &row.name) {
-            candidates = vec![row.name.clone()];
+        let mut wanted = Self::new(view, index, &subject, names);
+        if row.labels.get(CONTAINER_NAME) == Some(&wanted.own) || has(&wanted.candidates, &row.name)
+        {
+            wanted.candidates = vec![row.name.clone()];
+        }
+        wanted
+    }
+
+    fn new(
+        view: &View,
+        index: &EndpointIndex,
+        subject: &Subject<'_>,
+        names: &ContainerNames,
+    ) -> Self {
+        let spelling = spelling(view);
+        let node = view.nodes.get(&subject.node);
+        let own = spelling.alias(&names.name).unwrap_or_default();
+        let texts = [&names.name].into_iter().chain(&names.aliases);
+        let mut all: Vec<String> = texts.filter_map(|text| spelling.alias(text)).collect();
+        let mut base = spelling.name(&names.name);
+        let mut yielded = Vec::new();
+        if let Some(namespace) = subject.labels.get(POD_NAMESPACE) {
+            let rows = index.endpoints(subject.network);
+            let strangers = rows.filter(|row| {
+                row.labels
+                    .get(POD_NAMESPACE)
+                    .is_some_and(|it| it != namespace)
+            });
+            yielded.extend(
+                strangers
+                    .flat_map(Endpoint::names)
+                    .filter(|name| has(&all, name))
+                    .cloned(),
+            );
+            if has(&yielded, &own) {
+                base = base.and_then(|name| with_suffix(&name, &name::to_label(namespace)?));
+            }
+            let qualified = pod_name(&own, namespace);
+            all.extend(
+                (spelling == Spelling::Original && is_alias(&qualified)).then_some(qualified),
+            );
         }
         // A worker may not give its container the name of a shared service, which leads to the container anyway.
         let is_worker = node.is_some_and(|node| node.role == Role::Worker);
-        let service = row
+        let service = subject
             .service
             .and_then(|id| view.services.get(&id))
             .filter(|_| is_worker);
-        let mut all: Vec<String> = Vec::new();
-        for text in [&identity.name]
-            .into_iter()
-            .chain(&identity.aliases)
-            .chain(aliases)
-        {
-            let is_covered = |name: &String| {
-                has(&all, name) || service.is_some_and(|row| row.name.eq_ignore_ascii_case(name))
-            };
-            let name = spelling.alias(text).filter(|name| !is_covered(name));
-            all.extend(name);
-        }
+        let skipped = yielded.iter().chain(service.map(|row| &row.name));
+        let mut seen: BTreeSet<String> = skipped.map(|name| name.to_ascii_lowercase()).collect();
+        all.retain(|name| seen.insert(name.to_ascii_lowercase()));
+        let id = match subject.kind {
+            EndpointKind::Docker { endpoint } => Some(endpoint),
+            _ => subject.labels.get(CONTAINER),
+        };
+        let candidates = match (base, id, node) {
+            (Some(name), Some(id), Some(node)) => similar_names(&name, &node.name, id),
+            _ => Vec::new(),
+        };
         Self {
-            candidates,
+            candidates: candidates
+                .iter()
+                .filter_map(|name| spelling.name(name))
+                .collect(),
             own,
             all,
+            yielded,
+            replica_set: names.replica_set.clone(),
         }
     }
 
     /// Returns the change that gives an endpoint this name, and the other names as aliases.
-    fn change(&self, row: &Endpoint, identity: &Identity, name: &String) -> EndpointChange {
+    fn change(&self, row: &Endpoint, name: &String) -> EndpointChange {
         let is_missing =
             |alias: &&String| !alias.eq_ignore_ascii_case(name) && !has(&row.aliases, alias);
         // Converted names would also answer for a container that is really called so.
@@ -161,10 +280,13 @@ impl WantedNames {
                 .filter(|former| **former != self.own)
                 .cloned(),
         );
+        stale.extend_from_slice(&self.yielded);
         let is_stale = |alias: &&String| has(&stale, alias) && !has(&self.all, alias);
+        // Other runtimes do not report a new name.
+        let follows_name = matches!(row.kind, EndpointKind::Docker { .. });
         let labels = [
-            (CONTAINER_NAME, Some(&self.own)),
-            (REPLICA_SET, identity.replica_set.as_ref()),
+            (CONTAINER_NAME, follows_name.then_some(&self.own)),
+            (REPLICA_SET, self.replica_set.as_ref()),
         ];
         EndpointChange {
             name: Some(name).filter(|name| **name != row.name).cloned(),
@@ -177,7 +299,7 @@ impl WantedNames {
 }
 
 /// Returns those of the wanted labels that differ from the present ones.
-pub(super) fn new_labels<'a>(
+pub(crate) fn new_labels<'a>(
     present: &Labels,
     wanted: impl IntoIterator<Item = (&'a str, Option<&'a String>)>,
 ) -> Labels {
@@ -190,7 +312,7 @@ pub(super) fn new_labels<'a>(
 }
 
 /// Returns how the cluster spells names.
-pub(super) fn spelling(view: &View) -> Spelling {
+pub(crate) fn spelling(view: &View) -> Spelling {
     if view.is_at(WRITTEN_NAMES) {
         Spelling::Original
     } else {
@@ -199,7 +321,7 @@ pub(super) fn spelling(view: &View) -> Spelling {
 }
 
 /// Whether the cluster has refused a request. Otherwise it was unavailable, and the request may still take effect.
-pub(super) fn is_refusal(error: &ApiError) -> bool {
+pub(crate) fn is_refusal(error: &ApiError) -> bool {
     use ErrorCode::{Conflict, Exhausted, InUse, Invalid, NotFound};
     matches!(
         error.code,
@@ -214,26 +336,27 @@ fn has(names: &[String], wanted: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::docker::identity::tests::labels;
     use crate::translate::tests::{endpoint, view};
 
     fn change(protocol: u16, row: &Endpoint, name: &str, aliases: &[&str]) -> EndpointChange {
         let mut view = view();
         view.cluster.as_mut().unwrap().protocol = protocol;
-        let identity = Identity {
+        let names = ContainerNames {
             name: name.to_owned(),
-            ..Identity::default()
+            aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
+            replica_set: None,
         };
-        let aliases: Vec<String> = aliases.iter().map(|alias| (*alias).to_owned()).collect();
-        let wanted = WantedNames::new(&view, row, &identity, &aliases);
-        wanted.change(row, &identity, &wanted.candidates[0])
+        let wanted = WantedNames::of(&view, &EndpointIndex::of(&view), row, &names);
+        wanted.change(row, &wanted.candidates[0])
     }
 
     fn row(name: &str, aliases: &[&str], container: Option<&str>) -> Endpoint {
         Endpoint {
             name: name.to_owned(),
             aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
-            labels: labels(container.map(|name| (CONTAINER_NAME, name)).as_slice()),
+            labels: Labels::from_iter(
+                container.map(|name| (CONTAINER_NAME.to_owned(), name.to_owned())),
+            ),
             kind: EndpointKind::Docker {
                 endpoint: "585e92c6".to_owned(),
             },

@@ -7,14 +7,14 @@ use ipnet::IpNet;
 use weft_raft::command::{NetworkChange, NetworkSpec, SubnetSpec};
 use weft_raft::model::{Driver, NetworkId, Vni};
 
-use crate::api::types::{ApiError, ErrorCode, NetworkCreateRequest, NetworkUpdateRequest};
+use crate::api::types::{ApiError, NetworkCreateRequest, NetworkUpdateRequest};
 
 /// Converts a request to create a network.
 pub(super) fn spec(id: NetworkId, request: NetworkCreateRequest) -> Result<NetworkSpec, ApiError> {
     let name = request.driver.as_deref().unwrap_or("overlay");
     Driver::check_name(name).map_err(|why| {
         let name = name.escape_debug();
-        ApiError::new(ErrorCode::Unsupported, format!("driver `{name}`: {why}"))
+        ApiError::invalid(format!("driver `{name}`: {why}"))
     })?;
     let driver = Driver::new(name, &request.options).map_err(ApiError::invalid)?;
     let vni = match request.vni {

@@ -11,6 +11,7 @@ mod guard;
 mod networks;
 mod outcome;
 mod parts;
+mod plugins;
 mod services;
 
 use std::collections::BTreeMap;
@@ -46,6 +47,7 @@ use super::reconcile_stats::Passes;
 use super::routing::Routing;
 use super::service_plane::ServicePlane;
 use crate::daemon::events::EventBroadcaster;
+use crate::runtime::records::{Records, Written};
 use crate::translate::services::LocalNode;
 use crate::translate::{self, Dirty, EndpointIndex, NodeEncryption};
 
@@ -102,6 +104,10 @@ pub(crate) struct Reconciler {
     retry_at: Option<Instant>,
     retry_pause: Duration,
     removing: BTreeMap<EndpointId, Instant>,
+    records: Records,
+    written: Written,
+    /// Time of the next attempt to remove endpoints that a plugin has detached.
+    next_removal: Option<Instant>,
     liveness: Liveness,
     drift: Drift,
     health: Health,
@@ -119,10 +125,15 @@ impl Reconciler {
         let loads = self.services.on_loads();
         let mut ports = self.encryptor.port_opened();
         loop {
-            let wakeup = [self.retry_at, self.facts.wakeup(), self.services.wakeup()]
-                .into_iter()
-                .flatten()
-                .fold(self.next_full, Instant::min);
+            let wakeup = [
+                self.retry_at,
+                self.next_removal,
+                self.facts.wakeup(),
+                self.services.wakeup(),
+            ]
+            .into_iter()
+            .flatten()
+            .fold(self.next_full, Instant::min);
             let member = self.control.membership();
             let here =
                 member.map(|member| here(member.node, &self.boot_id, &self.host_netns, self.ipv6));
@@ -190,6 +201,7 @@ impl Reconciler {
     async fn reconcile_once(&mut self, check: ViewCheck) {
         let now = Instant::now();
         // First, whatever the result of this run: a deadline in the past would wake the loop at once.
+        self.next_removal = None;
         self.facts.woken(now);
         self.services.woken(now);
         if self.retry_at.is_some_and(|at| now >= at) {
@@ -224,6 +236,7 @@ impl Reconciler {
             self.marker.record(cluster.id, self.view.revision);
         }
         self.facts.keep(&self.view, node).await;
+        self.hide_detached(now);
         self.mesh_pass(node);
         let drifted = self.drift.take();
         if drifted.host {
@@ -238,6 +251,7 @@ impl Reconciler {
             self.recheck_container(endpoint);
         }
         if full || !quiet {
+            self.keep_records(node, full);
             self.encryption_pass(node).await;
         }
         let mut next = (**self.state.borrow()).clone();
@@ -360,6 +374,7 @@ impl Reconciler {
         self.next_full = now + self.resync;
         self.dirty = Dirty::default();
         self.marker.clear();
+        self.clear_records();
         self.liveness.watch_none();
         self.drift.stop();
         self.health.watch_none();

@@ -17,6 +17,7 @@ mod sockets;
 mod spec;
 mod upstream;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -26,7 +27,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, UdpSocket};
 use tracing::{debug, info, warn};
-use weft_lb::dns::{Zone, has_legacy_nat, remove_leftovers};
+use weft_lb::dns::{OWN_ADDRESS, Zone, has_legacy_nat, remove_leftovers};
 use weft_netns::{NamespaceIdentity, Netns};
 
 use self::recent::RecentNames;
@@ -63,7 +64,8 @@ pub(crate) struct DnsState {
 pub(crate) struct DnsHandedOver {
     number: u64,
     spec: DnsSpec,
-    /// Containers of the sockets that follow: for each one UDP, then TCP.
+    /// Containers of the sockets that follow: for each one UDP, then TCP. `KEY@ADDRESS` stands for a further
+    /// address, which earlier versions skip as an unknown container.
     sockets: Vec<String>,
 }
 
@@ -205,16 +207,24 @@ impl Dns {
     pub(super) fn to_hand_over(&self) -> Option<(DnsHandedOver, Vec<DnsSocket>)> {
         let inner = self.inner();
         let number = inner.number?;
-        let sockets = inner.serving.values().flat_map(|serving| {
-            let Sockets { udp, tcp } = &serving.sockets;
-            [DnsSocket::Udp(udp.clone()), DnsSocket::Tcp(tcp.clone())]
-        });
+        let (mut keys, mut sockets) = (Vec::new(), Vec::new());
+        for (key, serving) in &inner.serving {
+            let further = serving
+                .further
+                .iter()
+                .map(|(address, it)| (format!("{key}@{address}"), it));
+            for (key, listening) in [(key.clone(), &serving.usual)].into_iter().chain(further) {
+                let Sockets { udp, tcp } = &listening.sockets;
+                keys.push(key);
+                sockets.extend([DnsSocket::Udp(udp.clone()), DnsSocket::Tcp(tcp.clone())]);
+            }
+        }
         let handed = DnsHandedOver {
             number,
             spec: inner.spec.clone(),
-            sockets: inner.serving.keys().cloned().collect(),
+            sockets: keys,
         };
-        Some((handed, sockets.collect()))
+        Some((handed, sockets))
     }
 
     /// Continues with the state of a predecessor. Must be called inside a tokio runtime.
@@ -232,6 +242,15 @@ impl Dns {
             let (Some(udp), Some(tcp)) = (sockets.next(), sockets.next()) else {
                 break;
             };
+            if let Some((key, address)) = key.split_once('@') {
+                if let (Some(serving), Ok(address)) = (inner.serving.get_mut(key), address.parse())
+                {
+                    serving
+                        .further
+                        .insert(address, serving.server.listen(Sockets::adopt(udp, tcp)?));
+                }
+                continue;
+            }
             let Some(place) = inner.spec.places.get(&key).cloned() else {
                 continue;
             };
@@ -308,16 +327,34 @@ impl DnsServerState {
             return Ok(());
         };
         let site = self.site(&place);
-        if let Some(serving) = self.serving.get(key) {
-            serving.server.set(site);
-            serving.precedence.retry(place.of_docker);
-            return Ok(());
+        let serving = match self.serving.entry(key.to_owned()) {
+            Entry::Occupied(known) => {
+                known.get().server.set(site);
+                known.get().precedence.retry(place.of_docker);
+                known.into_mut()
+            }
+            Entry::Vacant(free) => {
+                let netns = find(&place)?;
+                let sockets = Sockets::open(&netns, OWN_ADDRESS)?;
+                info!(container = key, "DNS started");
+                free.insert(DnsServer::start(
+                    shared,
+                    (key, &place, netns),
+                    site,
+                    sockets,
+                ))
+            }
+        };
+        // Addresses of former interfaces stay: many programs read resolv.conf only once.
+        for address in &place.further {
+            if let Entry::Vacant(free) = serving.further.entry(*address) {
+                free.insert(
+                    serving
+                        .server
+                        .listen(Sockets::open(&find(&place)?, *address)?),
+                );
+            }
         }
-        let netns = find(&place)?;
-        let sockets = Sockets::open(&netns)?;
-        let serving = DnsServer::start(shared, (key, &place, netns), site, sockets);
-        self.serving.insert(key.to_owned(), serving);
-        info!(container = key, "DNS started");
         Ok(())
     }
 }

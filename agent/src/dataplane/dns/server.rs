@@ -2,8 +2,9 @@
 //! forwards other queries to the host's name servers or to Docker's server in the container.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -98,15 +99,28 @@ pub(super) struct DnsServer {
 #[derive(Debug)]
 pub(super) struct Serving {
     pub(super) server: Arc<DnsServer>,
-    pub(super) sockets: Sockets,
     pub(super) precedence: PrecedenceWatch,
-    tasks: [AbortHandle; 2],
+    pub(super) usual: Listening,
+    /// See [`PlaceSpec::further`].
+    pub(super) further: BTreeMap<Ipv4Addr, Listening>,
 }
 
 impl Drop for Serving {
     fn drop(&mut self) {
         // Docker's server answers from now on, before this one stops.
         self.precedence.end();
+    }
+}
+
+/// The sockets of one address, which are served until this is dropped.
+#[derive(Debug)]
+pub(super) struct Listening {
+    pub(super) sockets: Sockets,
+    tasks: [AbortHandle; 2],
+}
+
+impl Drop for Listening {
+    fn drop(&mut self) {
         self.tasks.iter().for_each(AbortHandle::abort);
     }
 }
@@ -133,10 +147,9 @@ impl DnsServer {
             pending: Arc::new(Semaphore::new(PENDING_MAX)),
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
         });
-        let datagrams = crate::task::spawn(server.clone().datagrams(sockets.udp.clone()));
-        let streams = crate::task::spawn(server.clone().streams(sockets.tcp.clone()));
-        let tasks = [datagrams.abort_handle(), streams.abort_handle()];
         Serving {
+            usual: server.listen(sockets),
+            further: BTreeMap::new(),
             precedence: PrecedenceWatch::start(
                 (key, place.of_docker),
                 &netns,
@@ -144,9 +157,15 @@ impl DnsServer {
                 &shared.precedence,
             ),
             server,
-            sockets,
-            tasks,
         }
+    }
+
+    /// Answers queries on these sockets.
+    pub(super) fn listen(self: &Arc<Self>, sockets: Sockets) -> Listening {
+        let datagrams = crate::task::spawn(self.clone().datagrams(sockets.udp.clone()));
+        let streams = crate::task::spawn(self.clone().streams(sockets.tcp.clone()));
+        let tasks = [datagrams.abort_handle(), streams.abort_handle()];
+        Listening { sockets, tasks }
     }
 
     /// Replaces the DNS data, after a change of the container's networks.

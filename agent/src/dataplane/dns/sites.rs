@@ -18,8 +18,8 @@ pub(super) struct Site {
 #[derive(Debug, Default)]
 pub(super) struct Sites(BTreeMap<SiteKey, Weak<Site>>);
 
-/// Zones in order of precedence, and whether external names are forwarded.
-pub(super) type SiteKey = (Vec<String>, bool);
+/// Zones in order of precedence, whether external names are forwarded, and the namespace of a pod.
+pub(super) type SiteKey = (Vec<String>, bool, Option<String>);
 
 impl Site {
     /// Returns the current data. Each response is computed from one version of it.
@@ -37,7 +37,7 @@ impl Sites {
         place: &PlaceSpec,
         derive: impl FnOnce(&SiteKey) -> ContainerZones,
     ) -> Arc<Site> {
-        let key = (place.zones.clone(), place.forwards);
+        let key = (place.zones.clone(), place.forwards, place.namespace.clone());
         if let Some(site) = self.0.get(&key).and_then(Weak::upgrade) {
             return site;
         }

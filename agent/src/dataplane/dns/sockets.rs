@@ -1,13 +1,15 @@
 //! Sockets of a container's DNS server.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener as StdTcpListener, UdpSocket as StdUdpSocket};
+use std::net::{
+    IpAddr, Ipv4Addr, SocketAddr, TcpListener as StdTcpListener, UdpSocket as StdUdpSocket,
+};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, UdpSocket};
-use weft_lb::dns::{OWN_ADDRESS, PORT};
+use weft_lb::dns::PORT;
 use weft_netns::Netns;
 
 /// Connections waiting to be accepted.
@@ -25,8 +27,8 @@ impl Sockets {
     ///
     /// # Errors
     /// With a one-line reason.
-    pub(super) fn open(netns: &Netns) -> Result<Self, String> {
-        let at = SocketAddr::from((OWN_ADDRESS, PORT));
+    pub(super) fn open(netns: &Netns, address: Ipv4Addr) -> Result<Self, String> {
+        let at = SocketAddr::from((address, PORT));
         let opened = netns.visit(|| Ok::<_, String>((udp(at)?, tcp(at)?)));
         let (udp, tcp) = opened.map_err(|error| error.to_string())??;
         let into_tokio = || -> io::Result<Self> {
@@ -57,7 +59,7 @@ fn udp(at: SocketAddr) -> Result<StdUdpSocket, String> {
         bind(&socket, at)?;
         Ok(socket.into())
     };
-    open().map_err(|error| refused("UDP", &error))
+    open().map_err(|error| refused("UDP", at.ip(), &error))
 }
 
 fn tcp(at: SocketAddr) -> Result<StdTcpListener, String> {
@@ -67,7 +69,7 @@ fn tcp(at: SocketAddr) -> Result<StdTcpListener, String> {
         socket.listen(BACKLOG)?;
         Ok(socket.into())
     };
-    open().map_err(|error| refused("TCP", &error))
+    open().map_err(|error| refused("TCP", at.ip(), &error))
 }
 
 fn bind(socket: &Socket, at: SocketAddr) -> io::Result<()> {
@@ -80,12 +82,12 @@ fn bind(socket: &Socket, at: SocketAddr) -> io::Result<()> {
     socket.bind(&at.into())
 }
 
-fn refused(protocol: &str, error: &io::Error) -> String {
+fn refused(protocol: &str, address: IpAddr, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "{protocol} port {PORT} of {OWN_ADDRESS} is taken by a program in the container; let it \
+            "{protocol} port {PORT} of {address} is taken by a program in the container; let it \
              listen on the container's own address"
         ),
-        _ => format!("cannot open {protocol} port {PORT} of {OWN_ADDRESS}: {error}"),
+        _ => format!("cannot open {protocol} port {PORT} of {address}: {error}"),
     }
 }

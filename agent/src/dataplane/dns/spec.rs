@@ -1,7 +1,7 @@
 //! Configuration of container DNS, and incremental updates of it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -36,6 +36,12 @@ pub(crate) struct PlaceSpec {
     /// Whether Docker has attached it, and therefore starts a DNS server in it.
     #[serde(default)]
     pub(crate) of_docker: bool,
+    /// Kubernetes namespace of a pod, in lower case.
+    #[serde(default)]
+    pub(crate) namespace: Option<String>,
+    /// Addresses at which the server answers besides the usual one.
+    #[serde(default)]
+    pub(crate) further: BTreeSet<Ipv4Addr>,
 }
 
 /// Difference between two configurations.
@@ -153,13 +159,18 @@ impl DnsSpec {
     }
 
     /// Returns the DNS data of a site.
-    pub(super) fn site(&self, (ids, forwards): &SiteKey, recent: &RecentNames) -> ContainerZones {
+    pub(super) fn site(
+        &self,
+        (ids, forwards, namespace): &SiteKey,
+        recent: &RecentNames,
+    ) -> ContainerZones {
         let zones = ids.iter().filter_map(|id| self.zones.get(id));
         ContainerZones {
             zones: zones.cloned().collect(),
             recent: ids.iter().filter_map(|id| recent.of(id)).collect(),
             forwards: *forwards,
             has_other_server: false,
+            namespace: namespace.clone(),
         }
     }
 }
@@ -179,7 +190,7 @@ mod tests {
             netns: BTreeSet::new(),
             zones,
             forwards: true,
-            of_docker: false,
+            ..PlaceSpec::default()
         };
         let ids = || zones.iter().map(|(id, _)| (*id).to_owned()).collect();
         DnsSpec {
@@ -271,7 +282,7 @@ mod tests {
     fn container_gets_zones_of_its_networks() {
         let spec = spec(&[("1", "web"), ("2", "db")], &["a"]);
         let zones = vec!["2".to_owned(), "gone".to_owned()];
-        let site = spec.site(&(zones, true), &RecentNames::default());
+        let site = spec.site(&(zones, true, None), &RecentNames::default());
         assert_eq!(site.zones.len(), 1);
         assert_eq!(site.zones[0].name, "db");
     }

@@ -76,6 +76,19 @@ fn of_rows(view: &View, rows: &[&Endpoint]) -> BTreeMap<NamespaceIdentity, Count
             counted.ports.entry(target).or_default().insert(row.id);
         }
     }
+    // The same table leads host ports to servers that listen only at their container's own address.
+    for row in rows.iter().filter(|row| row.has_host_ports()) {
+        let counted = found.entry(identity(&row.attachment)).or_default();
+        if counted.ports.is_empty() {
+            for address in row.addresses() {
+                counted.addresses.entry(address).or_default();
+            }
+        }
+        let ports = row.host_ports();
+        for target in ports.filter_map(|port| target(port.protocol, port.target)) {
+            counted.ports.entry(target).or_default();
+        }
+    }
     for row in rows {
         if let Some(counted) = found.get_mut(&identity(&row.attachment)) {
             counted.netns.insert(netns(&row.attachment));

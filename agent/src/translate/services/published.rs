@@ -18,8 +18,8 @@ use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 use weft_overlay::gateway::{LegAddresses, MeshEntry, MeshSpec, NODE_MAX, SUBNET6, host_addresses};
 use weft_overlay::{LocalEndpoint, NetnsRef, Remote, SandboxSpec, Tunnel};
 use weft_raft::model::{
-    Endpoint, EndpointKind, MacAddr, Network, Node, NodeId, Protocol, PublishMode, SourceMode,
-    View, Vni,
+    Endpoint, EndpointKind, HostPort, MacAddr, Network, Node, NodeId, Protocol, PublishMode,
+    SourceMode, View, Vni,
 };
 
 use self::backends::Backends;
@@ -56,6 +56,8 @@ pub(crate) struct Published {
     pub(crate) down: DownBackends,
     /// Keys of `balance` that yield to programs of this host.
     pub(crate) yielding: BTreeSet<ServiceKey>,
+    /// Those of `yielding` that yield only single addresses, because a runtime may listen on all to reserve the port.
+    pub(crate) reserved: BTreeSet<ServiceKey>,
 }
 
 /// Whether the cluster has any published port, so that this node must answer on it.
@@ -81,7 +83,7 @@ pub(crate) struct GatewayContainer {
     pub(crate) egress: BTreeSet<Family>,
     /// Its addresses on networks where only the gateway interface connects it to the host.
     pub(crate) access: BTreeSet<IpAddr>,
-    /// Its addresses on the networks of services with published ports.
+    /// Its addresses on the networks from which it has published ports.
     pub(crate) listening: BTreeSet<IpAddr>,
     /// Its own ports that are published over UDP.
     pub(crate) udp_ports: BTreeSet<u16>,
@@ -118,8 +120,15 @@ pub(crate) fn targets<'a>(
     for row in rows.filter(|row| row.attachment.boot_id == here.boot_id) {
         let place = identity(&row.attachment);
         let service = row.service.and_then(|id| view.services.get(&id));
-        if let Some(service) = service.filter(|service| !service.ports.is_empty()) {
-            let over_udp = { service.ports.iter() }.filter(|port| port.protocol == Protocol::Udp);
+        let own: Vec<_> = row.host_ports().flat_map(HostPort::each).collect();
+        let ports = || {
+            service
+                .iter()
+                .flat_map(|service| &service.ports)
+                .chain(&own)
+        };
+        if ports().next().is_some() {
+            let over_udp = ports().filter(|port| port.protocol == Protocol::Udp);
             let target = targets.entry(place).or_default();
             target.netns.insert(netns(&row.attachment));
             target.published = true;
@@ -248,7 +257,7 @@ pub(crate) fn published(
     for service in view.services.values() {
         let gateway = host_addresses(gateway4, SUBNET6);
         let backends = Backends::of(view, index, local, service, gateway, legs);
-        for port in &service.ports {
+        for port in service.ports.iter().filter(|port| backends.is_needed(port)) {
             let Some(published) = NonZeroU16::new(port.published) else {
                 continue;
             };
@@ -271,12 +280,21 @@ pub(crate) fn published(
             }
         }
     }
+    let host_ports = host_ports::services(index, here, legs);
+    let reserved = host_ports
+        .keys()
+        .filter(|key| matches!(key.address, lb::Address::Local(_)));
+    let reserved: BTreeSet<ServiceKey> = reserved.copied().collect();
+    yielding.extend(&reserved);
+    // Managers of an earlier version may give a container's port to a service, which must not take it.
+    balance.extend(host_ports);
     Published {
         balance,
         rules,
         relay,
         down,
         yielding,
+        reserved,
     }
 }
 
@@ -399,5 +417,6 @@ fn protocol(protocol: Protocol) -> lb::Protocol {
 }
 
 mod backends;
+mod host_ports;
 #[cfg(test)]
 mod tests;

@@ -114,3 +114,22 @@ fn probe_ends_with_signature() {
     };
     assert_eq!(probed(&answer), Some((7, vec![ip("fd00::2")])));
 }
+
+#[test]
+fn pod_finds_only_pods_of_its_namespace() {
+    let mut site = with(&["two.prod.pod", "list.prod.pod"], &[]);
+    let zone = Arc::make_mut(&mut site.zones[0]);
+    zone.dotted
+        .insert("two.test.pod".to_owned(), vec![ip("10.0.1.3")]);
+    for (namespace, two) in [
+        (None, "10.0.1.3"),
+        (Some("test"), "10.0.1.3"),
+        (Some("prod"), ALIAS),
+        (Some("other"), ""),
+    ] {
+        site.namespace = namespace.map(str::to_owned);
+        assert_eq!(found(&site, "two", Rtype::A).concat(), two, "{namespace:?}");
+        assert_eq!(found(&site, "list", Rtype::A).len(), 3, "{namespace:?}");
+        assert!(is_forwarded(&site, "two.example"));
+    }
+}

@@ -66,8 +66,8 @@ pub enum RuleStep {
         /// Its binary parameters.
         info: Vec<u8>,
     },
-    /// An iptables target (`struct xt_target`): `REJECT`, `LOG`.
-    Target(String),
+    /// An iptables target (`struct xt_target`): `REJECT`, `LOG`; with its binary parameters.
+    Target(String, Vec<u8>),
 }
 
 /// A set or a map.
@@ -127,14 +127,13 @@ impl RuleStep {
             Some(data) => data.nested().find(kind),
             None => Ok(None),
         };
+        let info = || field(3).map(|info| info.map(|info| info.value.to_vec()).unwrap_or_default());
         Ok(match name.as_str() {
             "match" => Self::Match {
                 name: field(1)?.ok_or(Malformed)?.string(),
-                info: field(3)?
-                    .map(|info| info.value.to_vec())
-                    .unwrap_or_default(),
+                info: info()?,
             },
-            "target" => Self::Target(field(1)?.ok_or(Malformed)?.string()),
+            "target" => Self::Target(field(1)?.ok_or(Malformed)?.string(), info()?),
             // A newer kernel may use attributes of a known expression that this module does not support.
             _ => Self::Native(Expr::read(elem).unwrap_or(Expr::Other(name))),
         })

@@ -151,11 +151,11 @@ impl ChainWalk<'_> {
             RuleStep::Match { name, info } => {
                 ExprEffect::On(extensions::matches(self.packet, name, info))
             }
-            RuleStep::Target(name) if name == "REJECT" => ExprEffect::Verdict(Verdict::Drop),
-            RuleStep::Target(name) if name == "NFQUEUE" => {
+            RuleStep::Target(name, _) if name == "REJECT" => ExprEffect::Verdict(Verdict::Drop),
+            RuleStep::Target(name, _) if name == "NFQUEUE" => {
                 ExprEffect::MaybeVerdict(Verdict::Accept)
             }
-            RuleStep::Target(_) => ExprEffect::On(MatchResult::Yes),
+            RuleStep::Target(..) => ExprEffect::On(MatchResult::Yes),
         })
     }
 

@@ -128,8 +128,8 @@ fn packet_is_traced_through_chains() {
     let goto = |to: &str| verdict(Verdict::Goto(to.to_owned()));
     let accept = || vec![verdict(Verdict::Accept)];
     let back = || vec![verdict(Verdict::Return)];
-    let reject = || vec![RuleStep::Target("REJECT".to_owned())];
-    let log = || vec![RuleStep::Target("LOG".to_owned())];
+    let reject = || vec![RuleStep::Target("REJECT".to_owned(), Vec::new())];
+    let log = || vec![RuleStep::Target("LOG".to_owned(), Vec::new())];
     let is = |chains, wanted| assert_eq!(judged(chains, &packet(false)), wanted);
     is(
         vec![

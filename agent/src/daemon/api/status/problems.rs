@@ -5,6 +5,7 @@ use weft_raft::model::{View, Vni};
 
 use super::LocalState;
 use crate::api::types::Problem;
+use crate::daemon::api::runtime_containers::MISSING_NAMES;
 
 /// Returns the problems of control plane, kernel and data plane, and the objects that failed.
 pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
@@ -113,7 +114,26 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         .chain(networks)
         .chain(endpoints)
         .chain(services)
+        .chain(missing_names(control, view))
         .collect()
+}
+
+fn missing_names(control: &ControlStatus, view: &View) -> impl Iterator<Item = Problem> {
+    let this = control.member.map(|member| member.node);
+    let local = view
+        .endpoints
+        .values()
+        .filter(move |row| Some(row.node) == this);
+    local.filter_map(|row| {
+        let names = row.labels.get(MISSING_NAMES)?.replace(' ', ", ");
+        Some(Problem {
+            object: format!("endpoint {}", row.name),
+            message: format!(
+                "lacks the name {names} while a container of another node has it, because this node is a worker; \
+                 choose another name, or let both join a service"
+            ),
+        })
+    })
 }
 
 fn control_problems(control: &ControlStatus) -> impl Iterator<Item = Problem> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tracing::debug;
 use weft_raft::command::{Command, NodeChange};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{Listener, PublishMode, SourceMode, View};
+use weft_raft::model::{HostPort, Listener, PublishMode, SourceMode, View};
 use weft_raft::state::{HOST_PORTS, limits, reserved_port};
 
 use super::HostPorts;
@@ -115,6 +115,38 @@ impl HostPorts {
         })?;
         let program = programs(&[*inode].into()).remove(inode);
         Some(program.unwrap_or_else(|| SOMEBODY.to_owned()))
+    }
+
+    /// Returns the programs that would lose clients to these host ports. A port on all addresses spares listeners
+    /// on loopback addresses.
+    pub(crate) fn displaced_by(&self, ports: &[HostPort]) -> Vec<Listener> {
+        let is_displaced = |&(protocol, number, at): &(Protocol, u16, IpAddr)| {
+            let takes = |port: &HostPort| {
+                let has_address = if at.is_loopback() {
+                    port.ip == Some(at)
+                } else {
+                    at.is_unspecified() || port.is_on(Some(at))
+                };
+                port.protocol == protocol && port.numbers().contains(&number) && has_address
+            };
+            ports.iter().any(takes) && !(protocol == Protocol::Udp && self.is_ephemeral(number))
+        };
+        let sockets = || {
+            self.listening
+                .iter()
+                .filter(|(place, _)| is_displaced(place))
+        };
+        let programs = programs(&sockets().map(|(_, inode)| *inode).collect());
+        let listeners = sockets().map(|(&(protocol, port, at), inode)| Listener {
+            port,
+            protocol,
+            ip: Some(at).filter(|at| !at.is_unspecified()),
+            program: programs
+                .get(inode)
+                .map_or(SOMEBODY, String::as_str)
+                .to_owned(),
+        });
+        listeners.collect()
     }
 
     /// Listeners of this host, except weft's own control, tunnel and relay sockets.

@@ -208,7 +208,7 @@ impl Reconciler {
         }
     }
 
-    /// Proposes the removal of an endpoint whose namespace is gone.
+    /// Proposes the removal of an endpoint whose container has ended or left.
     pub(super) fn remove_endpoint(&mut self, id: EndpointId) {
         let now = Instant::now();
         self.removing
@@ -217,7 +217,7 @@ impl Reconciler {
             return;
         }
         self.removing.insert(id, now);
-        info!(endpoint = %id, "its namespace no longer exists; removing the endpoint");
+        info!(endpoint = %id, "its container has ended or left; removing the endpoint");
         let control = self.control.clone();
         crate::task::spawn(async move {
             if let Err(error) = control

@@ -30,6 +30,7 @@ use crate::daemon::node::liveness::Liveness;
 use crate::daemon::node::names::Names;
 use crate::daemon::node::routing::Routing;
 use crate::daemon::node::service_plane::ServicePlane;
+use crate::runtime::records::{Records, Written};
 use crate::translate::{Dirty, EndpointIndex};
 
 /// File in the run directory that holds the namespace connecting the containers' gateway interfaces.
@@ -59,6 +60,8 @@ pub(crate) struct ReconcilerParts {
     pub(crate) host_netns: NetnsRef,
     /// `--node-name`.
     pub(crate) node_name: Option<String>,
+    /// Files that the agent shares with the plugins.
+    pub(crate) records: Records,
     /// `--run-dir`.
     pub(crate) run_dir: PathBuf,
     /// Directory of the sandboxes' namespaces.
@@ -120,6 +123,9 @@ impl Reconciler {
             resync: parts.resync,
             retry_at: None,
             retry_pause: RETRY.0,
+            records: parts.records,
+            written: Written::new(),
+            next_removal: None,
             removing: BTreeMap::new(),
             liveness: Liveness::start(),
             passes: Arc::default(),

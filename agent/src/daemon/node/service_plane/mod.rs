@@ -111,7 +111,9 @@ impl ServicePlane {
         self.counting.changes(before, changes);
         self.egress_dirty |=
             { changes.iter() }.any(|change| concerns_egress(before, local, change));
-        self.ports_dirty |= changes.iter().any(|change| concerns_ports(before, change));
+        self.ports_dirty |= changes
+            .iter()
+            .any(|change| concerns_ports(before, local, change));
     }
 
     /// Schedules a check of an endpoint's container, which has ended or changed.
@@ -215,6 +217,9 @@ impl ServicePlane {
                 Some(ops) => ops,
                 None => self.ports.reconcile(wanted, load, full, ports).await,
             };
+        }
+        if self.ports.has_lost_target() {
+            ops += self.ports.reconcile(wanted, load, false, true).await;
         }
         if load_dirty && !ports && !full {
             ops += self.ports.weigh(load).await;
@@ -328,16 +333,18 @@ fn concerns_egress(before: &View, local: Option<NodeId>, change: &Change) -> boo
 }
 
 /// Whether a change may affect published ports on this node.
-fn concerns_ports(before: &View, change: &Change) -> bool {
+fn concerns_ports(before: &View, local: Option<NodeId>, change: &Change) -> bool {
     // An unknown service is new.
     let has_ports = |service| {
         let service = before.services.get(&service);
         service.is_none_or(|service| !service.ports.is_empty())
     };
-    let is_member = |row: &Endpoint| row.service.is_some_and(has_ports);
-    let old = |id| before.endpoints.get(id).is_some_and(|row| is_member(row));
+    let is_target = |row: &Endpoint| {
+        row.service.is_some_and(has_ports) || Some(row.node) == local && row.has_host_ports()
+    };
+    let old = |id| before.endpoints.get(id).is_some_and(|row| is_target(row));
     match change {
-        Change::Endpoint(row) => is_member(row) || old(&row.id),
+        Change::Endpoint(row) => is_target(row) || old(&row.id),
         Change::EndpointGone(id) => old(id),
         Change::Cluster(_)
         | Change::Node(_)

@@ -93,6 +93,7 @@ impl Programs {
                             }
                         }
                     }
+                    (_, None) if wanted.reserved.contains(key) => {}
                     (Address::Vip(ip), Some(at)) if ip != at => {}
                     (_, at) => {
                         if self.yields_to_program(place(at), served, now) {

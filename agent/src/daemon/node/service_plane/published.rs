@@ -52,6 +52,8 @@ pub(super) struct PublishedPorts {
     subnet4: Option<Ipv4Net>,
     legs: BTreeMap<NamespaceIdentity, LegAddresses>,
     failed: BTreeMap<NamespaceIdentity, String>,
+    /// See [`Self::has_lost_target`].
+    lost_target: bool,
     /// Containers with another default route than their leg.
     own_way: BTreeMap<NamespaceIdentity, BTreeSet<Family>>,
     /// The host's routing rules for its own addresses.
@@ -86,6 +88,7 @@ impl PublishedPorts {
             subnet4: None,
             legs: BTreeMap::new(),
             failed: BTreeMap::new(),
+            lost_target: false,
             own_way: BTreeMap::new(),
             sources: SourceRoutes::default(),
             error: None,
@@ -98,6 +101,11 @@ impl PublishedPorts {
     /// Returns containers that lack their leg, with the error.
     pub(super) fn failed(&self) -> &BTreeMap<NamespaceIdentity, String> {
         &self.failed
+    }
+
+    /// Whether ports still lead to a container that has ended. The next container gets its address.
+    pub(super) fn has_lost_target(&self) -> bool {
+        self.lost_target
     }
 
     /// Returns containers that keep another default route, with its address families.
@@ -165,6 +173,7 @@ impl PublishedPorts {
         if !ports && !full && self.said().is_some() {
             return ops;
         }
+        self.lost_target = false;
         let mut wanted = self.published(view, index, here, gateway4);
         // Open the relay's listeners before the rules that lead to them.
         let relay = std::mem::take(&mut wanted.relay);

@@ -28,6 +28,8 @@ pub(super) struct Backends {
     here: Vec<(LegAddresses, u16)>,
     /// All containers of this node that are members, regardless of weight and health.
     members: BTreeMap<NamespaceIdentity, LegAddresses>,
+    /// Whether this node has members, even without a gateway interface.
+    has_local: bool,
     /// Mesh addresses of other nodes, with the total weight of their backends.
     nodes: BTreeMap<Ipv4Addr, u16>,
     /// Mesh addresses of other nodes that have members and are down.
@@ -69,6 +71,7 @@ impl Backends {
                 .unwrap_or_default(),
             here: Vec::new(),
             members: own_members.collect(),
+            has_local: rows.iter().any(|row| row.node == local),
             nodes: BTreeMap::new(),
             down: down.filter_map(|row| own(view, row.node)).collect(),
         };
@@ -100,6 +103,11 @@ impl Backends {
         };
         let sum = self.nodes.entry(address).or_default();
         *sum = sum.saturating_add(weight);
+    }
+
+    /// Whether this node handles a port. Otherwise a container or program may have it here.
+    pub(super) fn is_needed(&self, port: &PublishedPort) -> bool {
+        port.mode == PublishMode::Ingress || self.has_local
     }
 
     pub(super) fn of_port(
@@ -217,7 +225,11 @@ impl Backends {
     }
 }
 
-fn port_key(address: Address, port: &PublishedPort, published: NonZeroU16) -> ServiceKey {
+pub(super) fn port_key(
+    address: Address,
+    port: &PublishedPort,
+    published: NonZeroU16,
+) -> ServiceKey {
     let ports = ServicePorts::One(protocol(port.protocol), published);
     ServiceKey { address, ports }
 }
@@ -231,7 +243,7 @@ fn by_mesh(node: Ipv4Addr, published: NonZeroU16, family: Family) -> Backend {
 }
 
 /// Backend address of a local container at its gateway interface.
-fn by_leg(leg: &LegAddresses, port: &PublishedPort, family: Family) -> Option<Backend> {
+pub(super) fn by_leg(leg: &LegAddresses, port: &PublishedPort, family: Family) -> Option<Backend> {
     let address = match family {
         Family::V4 => leg.v4.into(),
         Family::V6 => leg.v6?.into(),

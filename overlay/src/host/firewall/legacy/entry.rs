@@ -242,7 +242,10 @@ impl Entry {
             (None, Some(DROP)) => Verdict::Drop,
             (None, Some(RETURN)) => Verdict::Return,
             (None, Some(_)) => Verdict::Accept,
-            (None, None) => return Some(RuleStep::Target(extension(&self.bytes[self.target..]).0)),
+            (None, None) => {
+                let (name, info) = extension(&self.bytes[self.target..]);
+                return Some(RuleStep::Target(name, info.to_vec()));
+            }
         };
         Some(RuleStep::Native(Expr::Verdict(verdict)))
     }

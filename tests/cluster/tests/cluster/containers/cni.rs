@@ -1,93 +1,24 @@
 //! The CNI plugin, started as a container runtime starts it.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_cluster_tests::backend::Server;
-use weft_cluster_tests::cluster::{Cluster, options};
-use weft_cluster_tests::{PATIENCE, eventually};
+use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::eventually;
 
+use super::cni_plugin::{Plugin, answers, before_upgrade, restart_with, with_workers};
 use super::run::{endpoints, with_web};
 
 cases![
     every_version_attaches_and_detaches,
     containers_are_replaced_and_collected,
-    host_ports_lead_to_container,
+    result_describes_the_namespace,
     names_are_converted_until_upgrade,
-    absent_agent_is_reported_quickly,
+    plugin_works_without_agent_or_leader,
+    pods_keep_their_names,
 ];
 
 const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
-
-/// Longest time for an answer without an agent.
-const QUICK: Duration = Duration::from_secs(5);
-
-/// A plugin call on host h1.
-struct Plugin<'a> {
-    cluster: &'a Cluster,
-    config: Value,
-    /// Container id, which is also the name of its namespace.
-    container: &'a str,
-    args: &'a str,
-}
-
-impl<'a> Plugin<'a> {
-    /// Creates the namespace of a container.
-    fn new(cluster: &'a Cluster, container: &'a str, version: &str) -> Result<Self> {
-        cluster.sh(1, &["ip", "netns", "add", container])?;
-        Ok(Self {
-            cluster,
-            config: json!({"cniVersion": version, "name": "web", "type": "weft"}),
-            container,
-            args: "",
-        })
-    }
-
-    /// Starts the plugin by name only, with its input in the environment and on standard input.
-    fn call(&self, command: &str) -> Result<(i32, Value)> {
-        let container = self.container;
-        self.call_with(command, &format!("/run/netns/{container}"))
-    }
-
-    fn call_with(&self, command: &str, netns: &str) -> Result<(i32, Value)> {
-        let config = self.config.to_string();
-        let variables = [
-            format!("CNI_COMMAND={command}"),
-            format!("CNI_CONTAINERID={}", self.container),
-            format!("CNI_NETNS={netns}"),
-            format!("CNI_ARGS={}", self.args),
-        ];
-        let script = r#"printf %s "$0" | env CNI_IFNAME=eth0 CNI_PATH=/usr/lib/cni "$@" weft"#;
-        let mut argv = vec!["sh", "-c", script, &config];
-        argv.extend(variables.iter().map(String::as_str));
-        let ran = self.cluster.run(1, &argv)?;
-        ensure!(ran.stderr.is_empty(), "{command}: {}", ran.stderr);
-        let answer = match ran.stdout.as_str() {
-            "" => Value::Null,
-            text => serde_json::from_str(text).with_context(|| format!("{command}: {text}"))?,
-        };
-        Ok((ran.status, answer))
-    }
-
-    /// Expects success.
-    fn done(&self, command: &str) -> Result<Value> {
-        let (status, answer) = self.call(command)?;
-        ensure!(status == 0, "{command} of {}: {answer}", self.container);
-        Ok(answer)
-    }
-
-    /// Expects an error with this code.
-    fn refused(&self, command: &str, code: u32, says: &str) -> Result<()> {
-        let (status, answer) = self.call(command)?;
-        let message = answer["msg"].as_str().unwrap_or_default();
-        ensure!(
-            status == 1 && answer["code"] == code && message.contains(says),
-            "{command}: {status} {answer}"
-        );
-        Ok(())
-    }
-}
 
 fn names(cluster: &Cluster) -> Result<Vec<String>> {
     let found = endpoints(cluster, 1)?;
@@ -161,14 +92,14 @@ fn containers_are_replaced_and_collected() -> Result<()> {
         let result = second.done("ADD")?;
         ensure!(result["ips"][0]["address"] == "10.0.1.77/24", "{result}");
         ensure!(
-            names(&cluster)? == ["api", "api-h1", "api-p2"],
+            names(&cluster)? == ["api", "api-h1", "api-test"],
             "{:?}",
             names(&cluster)?
         );
     }
-    let shown = cluster.json(2, "endpoint inspect api-p2.web")?;
+    let shown = cluster.json(2, "endpoint inspect api-test.web")?;
     ensure!(
-        shown["aliases"] == json!(["api"])
+        shown["aliases"] == json!(["api.test.pod"])
             && shown["labels"]["io.kubernetes.pod.namespace"] == "test",
         "{shown}"
     );
@@ -182,7 +113,7 @@ fn containers_are_replaced_and_collected() -> Result<()> {
         json!([{"containerID": "p2", "ifname": "eth0"}]);
     collector.done("GC")?;
     ensure!(
-        names(&cluster)? == ["api", "api-p2", "own"],
+        names(&cluster)? == ["api", "api-test", "own"],
         "{:?}",
         names(&cluster)?
     );
@@ -192,86 +123,202 @@ fn containers_are_replaced_and_collected() -> Result<()> {
     collector.refused("STATUS", 50, "no network `none`")
 }
 
-fn host_ports_lead_to_container() -> Result<()> {
-    weft_test_netns::tools::check("/usr/lib/cni/portmap iptables")?;
-    let cluster = with_web(2)?;
-    // As the documentation describes it; the directory may be the machine's.
-    cluster.sh(
-        1,
-        &["sh", "-c", "rm -f /etc/cni && mkdir -p /etc/cni/net.d"],
-    )?;
-    let file = "/etc/cni/net.d/90-weft-web.conflist";
-    cluster.weft(1, &format!("network cni web {file}"))?;
-    let list: Value = serde_json::from_str(&cluster.sh(1, &["cat", file])?)?;
+fn result_describes_the_namespace() -> Result<()> {
+    let cluster = with_workers(2)?;
+    let ran = cluster.try_weft(2, "network cni web /run/web.conflist")?;
+    ensure!(ran.stderr.contains("host-access=true"), "{ran:?}");
+    let list: Value = serde_json::from_str(&cluster.sh(2, &["cat", "/run/web.conflist"])?)?;
     ensure!(
-        list == serde_json::from_str::<Value>(&cluster.weft(1, "network cni web")?)?,
+        list == serde_json::from_str::<Value>(&cluster.weft(2, "network cni web")?)?,
         "{list}"
     );
+    cluster.weft(
+        2,
+        "network create pods --opt host-access=true --subnet 10.78.0.0/29",
+    )?;
+    let ran = cluster.try_weft(2, "network cni pods")?;
+    ensure!(ran.status == 0 && ran.stderr.is_empty(), "{ran:?}");
 
-    let _server = Server::start(&cluster, 1, "site", 80)?;
-    let mut config = list["plugins"][0].clone();
-    config["name"] = list["name"].clone();
-    config["cniVersion"] = list["cniVersion"].clone();
-    let port = json!({"HostPort": 8080, "ContainerPort": 80, "Protocol": "tcp", "HostIP": ""});
-    config["runtimeConfig"] = json!({"portMappings": [port]});
-    let mut plugin = Plugin {
-        cluster: &cluster,
-        config,
-        container: "site",
-        args: "",
-    };
-    plugin.done("ADD")?;
-    plugin.done("ADD")?;
-    for (host, to) in [(1, "127.0.0.1"), (1, "198.18.0.1"), (2, "198.18.0.1")] {
-        let answers = cluster.client(host).tcp(to, 8080, 1)?;
-        ensure!(answers[0].name == "site", "h{host} to {to}: {answers:?}");
-    }
-    plugin.done("DEL")?;
+    cluster.sh(2, &["ip", "netns", "add", "pod"])?;
+    let pod = Plugin::on(&cluster, 2, "pod").with_port("", 8080);
+    let result = pod.done("ADD")?;
+    let way: Value = serde_json::from_str(&pod.inside("ip -json route get 198.18.0.254")?)?;
+    let source = result["ips"][1]["address"]
+        .as_str()
+        .and_then(|it| it.split('/').next());
     ensure!(
-        cluster.client(2).is_blocked("198.18.0.1", 8080),
-        "the port remains"
+        result["ips"][0]["gateway"].is_null()
+            && result["interfaces"][1]["name"] == way[0]["dev"]
+            && result["routes"][0] == json!({"dst": "0.0.0.0/0", "gw": way[0]["gateway"]})
+            && source == way[0]["prefsrc"].as_str(),
+        "{result} {way}"
     );
-    let rules = cluster.sh(1, &["iptables", "-t", "nat", "-S"])?;
-    ensure!(!rules.contains("8080"), "{rules}");
+    weft_test_netns::tools::check("/usr/lib/cni/portmap iptables")?;
+    let chained = pod.with("prevResult", result.clone());
+    for program in ["/usr/lib/cni/sbr", "/usr/lib/cni/firewall"] {
+        Plugin {
+            program,
+            ..chained.with("backend", json!("iptables"))
+        }
+        .done("ADD")?;
+    }
+    let rules = cluster.sh(2, &["iptables", "-S", "CNI-FORWARD"])?;
+    ensure!(rules.contains(source.context("no address")?), "{rules}");
+    // This server listens only at the pod's own address.
+    pod.inside("busybox httpd -p 10.0.1.2:80 -h /run")?;
+    eventually("the host port answers", || {
+        cluster.sh(
+            1,
+            &[
+                "timeout",
+                "5",
+                "busybox",
+                "wget",
+                "-qO-",
+                "http://198.18.0.2:8080/web.conflist",
+            ],
+        )
+    })?;
 
-    // A container without a path to its host is refused, and nothing remains.
-    cluster.weft(1, "network create inner --internal")?;
-    plugin.config["network"] = json!("inner");
-    plugin.refused("ADD", 7, "--internal")?;
-    ensure!(names(&cluster)?.is_empty(), "an endpoint remains");
-    Ok(())
+    // The interface name is taken, and the runtime cleans up after the failure.
+    let other = pod.to("back", "eth0");
+    other.refused("ADD", 100, "eth0 is already taken")?;
+    other.done("DEL")?;
+    other.refused("CHECK", 3, "network back")?;
+    chained.done("CHECK")?;
+    cluster.sh(2, &["ip", "netns", "add", "empty"])?;
+    ensure!(chained.call_with("CHECK", "/run/netns/empty")?.0 == 1);
+
+    let small = Plugin::on(&cluster, 2, "empty").with("cniVersion", json!("1.1.0"));
+    for ifname in ["a", "b", "c"] {
+        small.to("pods", ifname).done("ADD")?;
+    }
+    small.to("pods", "d").done("STATUS")?;
+    small.to("pods", "d").done("ADD")?;
+    small
+        .to("pods", "e")
+        .refused("STATUS", 50, "no free address")
 }
 
-fn absent_agent_is_reported_quickly() -> Result<()> {
-    let cluster = with_web(1)?;
-    let plugin = Plugin::new(&cluster, "k1", "1.1.0")?;
-    plugin.done("ADD")?;
-    cluster.host(1)?.stop_agent()?;
-    plugin.refused("ADD", 11, "start 'weft agent'")?;
-    plugin.refused("STATUS", 50, "start 'weft agent'")?;
-    plugin.done("DEL")?;
-    // A busy machine may delay some calls, but not all.
-    eventually("calls end quickly", || {
-        let started = Instant::now();
-        plugin.refused("ADD", 11, "start 'weft agent'")?;
-        plugin.refused("STATUS", 50, "start 'weft agent'")?;
-        plugin.done("DEL")?;
-        ensure!(started.elapsed() < QUICK, "{:?}", started.elapsed());
+fn plugin_works_without_agent_or_leader() -> Result<()> {
+    let cluster = with_workers(2)?;
+    let _server = Server::start(&cluster, 2, "pod", 80)?;
+    let first = Plugin::on(&cluster, 2, "pod")
+        .with_port("", 8080)
+        .with("cniVersion", json!("1.1.0"));
+    let first = first.with("prevResult", first.done("ADD")?);
+    let second = first.to("back", "net1");
+    second.done("ADD")?;
+    let has_only = |wanted: &str| {
+        let links =
+            first.inside("ip -brief link | cut -d ' ' -f 1 | cut -d @ -f 1 | sort | xargs")?;
+        ensure!(links.trim() == wanted, "{links}");
         Ok(())
-    })
+    };
+
+    cluster.host(2)?.stop_agent()?;
+    first.refused("STATUS", 50, "start 'weft agent'")?;
+    first
+        .to("back", "eth0")
+        .refused("ADD", 11, "start 'weft agent'")?;
+    first.to("back", "eth0").done("DEL")?;
+    first.done("CHECK")?;
+    second.done("DEL")?;
+    has_only("eth0 lo wfgw")?;
+    second.refused("CHECK", 100, "no interface net1")?;
+    answers(&cluster, 1, "198.18.0.2", 8080, "pod")?;
+
+    // As at boot, a container waits for the agent.
+    std::thread::scope(|scope| {
+        let adding = scope.spawn(|| first.to("back", "net2").done("ADD"));
+        cluster.start_agent(2)?;
+        adding
+            .join()
+            .map_err(|_| anyhow::anyhow!("a thread panicked"))?
+    })?;
+    has_only("eth0 lo net2 wfgw")?;
+
+    // Without a leader, the agent does not bring the interfaces back.
+    cluster.host(1)?.stop_agent()?;
+    first.done("DEL")?;
+    has_only("lo net2 wfgw")?;
+    first.inside("ip link delete net2")?;
+    eventually("only the other interface is repaired", || {
+        has_only("lo net2 wfgw")
+    })?;
+    first.to("back", "net2").done("DEL")?;
+    has_only("lo")?;
+    cluster.host(2)?.kill_agent()?;
+    cluster.start_agent(2)?;
+    cluster.start_agent(1)?;
+    eventually("the endpoints and their files are removed", || {
+        let files = cluster.sh(2, &["find", "/run/weft", "-path", "*tached/*"])?;
+        ensure!(names(&cluster)?.is_empty() && files.is_empty(), "{files}");
+        Ok(())
+    })?;
+    has_only("lo")
+}
+
+fn pods_keep_their_names() -> Result<()> {
+    let cluster = with_workers(3)?;
+    let start = |host, id, args| {
+        cluster.sh(host, &["ip", "netns", "add", id])?;
+        let pod = Plugin {
+            args,
+            ..Plugin::on(&cluster, host, id)
+        };
+        let address = pod.done("ADD")?["ips"][0]["address"]
+            .as_str()
+            .map(|it| it.replace("/24", ""));
+        anyhow::Ok((pod, address.context("no address")?))
+    };
+    let resolves = |pod: &Plugin<'_>, name: &str, wanted: &str| {
+        eventually(
+            &format!("{name} is `{wanted}` for {}", pod.container),
+            || {
+                let found = pod.inside(&format!("dig +short +tries=1 @127.0.0.11 {name}"))?;
+                ensure!(found.trim() == wanted, "{found}");
+                Ok(())
+            },
+        )
+    };
+    let (test, of_test) = start(1, "t1", "K8S_POD_NAMESPACE=test;K8S_POD_NAME=db-0")?;
+    let (client, _) = start(1, "c1", "K8S_POD_NAMESPACE=prod;K8S_POD_NAME=client")?;
+    resolves(&client, "db-0.test.pod", &of_test)?;
+    resolves(&client, "db-0", "")?;
+    let (_, first) = start(2, "p1", "K8S_POD_NAMESPACE=prod;K8S_POD_NAME=db-0")?;
+    resolves(&client, "db-0", &first)?;
+    resolves(&test, "db-0-prod", &first)?;
+    resolves(&test, "db-0", &of_test)?;
+
+    // A worker's container takes no name from a stranger, but gets it once it is free.
+    let (holder, held) = start(2, "a1", "K8S_POD_NAME=api")?;
+    let (_, later) = start(3, "a2", "K8S_POD_NAME=api")?;
+    resolves(&client, "api-h3", &later)?;
+    resolves(&client, "api", &held)?;
+    let is_reported = || {
+        anyhow::Ok(
+            cluster
+                .json(3, "status")?
+                .to_string()
+                .contains("lacks the name api"),
+        )
+    };
+    ensure!(is_reported()?);
+    holder.done("DEL")?;
+    resolves(&client, "api", &later)?;
+    eventually("the report ends", || {
+        (!is_reported()?).then_some(()).context("reported")
+    })?;
+
+    // The same pod moves away from a worker that is down.
+    cluster.host(2)?.kill_agent()?;
+    let (_, moved) = start(3, "p2", "K8S_POD_NAMESPACE=prod;K8S_POD_NAME=db-0")?;
+    resolves(&client, "db-0", &moved)
 }
 
 fn names_are_converted_until_upgrade() -> Result<()> {
-    const CONFIG: &str = "/etc/weft/weft.toml";
-    let mut options = options(1)?.without_cluster();
-    options.agent_args = vec!["--config".to_owned(), CONFIG.to_owned()];
-    options.agents = false;
-    let cluster = Cluster::with(&options)?;
-    let start = |config: &str| {
-        cluster.sh(1, &["sh", "-c", &format!("echo '{config}' >{CONFIG}")])?;
-        cluster.host(1)?.start_agent()?;
-        anyhow::Ok(cluster.host(1)?.wait_ready(PATIENCE)?)
-    };
+    let cluster = before_upgrade()?;
     let attach = |id, args, name: &str| {
         let mut plugin = Plugin::new(&cluster, id, "1.0.0")?;
         plugin.args = args;
@@ -280,15 +327,11 @@ fn names_are_converted_until_upgrade() -> Result<()> {
         let endpoint = cluster.json(1, &format!("endpoint inspect {name}"))?;
         anyhow::Ok(json!([endpoint["name"], endpoint["aliases"]]))
     };
-    start("protocol = 11")?;
-    cluster.weft(1, "init")?;
-    cluster.weft(1, "network create web")?;
     cluster.refused(1, "network create My_Net", 1, &["upgrade h1"])?;
     let found = attach("k1", "K8S_POD_NAME=Shop_db", "shop-db")?;
     ensure!(found == json!(["shop-db", ["db-example"]]), "{found}");
 
-    cluster.host(1)?.kill_agent()?;
-    start("")?;
+    restart_with(&cluster, "")?;
     eventually("the protocol is raised", || {
         cluster.weft(1, "network create My_Net")
     })?;

@@ -5,7 +5,8 @@ use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::talk::Talk;
 
-use super::run::{endpoints, with_web};
+use super::cni_plugin::with_workers;
+use super::run::endpoints;
 
 cases![pods_are_attached_and_removed];
 
@@ -15,32 +16,31 @@ const CRI: &str = concat!(
     "/tests/cluster/containers/containerd/cri.py"
 );
 
-/// Installs the plugin and writes the network's configuration.
-const INSTALL: &str = "ln -s \"$(command -v weft)\" /usr/lib/cni/loopback /usr/lib/cni/portmap /run/containerd-test/bin && \
-    weft network cni web /etc/cni/net.d/90-weft-web.conflist";
+/// Installs the plugin and writes the networks' configurations.
+const INSTALL: &str = "ln -s \"$(command -v weft)\" /usr/lib/cni/loopback /run/containerd-test/bin && \
+    weft network cni web /etc/cni/net.d/90-weft-web.conflist && weft network cni back /etc/cni/net.d/91-weft-back.conflist";
 
 /// Sends a request over the CRI and returns its output.
 fn cri(cluster: &Cluster, words: &[&str]) -> Result<String> {
-    weft_test_netns::tools::check("protoc grpc google.protobuf")?;
+    weft_test_netns::tools::check("/usr/lib/cni/portmap protoc grpc google.protobuf")?;
     let client = [
         "/usr/bin/python3",
         CRI,
         "/run/containerd-test/containerd.sock",
     ];
-    let said = cluster.sh(1, &[&client, words].concat())?;
+    let said = cluster.sh(2, &[&client, words].concat())?;
     Ok(said.trim().to_owned())
 }
 
 fn pods_are_attached_and_removed() -> Result<()> {
-    let cluster = with_web(2)?;
-    cluster.weft(1, "service create site --network web")?;
-    cluster.container(2, "web", "peer")?;
-    cluster.sh(1, &["sh", "-c", DAEMON])?;
+    let cluster = with_workers(2)?;
+    cluster.weft(1, "service create site --network web --network back")?;
+    cluster.container(1, "back", "peer")?;
+    cluster.sh(2, &["sh", "-c", DAEMON, INSTALL])?;
     cri(&cluster, &["image", "/run/pause.tar"])?;
     let import = "ctr --address /run/containerd-test/containerd.sock --namespace k8s.io images import \
                   --snapshotter native /run/pause.tar";
-    cluster.sh(1, &import.split_whitespace().collect::<Vec<_>>())?;
-    cluster.sh(1, &["sh", "-c", INSTALL])?;
+    cluster.sh(2, &import.split_whitespace().collect::<Vec<_>>())?;
     eventually("containerd has read the configuration", || {
         let ready = cri(&cluster, &["ready"])?;
         ensure!(ready == "NetworkReady", "{ready}");
@@ -54,11 +54,11 @@ fn pods_are_attached_and_removed() -> Result<()> {
         "{shown}"
     );
     eventually("the pod's name is known", || {
-        cluster.weft(2, "exec peer -- ping -c 1 -w 9 web-0")
+        cluster.weft(1, "exec peer -- ping -c 1 -w 9 web-0")
     })?;
-    let through = ["weft", "exec", "web-0", "--"];
-    let server = Talk::start(&cluster, 1, &through, &["serve", "web-0", "80"])?;
-    let answers = cluster.client(2).tcp("198.18.0.1", 8080, 1)?;
+    let through = ["weft", "exec", "web-0.web", "--"];
+    let server = Talk::start(&cluster, 2, &through, &["serve", "web-0", "80"])?;
+    let answers = cluster.client(1).tcp("198.18.0.2", 8080, 1)?;
     ensure!(answers[0].name == "web-0", "{answers:?}");
     drop(server);
 
@@ -69,10 +69,10 @@ fn pods_are_attached_and_removed() -> Result<()> {
 
     // A pod can be removed while the agent is away.
     let pod = cri(&cluster, &["run", "web-1"])?;
-    cluster.host(1)?.stop_agent()?;
+    cluster.host(2)?.stop_agent()?;
     cri(&cluster, &["stop", &pod])?;
     cri(&cluster, &["rm", &pod])?;
-    cluster.host(1)?.start_agent()?;
+    cluster.host(2)?.start_agent()?;
     eventually("the agent has noticed the pod's end", || {
         let left = endpoints(&cluster, 1)?;
         ensure!(left.len() == 1, "{left:?}");

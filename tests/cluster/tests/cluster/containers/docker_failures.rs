@@ -4,9 +4,15 @@ use anyhow::{Result, ensure};
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, eventually};
 
-use super::docker_host::{RUN, daemon, docker, endpoints, is_clean, reaches, try_docker, with_app};
+use super::docker_host::{
+    RUN, daemon, docker, endpoints, is_clean, offers, reaches, try_docker, with_app, with_workers,
+};
 
-cases![docker_failures_leave_nothing, agent_failures_leave_nothing];
+cases![
+    docker_failures_leave_nothing,
+    agent_failures_leave_nothing,
+    worker_keeps_two_networks_without_agent
+];
 
 fn with_containers() -> Result<Cluster> {
     let cluster = with_app(Cluster::up(2)?, &[1, 2])?;
@@ -147,4 +153,21 @@ fn agent_failures_leave_nothing() -> Result<()> {
     endpoints(&cluster, &["one.app"])?;
     docker(&cluster, 1, "rm --force one")?;
     is_clean(&cluster)
+}
+
+fn worker_keeps_two_networks_without_agent() -> Result<()> {
+    let cluster = with_workers(2)?;
+    cluster.weft(1, "network create back")?;
+    cluster.container(1, "app", "one")?;
+    cluster.container(1, "back", "db")?;
+    offers(&cluster, 2, "back", true)?;
+    docker(&cluster, 2, &format!("{RUN} --name two box"))?;
+    docker(&cluster, 2, "network connect back two")?;
+    reaches(&cluster, 2, "two", "db")?;
+    cluster.host(2)?.stop_agent()?;
+    reaches(&cluster, 2, "two", "one")?;
+    reaches(&cluster, 2, "two", "db")?;
+    cluster.start_agent(2)?;
+    docker(&cluster, 2, "network disconnect back two")?;
+    endpoints(&cluster, &["one.app", "two.app", "db.back"])
 }

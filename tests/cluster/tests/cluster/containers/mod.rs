@@ -2,6 +2,7 @@
 
 mod attach;
 mod cni;
+mod cni_plugin;
 mod containerd;
 mod docker;
 mod docker_failures;
@@ -9,6 +10,7 @@ pub(crate) mod docker_host;
 mod docker_interfaces;
 mod docker_plugin;
 mod docker_services;
+mod host_ports;
 mod netavark;
 mod podman;
 mod run;
@@ -25,6 +27,7 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     docker_interfaces::CASES,
     docker_plugin::CASES,
     docker_services::CASES,
+    host_ports::CASES,
     netavark::CASES,
     podman::CASES,
     run::CASES,

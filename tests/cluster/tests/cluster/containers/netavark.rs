@@ -6,9 +6,14 @@ use weft_cluster_tests::backend::Server;
 use weft_cluster_tests::cluster::{Cluster, Ran};
 use weft_cluster_tests::eventually;
 
-use super::run::{endpoints, with_web};
+use super::cni_plugin::{Plugin, answers, with_workers};
+use super::run::endpoints;
 
-cases![netavark_calls_are_served];
+cases![
+    netavark_calls_are_served,
+    container_leaves_one_of_two_networks,
+    contradictions_are_refused
+];
 
 /// Runs a command of the plugin with `input`.
 fn call(cluster: &Cluster, host: usize, words: &[&str], input: &Value) -> Result<Ran> {
@@ -36,7 +41,7 @@ fn container(id: &str) -> Value {
 }
 
 fn netavark_calls_are_served() -> Result<()> {
-    let cluster = with_web(2)?;
+    let cluster = with_workers(2)?;
     let network = json!({"name": "web", "id": "4c8650c7", "driver": "weft"});
     let created = answer(&cluster, 1, &["create"], &network)?;
     ensure!(created["id"] == network["id"], "{created}");
@@ -83,7 +88,7 @@ fn netavark_calls_are_served() -> Result<()> {
         let ran = call(&cluster, host, &["teardown", "/run/netns/box"], &input)?;
         ensure!(ran.status == 0 && ran.stdout.is_empty(), "{ran:?}");
     }
-    eventually("the endpoints and their services are removed", || {
+    eventually("nothing is left", || {
         let (left, services) = (endpoints(&cluster, 1)?, cluster.json(1, "service ls")?);
         ensure!(left.is_empty(), "{left:?}");
         ensure!(services == json!([]), "{services}");
@@ -98,4 +103,69 @@ fn netavark_calls_are_served() -> Result<()> {
     )?;
     ensure!(ran.status == 0, "{ran:?}");
     Ok(())
+}
+
+fn container_leaves_one_of_two_networks() -> Result<()> {
+    let cluster = with_workers(2)?;
+    cluster.container(1, "back", "db")?;
+    let _server = Server::start(&cluster, 2, "box", 80)?;
+    let (front, mut back) = (container("id"), container("id"));
+    back["network"]["options"]["weft.network"] = json!("back");
+    back["network_options"]["interface_name"] = json!("eth1");
+    let setup = |input| {
+        anyhow::Ok(
+            answer(&cluster, 2, &["setup", "/run/netns/box"], input)?["dns_server_ips"][0].take(),
+        )
+    };
+    let (removed, kept) = (setup(&front)?, setup(&back)?);
+    ensure!(removed != kept, "both networks report {kept}");
+
+    cluster.host(2)?.stop_agent()?;
+    let ran = call(&cluster, 2, &["teardown", "/run/netns/box"], &front)?;
+    ensure!(ran.status == 0, "{ran:?}");
+    let has_only_back = || {
+        let script =
+            format!("! ip link show eth0 && dig +short @{kept} db && dig +short +tcp @{kept} db");
+        let found = Plugin::on(&cluster, 2, "box").inside(&script)?;
+        ensure!(found == "10.0.2.2\n10.0.2.2\n", "{found}");
+        answers(&cluster, 1, "198.18.0.2", 8080, "box")
+    };
+    has_only_back()?;
+    cluster.start_agent(2)?;
+    eventually("the endpoint is removed", || {
+        cluster.refused(1, "endpoint inspect api.web", 1, &[])
+    })?;
+    cluster.settle(1)?;
+    has_only_back()
+}
+
+fn contradictions_are_refused() -> Result<()> {
+    let cluster = with_workers(1)?;
+    let refused = |words: &[&str], input: &Value, says: &str| {
+        let ran = call(&cluster, 1, words, input)?;
+        ensure!(ran.status == 1 && ran.stdout.contains(says), "{ran:?}");
+        Ok(())
+    };
+    refused(
+        &["create"],
+        &json!({"name": "web", "internal": true}),
+        "--internal",
+    )?;
+    refused(
+        &["create"],
+        &json!({"name": "web", "ipv6_enabled": true}),
+        "--ipv6",
+    )?;
+    cluster.weft(1, "network create inner --internal --ipv6")?;
+    answer(
+        &cluster,
+        1,
+        &["create"],
+        &json!({"name": "inner", "internal": true, "ipv6_enabled": true}),
+    )?;
+    let mut input = container("id");
+    input["port_mappings"][0]["range"] = json!(10_001);
+    refused(&["setup", "/run/netns/box"], &input, "at most 1024")?;
+    input["network"]["internal"] = json!(true);
+    refused(&["setup", "/run/netns/box"], &input, "--internal")
 }

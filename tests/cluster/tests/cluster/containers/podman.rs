@@ -5,15 +5,16 @@ use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::talk::Talk;
 
-use super::run::{endpoints, with_web};
+use super::cni_plugin::with_workers;
+use super::run::endpoints;
 
 cases![podman_containers_reach_each_other];
 
 const SETUP: &str = include_str!("podman/setup.sh");
 
-/// Installs the plugin and writes the network's configuration.
+/// Installs the plugin and writes the networks' configurations.
 const INSTALL: &str = "ln -s \"$(command -v weft)\" /run/podman-test/bin/weft && \
-    weft network cni web /run/podman-test/net/90-weft-web.conflist";
+    for it in web back; do weft network cni $it /run/podman-test/net/90-weft-$it.conflist; done";
 
 fn podman(cluster: &Cluster, host: usize, words: &str) -> Result<String> {
     let script = "export CONTAINERS_CONF=/run/podman-test/containers.conf \
@@ -27,7 +28,7 @@ fn podman(cluster: &Cluster, host: usize, words: &str) -> Result<String> {
 }
 
 fn podman_containers_reach_each_other() -> Result<()> {
-    let cluster = with_web(2)?;
+    let cluster = with_workers(2)?;
     for host in 1..=2 {
         cluster.sh(host, &["sh", "-c", SETUP])?;
         cluster.sh(host, &["sh", "-c", INSTALL])?;
@@ -57,6 +58,7 @@ fn podman_containers_reach_each_other() -> Result<()> {
         let answers = cluster.client(3 - host).tcp(&published, 8080, 1)?;
         ensure!(answers[0].name == endpoint, "{published}: {answers:?}");
     }
+    worker_changes_networks(&cluster)?;
     for host in 1..=2 {
         podman(&cluster, host, "rm --force --time 0 api")?;
     }
@@ -64,5 +66,22 @@ fn podman_containers_reach_each_other() -> Result<()> {
         let left = endpoints(&cluster, 1)?;
         ensure!(left.is_empty(), "{left:?}");
         Ok(())
+    })
+}
+
+/// Moves h2's container from `web` to `back`, partly without the agent.
+fn worker_changes_networks(cluster: &Cluster) -> Result<()> {
+    podman(cluster, 1, "network connect --alias shop_db.1 back api")?;
+    podman(cluster, 2, "network connect back api")?;
+    podman(cluster, 2, "network reload api")?;
+    cluster.settle(2)?;
+    cluster.host(2)?.stop_agent()?;
+    podman(cluster, 2, "network disconnect web api")?;
+    let links = podman(cluster, 2, "exec api busybox ip link")?;
+    ensure!(!links.contains("eth0"), "{links}");
+    podman(cluster, 2, "exec api ping -c 1 -w 9 shop_db.1")?;
+    cluster.start_agent(2)?;
+    eventually("the endpoint is removed", || {
+        cluster.refused(1, "endpoint inspect api-h2.web", 1, &[])
     })
 }

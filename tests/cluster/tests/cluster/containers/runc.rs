@@ -4,7 +4,8 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use weft_cluster_tests::eventually;
 
-use super::run::{endpoints, with_web};
+use super::cni_plugin::with_workers;
+use super::run::endpoints;
 
 cases![hook_attaches_container];
 
@@ -15,17 +16,17 @@ const BUNDLE: &str = "mkdir -p /run/bundle/rootfs/bin && cd /run/bundle && \
     cp \"$(command -v busybox)\" rootfs/bin && runc spec && cat config.json";
 
 fn hook_attaches_container() -> Result<()> {
-    let cluster = with_web(2)?;
-    cluster.container(2, "web", "peer")?;
+    let cluster = with_workers(2)?;
+    cluster.container(1, "web", "peer")?;
     let write = |path: &str, text: &str| {
         let script = "printf %s \"$1\" >\"$0\" && chmod 755 \"$0\"";
-        cluster.sh(1, &["sh", "-c", script, path, text])
+        cluster.sh(2, &["sh", "-c", script, path, text])
     };
     write("/run/oci-hook", HOOK)?;
-    let mut config: Value = serde_json::from_str(&cluster.sh(1, &["sh", "-c", BUNDLE])?)?;
+    let mut config: Value = serde_json::from_str(&cluster.sh(2, &["sh", "-c", BUNDLE])?)?;
     config["process"]["terminal"] = json!(false);
     config["process"]["args"] = json!(["/bin/busybox", "sleep", "1000"]);
-    config["annotations"] = json!({"weft.network": "web"});
+    config["annotations"] = json!({"weft.network": "web,back"});
     config["hooks"] = json!({"createRuntime": [{"path": "/run/oci-hook"}]});
     // An ordinary user's lab has neither cgroups nor group 5 (tty).
     config["linux"]["resources"].take();
@@ -34,11 +35,15 @@ fn hook_attaches_container() -> Result<()> {
     }
     write("/run/bundle/config.json", &config.to_string())?;
     let run = "runc run --detach --bundle /run/bundle Box_1 >/run/runc.log 2>&1 || { cat /run/runc.log >&2; exit 1; }";
-    cluster.sh(1, &["sh", "-c", run])?;
+    cluster.sh(2, &["sh", "-c", run])?;
     eventually("the container's name is known", || {
-        cluster.weft(2, "exec peer -- ping -c 1 -w 9 box-1")
+        cluster.weft(1, "exec peer -- ping -c 1 -w 9 box-1")
     })?;
-    cluster.sh(1, &["runc", "kill", "Box_1", "KILL"])?;
+    cluster.address(1, "box-1.back")?;
+    cluster.host(2)?.stop_agent()?;
+    cluster.weft(1, "exec peer -- ping -c 1 -w 9 box-1")?;
+    cluster.sh(2, &["runc", "kill", "Box_1", "KILL"])?;
+    cluster.start_agent(2)?;
     eventually("the endpoint is removed", || {
         let left = endpoints(&cluster, 1)?;
         ensure!(left.len() == 1, "{left:?}");
@@ -48,7 +53,7 @@ fn hook_attaches_container() -> Result<()> {
     // An error of the hook stops the container.
     config["annotations"] = json!({"weft.network": "none"});
     write("/run/bundle/config.json", &config.to_string())?;
-    let ran = cluster.run(1, &["runc", "run", "--bundle", "/run/bundle", "box2"])?;
+    let ran = cluster.run(2, &["runc", "run", "--bundle", "/run/bundle", "box2"])?;
     ensure!(
         ran.status != 0 && ran.stderr.contains("no network `none`"),
         "{ran:?}"

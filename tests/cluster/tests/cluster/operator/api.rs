@@ -181,6 +181,14 @@ fn openapi_matches_answers() -> Result<()> {
 
 fn invalid_requests_change_nothing() -> Result<()> {
     let cluster = small()?;
+    cluster.sh(
+        1,
+        &[
+            "sh",
+            "-c",
+            "ip netns add own && ip -n own link add eth0 type bridge",
+        ],
+    )?;
     let before = cluster.json(1, "network ls")?;
     let large = format!("{{\"name\":\"{}\"}}", "x".repeat(8 << 20));
     let deep = "[".repeat(100_000);
@@ -211,7 +219,25 @@ fn invalid_requests_change_nothing() -> Result<()> {
             "POST",
             "/v1/networks",
             "{\"name\":\"n\",\"driver\":\"wire\"}",
-            501,
+            400,
+        ),
+        (
+            "PATCH",
+            "/v1/services/front",
+            r#"{"ports_add":[[8099,80]]}"#,
+            400,
+        ),
+        (
+            "PATCH",
+            "/v1/services/front",
+            r#"{"affinity":["none"]}"#,
+            400,
+        ),
+        (
+            "POST",
+            "/v1/endpoints",
+            r#"{"network":"web","netns":"/run/netns/own","ifname":"eth0"}"#,
+            409,
         ),
         ("POST", "/v1/networks", &large, 400),
         ("POST", "/v1/endpoints", "{\"network\":\"web\"}", 400),

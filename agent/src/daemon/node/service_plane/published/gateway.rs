@@ -152,6 +152,7 @@ impl PublishedPorts {
                 why, "cannot connect a container to the gateway; retrying"
             );
         }
+        self.lost_target |= !report.gone.is_disjoint(&spec.published);
         let legs = report.legs.iter();
         let legs = legs.filter_map(|(key, leg)| Some((place(key)?, *leg)));
         self.legs.extend(legs);

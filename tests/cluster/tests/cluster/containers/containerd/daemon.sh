@@ -1,4 +1,4 @@
-# Starts containerd on a lab host, with all data in memory, and imports an image for pods.
+# Starts containerd on a lab host, with all data in memory, after the command in $0 has installed the plugins.
 set -e
 for program in containerd ctr runc busybox; do
     command -v $program >/dev/null || { echo "$program is not installed (Debian: containerd, runc, busybox-static)"; exit 1; }
@@ -39,7 +39,9 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "$D/bin"
     conf_dir = "/etc/cni/net.d"
+    max_conf_num = 2
 END
+sh -c "$0"
 containerd --config $D/config.toml >$D/log 2>&1 &
 until ctr --address $D/containerd.sock version >/dev/null 2>&1; do
     kill -0 $! 2>/dev/null || { tail -n 1 $D/log; exit 1; }

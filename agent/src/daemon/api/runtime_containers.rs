@@ -1,0 +1,151 @@
+//! Endpoints that the CNI and netavark plugins request. These runtimes report nothing after the request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+use weft_raft::command::EndpointChange;
+use weft_raft::model::{
+    Endpoint, EndpointId, EndpointIndex, POD_NAMESPACE, REPLICA_SET, pod_replicas,
+};
+use weft_raft::watch::WatchItem;
+
+use super::attach::remove_now;
+use super::daemon::Daemon;
+use super::naming::{ContainerNames, RefusedName, new_labels};
+use crate::api::lookup;
+use crate::api::types::{ApiError, AttachRequest, RuntimeContainer};
+use crate::name::{name_of_container, to_alias};
+use crate::runtime::CONTAINER;
+
+/// Label of an endpoint: names of its container that the cluster has refused so far, separated by spaces.
+pub(super) const MISSING_NAMES: &str = "weft.missing-names";
+
+/// Pause between attempts to add these.
+const RETRY: Duration = Duration::from_secs(3);
+
+/// Labels the request, removes endpoints that it replaces, and returns the container's names.
+pub(super) async fn prepare(
+    daemon: &Daemon,
+    request: &mut AttachRequest,
+    container: RuntimeContainer,
+) -> Result<ContainerNames, ApiError> {
+    if request.name.is_some() || !request.aliases.is_empty() || request.publish.is_some() {
+        return Err(ApiError::invalid(
+            "`container` determines the names; omit `name`, `aliases` and `publish`",
+        ));
+    }
+    let name = container.name.as_deref().and_then(to_alias);
+    let name = name
+        .or_else(|| name_of_container(&container.id))
+        .ok_or_else(|| {
+            ApiError::invalid(format!(
+                "container id {:?} has no letter or digit; give the container a name",
+                container.id
+            ))
+        })?;
+    let this = daemon.this()?;
+    let detached = daemon.records.detached();
+    let replaced: Vec<EndpointId> = daemon.control.with_index(|view, index| {
+        let network = lookup::network(view, &request.network)?.id;
+        // Runtimes repeat a failed request without removing the endpoint first.
+        let is_earlier = |row: &Endpoint| {
+            (row.network, Some(&row.ifname)) == (network, request.ifname.as_ref())
+                && row.labels.get(CONTAINER) == Some(&container.id)
+        };
+        let rows = index
+            .endpoints_on(this)
+            .filter(|row| is_earlier(row) || detached.contains(&row.id));
+        Ok::<_, ApiError>(rows.map(|row| row.id).collect())
+    })?;
+    for id in replaced {
+        remove_now(daemon, id).await?;
+    }
+    request.labels.insert(CONTAINER.to_owned(), container.id);
+    let namespace = request.labels.get(POD_NAMESPACE);
+    Ok(ContainerNames {
+        replica_set: namespace.map(|namespace| pod_replicas(namespace, &name)),
+        name,
+        aliases: container.aliases,
+    })
+}
+
+/// Records the names that an endpoint lacks, and returns its row.
+pub(super) async fn set_missing(
+    daemon: &Daemon,
+    id: EndpointId,
+    refused: Vec<RefusedName>,
+) -> Result<Arc<Endpoint>, ApiError> {
+    let row = daemon.row(id)?;
+    let names: Vec<String> = refused.into_iter().map(|(name, _)| name).collect();
+    let mut change = EndpointChange::default();
+    if !names.is_empty() {
+        change.labels_add = new_labels(&row.labels, [(MISSING_NAMES, Some(&names.join(" ")))]);
+    } else if row.labels.contains_key(MISSING_NAMES) {
+        change.labels_remove.push(MISSING_NAMES.to_owned());
+    }
+    daemon.change(&row, change).await
+}
+
+/// Adds missing names after changes that may have freed them, until `stop`.
+pub(crate) async fn keep_names(daemon: Daemon, stop: CancellationToken) {
+    let mut subscription = daemon.control.subscribe();
+    let mut due = None;
+    let follow = async {
+        loop {
+            tokio::select! {
+                Some(item) = subscription.next() => {
+                    if due.is_none() && may_free_names(&item) {
+                        due = Some(Instant::now() + RETRY);
+                    }
+                }
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
+                    due = add_missing(&daemon).await.err().map(|error| {
+                        debug!(%error, "cannot add missing names yet");
+                        Instant::now() + RETRY
+                    });
+                }
+                else => std::future::pending().await,
+            }
+        }
+    };
+    stop.run_until_cancelled(follow).await;
+}
+
+fn may_free_names(item: &WatchItem) -> bool {
+    match item {
+        WatchItem::Snapshot(_) => true,
+        WatchItem::Changes { changes, .. } => !changes.is_empty(),
+    }
+}
+
+async fn add_missing(daemon: &Daemon) -> Result<(), ApiError> {
+    let Ok(this) = daemon.this() else {
+        return Ok(());
+    };
+    let rows: Vec<_> = daemon.control.with_index(|_, index| {
+        let rows = index.endpoints_on(this);
+        let rows =
+            rows.filter_map(|row| Some((row.labels.get(MISSING_NAMES)?.clone(), row.clone())));
+        // Each refusal costs an entry in the log, and every worker may have a container with the same name.
+        rows.filter(|(names, row)| !names.split(' ').all(|name| is_held(index, row, name)))
+            .collect()
+    });
+    for (names, row) in rows {
+        let names = names.split(' ').map(str::to_owned).collect();
+        set_missing(daemon, row.id, daemon.add_aliases(&row, names).await?).await?;
+    }
+    Ok(())
+}
+
+/// Whether a container of another node, which is no replica, has a name in the endpoint's network.
+fn is_held(index: &EndpointIndex, row: &Endpoint, name: &str) -> bool {
+    let set = row.labels.get(REPLICA_SET);
+    index.endpoints(row.network).any(|other| {
+        other.node != row.node
+            && other.names().any(|held| held.eq_ignore_ascii_case(name))
+            && !set.is_some_and(|set| other.is_replica_of(set))
+    })
+}

@@ -1,0 +1,108 @@
+//! Reads and removes weft's interfaces in a container, without the agent.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use weft_netns::Netns;
+use weft_netns::engine::{LinkView, Place, Session, Setting, requests};
+use weft_netns::objects::MAIN_TABLE;
+use weft_overlay::gateway::layout::LEG;
+use weft_overlay::plan::names::ALIAS_PREFIX;
+use weft_plugins::Link;
+
+/// The session's own namespace, which is the container's.
+const INSIDE: &Place = &Place::Host;
+
+/// The interfaces of one container.
+pub(crate) struct Links(Session);
+
+impl Links {
+    pub(crate) fn open(netns: &Path) -> Result<Self, String> {
+        let netns = Netns::open(netns).map_err(|error| error.to_string())?;
+        Session::new(Arc::new(netns)).map(Self)
+    }
+
+    /// Returns an endpoint's interface, and the gateway interface if there is one.
+    pub(super) fn describe(&mut self, ifname: &str) -> Result<(Link, Option<Link>), String> {
+        let own = self.required(ifname)?;
+        let gateway = self.0.link(INSIDE, LEG)?;
+        Ok((
+            self.read(own)?,
+            gateway.map(|view| self.read(view)).transpose()?,
+        ))
+    }
+
+    /// Checks that an interface is up, has these addresses, and belongs to the endpoint, or else to any.
+    pub(crate) fn verify(
+        &mut self,
+        ifname: &str,
+        endpoint: Option<&str>,
+        mut addresses: impl Iterator<Item = IpNet>,
+    ) -> Result<(), String> {
+        let view = self.required(ifname)?;
+        if owner(&view).is_none_or(|owner| endpoint.is_some_and(|id| id != owner)) {
+            return Err(format!(
+                "interface {ifname} in this namespace is not the attached one"
+            ));
+        }
+        if !view.link.has(&Setting::Up) {
+            return Err(format!("interface {ifname} is down"));
+        }
+        let found = self.0.addresses(INSIDE, view.index)?;
+        // Release 0.2.0 reported the prefix length of the subnet, which a routed interface does not have.
+        match addresses.find(|wanted| found.iter().all(|own| own.addr() != wanted.addr())) {
+            Some(missing) => Err(format!("interface {ifname} lacks the address {missing}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Removes an endpoint's interface, and with the last one the gateway interface.
+    pub(super) fn cut(&mut self, endpoint: &str) -> Result<(), String> {
+        let links = self.0.links(INSIDE)?;
+        let is_last = links.iter().filter_map(owner).all(|id| id == endpoint);
+        for view in &links {
+            if owner(view) == Some(endpoint) || is_last && view.name == LEG {
+                let removed = self.0.rtnl(INSIDE)?.change(&requests::delete(&view.name));
+                removed
+                    .map_err(|error| format!("cannot remove interface {}: {error}", view.name))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn required(&mut self, ifname: &str) -> Result<LinkView, String> {
+        let view = self.0.link(INSIDE, ifname)?;
+        view.ok_or_else(|| format!("the container has no interface {ifname}"))
+    }
+
+    fn read(&mut self, view: LinkView) -> Result<Link, String> {
+        let mut addresses = self.0.addresses(INSIDE, view.index)?;
+        addresses.retain(|net| !matches!(net, IpNet::V6(v6) if v6.addr().is_unicast_link_local()));
+        let mut routes = self.0.table(INSIDE, MAIN_TABLE)?;
+        routes.retain(|route| {
+            route.device.as_ref() == Some(&view.name) && route.protocol != libc::RTPROT_KERNEL
+        });
+        Ok(Link {
+            mac: view
+                .link
+                .mac()
+                .map(|mac| mac.to_string())
+                .unwrap_or_default(),
+            name: view.name,
+            addresses: addresses.into_iter().collect(),
+            routes: routes
+                .iter()
+                .map(|route| (route.destination, route.via))
+                .collect(),
+        })
+    }
+}
+
+/// Returns the id of the endpoint that an interface belongs to.
+fn owner(view: &LinkView) -> Option<&str> {
+    view.link
+        .alias()?
+        .strip_prefix(ALIAS_PREFIX)
+        .filter(|_| view.name != LEG)
+}
