@@ -17,6 +17,9 @@ use weft_netns::nft::{FailureCause, NftError};
 use crate::layout::protocol_number;
 use crate::spec::{Address, Backend, Family, Protocol, ServiceKey, ServicePorts};
 
+/// Most backends for which one request each costs less than reading all flows.
+const SINGLE_MAX: usize = 16;
+
 /// Number of flows per service and backend.
 pub type FlowCounts = BTreeMap<ServiceKey, BTreeMap<Backend, u64>>;
 
@@ -78,6 +81,24 @@ impl Flows {
         Ok(())
     }
 
+    /// Like [`forget`](Self::forget), for many backends with their services, such as those of a range of ports.
+    ///
+    /// # Errors
+    /// [`FlowsError`].
+    pub fn forget_all(&mut self, gone: &BTreeSet<(ServiceKey, Backend)>) -> Result<(), FlowsError> {
+        if gone.len() <= SINGLE_MAX {
+            return gone
+                .iter()
+                .try_for_each(|(service, backend)| self.forget(backend, Some(service)));
+        }
+        let services = gone.iter().map(|(service, _)| *service).collect();
+        let is_gone = |flow: &Flow| place(flow, &services).is_some_and(|at| gone.contains(&at));
+        self.conntrack
+            .forget_if(is_gone)
+            .map(drop)
+            .map_err(failed("delete"))
+    }
+
     /// Deletes UDP flows to these services that began before the service existed and therefore reach the
     /// namespace itself. Returns their number. A sender that never pauses would keep such a flow forever.
     /// Call it after the table has changed. `own` are the namespace's addresses.
@@ -114,7 +135,7 @@ impl Flows {
             return Ok(counts);
         }
         let outcome = self.conntrack.flows(|flow| {
-            if let Some((service, backend)) = place(&flow, services) {
+            if let Some((service, backend)) = place(&flow, services).filter(|_| !flow.ended) {
                 let backends = counts.entry(service).or_default();
                 *backends.entry(backend).or_default() += 1;
             }
@@ -160,7 +181,7 @@ fn passed_by(flow: &Flow, services: &BTreeSet<ServiceKey>) -> bool {
 
 /// Returns the service and the backend of a flow.
 fn place(flow: &Flow, services: &BTreeSet<ServiceKey>) -> Option<(ServiceKey, Backend)> {
-    if !flow.rewritten || flow.ended {
+    if !flow.rewritten {
         return None;
     }
     let service = service_of(flow, services)?;

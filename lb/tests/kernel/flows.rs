@@ -18,6 +18,7 @@ use super::ns::await_release;
 
 crate::cases!(
     deleted_udp_flow_changes_backend,
+    flows_of_a_port_range_are_deleted,
     busy_udp_sender_reaches_a_new_service,
     deleted_connection_is_reset,
     last_backend_loss_resets_connections,
@@ -85,6 +86,25 @@ fn deleted_udp_flow_changes_backend() {
         assert_ne!(next, first);
         assert_eq!(exchange(&socket), next);
     }
+}
+
+fn flows_of_a_port_range_are_deleted() {
+    let lab = Lab::serving(Protocol::Udp, PORT);
+    let (mut balancer, mut flows) = (lab.balancer(), flows(&lab));
+    let key = |port| vip(VIP4, Protocol::Udp, port);
+    let keys = [key(79), key(80)];
+    let spec: Spec = keys
+        .iter()
+        .flat_map(|key| all_of(*key, Scheduler::Random, PORT))
+        .collect();
+    balancer.reconcile(&spec).unwrap();
+    let [_, removed] = keys.map(|key| exchange(&stream(&lab, CLIENT4, address_of(&key))));
+    let (_, gone) = without(&spec, &removed);
+    flows
+        .forget_all(&(80..1104).map(|port| (key(port), gone)).collect())
+        .unwrap();
+    let left = flows.count(&keys.into()).unwrap();
+    assert_eq!(Vec::from_iter(left.into_keys()), [key(79)]);
 }
 
 fn busy_udp_sender_reaches_a_new_service() {

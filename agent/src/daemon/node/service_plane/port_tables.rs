@@ -165,15 +165,15 @@ impl PortTables {
             backends.map(|backend| (*key, *backend))
         });
         let unlisted = said.down.iter().filter(|(_, is_used)| !**is_used);
-        for (key, gone) in listed.chain(unlisted.map(|(backend, _)| *backend)) {
-            let service = wanted.balance.get(&key);
-            let stays = service.is_some_and(|service| service.backends.contains_key(&gone));
-            if stays || wanted.down.contains_key(&(key, gone)) {
-                continue;
-            }
-            if let Err(error) = self.flows.forget(&gone, Some(&key)) {
-                warn!(%error, backend = %gone, "cannot delete flows to a removed backend");
-            }
+        let gone = listed
+            .chain(unlisted.map(|(backend, _)| *backend))
+            .filter(|(key, backend)| {
+                let service = wanted.balance.get(key);
+                let stays = service.is_some_and(|service| service.backends.contains_key(backend));
+                !stays && !wanted.down.contains_key(&(*key, *backend))
+            });
+        if let Err(error) = self.flows.forget_all(&gone.collect()) {
+            warn!(%error, "cannot delete flows to removed backends");
         }
     }
 }
