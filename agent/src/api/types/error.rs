@@ -108,6 +108,14 @@ impl ApiError {
         )
     }
 
+    /// Error for an unknown object that may exist, as after a boot.
+    pub fn not_current() -> Self {
+        Self::new(
+            ErrorCode::NoLeader,
+            "this node has not received the cluster's state from a leader yet; see 'weft status'",
+        )
+    }
+
     /// Error of every command except `init`, `join` and `status` on a node without a cluster.
     pub fn not_member() -> Self {
         Self::new(

@@ -231,6 +231,10 @@ impl ApiBackend for Daemon {
 
     fn network(&self, network: String) -> ApiFuture<'_, Network> {
         Box::pin(async move {
+            let is_empty = self.member_view(|view, _| Ok(view.cluster.is_none()))?;
+            if is_empty && !self.control.catch_up().await {
+                return Err(ApiError::not_current());
+            }
             let row = self.member_view(|view, _| lookup::network(view, &network).cloned())?;
             self.describe_network(&row).await
         })

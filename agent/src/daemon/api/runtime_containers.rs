@@ -47,6 +47,14 @@ pub(super) async fn prepare(
             ))
         })?;
     let this = daemon.this()?;
+    let is_known = daemon.control.with_view(|view| {
+        let mut service = request.service.iter();
+        lookup::network(view, &request.network).is_ok()
+            && service.all(|it| lookup::service(view, it).is_ok())
+    });
+    if !is_known && !daemon.control.catch_up().await {
+        return Err(ApiError::not_current());
+    }
     let detached = daemon.records.detached();
     let replaced: Vec<EndpointId> = daemon.control.with_index(|view, index| {
         let network = lookup::network(view, &request.network)?.id;

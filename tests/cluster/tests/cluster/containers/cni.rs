@@ -249,7 +249,10 @@ fn plugin_works_without_agent_or_leader() -> Result<()> {
     first.to("back", "net2").done("DEL")?;
     has_only("lo")?;
     cluster.host(2)?.kill_agent()?;
+    // As after a boot, the worker knows no network until a manager returns.
+    cluster.sh(2, &["rm", "/run/weft/view"])?;
     cluster.start_agent(2)?;
+    first.refused("ADD", 11, "has not received")?;
     cluster.start_agent(1)?;
     eventually("the endpoints and their files are removed", || {
         let files = cluster.sh(2, &["find", "/run/weft", "-path", "*tached/*"])?;
