@@ -5,6 +5,7 @@ use crate::model::{LABEL_HOST_PORTS, PublishMode, PublishedPort};
 /// Returns a cluster in which endpoint `e1` on node 1 has ports 8080, 8081 and 30000.
 fn cluster() -> ReplicatedState {
     let mut pair = ReplicatedState::cluster();
+    names::raise(&mut pair, ENDPOINT_PORTS);
     pair.network(network_spec(1, "web"));
     pair.endpoint(with_ports(1, 1, "8080-8081:80 30000:80"));
     pair

@@ -11,7 +11,7 @@ fn update_node(number: u8, change: NodeChange) -> Command {
     }
 }
 
-fn raise(pair: &mut ReplicatedState, protocol: u16) {
+pub(super) fn raise(pair: &mut ReplicatedState, protocol: u16) {
     for number in [1, 2] {
         let knows = NodeChange {
             protocol: Some(protocol),
