@@ -87,7 +87,7 @@ impl Records {
         }
         let mut found: BTreeSet<PathBuf> = BTreeSet::new();
         if full {
-            found.extend(files(&self.attached));
+            found.extend(self.record_files());
             written.retain(|_, file| found.remove(file));
         }
         for row in rows {
@@ -117,10 +117,27 @@ impl Records {
 
     /// Removes all records and marks.
     pub(crate) fn clear(&self) -> io::Result<()> {
-        let mut present = [&self.attached, &self.detached]
-            .into_iter()
-            .filter(|dir| dir.exists());
-        present.try_for_each(fs::remove_dir_all)
+        for file in self.record_files() {
+            install::remove_file(&file)?;
+        }
+        for id in self.detached() {
+            self.unmark(id)?;
+        }
+        for dir in [&self.attached, &self.detached] {
+            // It is missing, or has files of other programs.
+            let _ = fs::remove_dir(dir);
+        }
+        Ok(())
+    }
+
+    /// Returns the files that are named like a record, or like an unfinished one.
+    fn record_files(&self) -> impl Iterator<Item = PathBuf> {
+        files(&self.attached).filter(|file| {
+            let name = file.file_name().unwrap_or_default().as_encoded_bytes();
+            let name = name.strip_suffix(b".new").unwrap_or(name);
+            name.len() == 2 * ring::digest::SHA256_OUTPUT_LEN
+                && name.iter().all(u8::is_ascii_hexdigit)
+        })
     }
 
     /// A container's id may be any text, so the name is a digest.
@@ -135,4 +152,39 @@ impl Records {
 fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.map(|entry| entry.path())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn foreign_files_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let records = Records::of(&dir.path().join("weft.sock"));
+        let foreign = [&records.attached, &records.detached].map(|dir| dir.join("notes"));
+        let own = [
+            records.file("c1", "eth0"),
+            records.detached.join(EndpointId::MAX.to_string()),
+        ];
+        for file in foreign.iter().chain(&own) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+        }
+        records
+            .keep(
+                &mut Written::new(),
+                &View::default(),
+                std::iter::empty(),
+                true,
+            )
+            .unwrap();
+        assert!(!own[0].exists());
+        fs::write(&own[0], "").unwrap();
+        records.clear().unwrap();
+        assert_eq!(own.map(|file| file.exists()), [false; 2]);
+        assert_eq!(foreign.map(|file| fs::remove_file(file).is_ok()), [true; 2]);
+        records.clear().unwrap();
+        assert_eq!(files(dir.path()).count(), 0);
+    }
 }
