@@ -130,8 +130,7 @@ fn is_listed(network: &Network, row: &Endpoint, local: NodeId) -> bool {
 
 /// Returns the name and aliases of an endpoint, in lower case.
 fn names_of(row: &Endpoint) -> impl Iterator<Item = String> {
-    let names = row.aliases.iter().chain([&row.name]);
-    names.map(|name| name.to_ascii_lowercase())
+    row.names().map(|name| name.to_ascii_lowercase())
 }
 
 /// Sets the record of a name that these endpoints have, or removes it if there are none. Endpoints on a node that is

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use utoipa::openapi::schema::{ArrayItems, Object, Schema};
 use utoipa::openapi::{OpenApi, RefOr};
+use weft_raft::model::Vni;
 use weft_raft::model::name::{ALIAS_PATTERN, NAME_PATTERN};
 use weft_raft::state::limits;
 
@@ -57,7 +58,7 @@ fn rules() -> Vec<Rule> {
         (NETWORK, &["subnets", "subnets_add", "gateways", "ip_ranges"], Count(limits::SUBNETS_PER_NETWORK)),
         (NETWORK, &["aux_addresses"], Count(limits::AUX_ADDRESSES)),
         (NETWORK, &["routes", "routes_add"], Count(limits::ROUTES_PER_NETWORK)),
-        (NETWORK, &["vni"], Range(1, (1 << 24) - 1)),
+        (NETWORK, &["vni"], range(1..=Vni::MAX.get())),
         (&["NetworkCreateRequest"], &["mtu"], range(limits::MTUS)),
         (&["NetworkUpdateRequest"], &["mtu"], range(0..=*limits::MTUS.end())),
         (ENDPOINT, &["name"], Name),

@@ -59,8 +59,8 @@ pub(super) async fn prepare(
     Ok(Some(turn))
 }
 
-/// Removes ended containers that have one of the ports. So it does with those whose ports would lead to the new
-/// container, because the kernel has reused the number of their namespace.
+/// Removes ended containers that have one of the ports, or whose namespace number the kernel has reused: their
+/// ports would lead to the new container.
 async fn remove_ended(
     daemon: &Daemon,
     spec: &EndpointSpec,

@@ -79,22 +79,23 @@ impl Daemon {
             .with_index(|view, index| WantedNames::new(view, index, &subject, names));
         spec.labels
             .extend(wanted.replica_set.map(|set| (REPLICA_SET.to_owned(), set)));
-        let whole = wanted.candidates.first().map(|name| (name, wanted.all));
-        let alone = wanted.candidates.iter().map(|name| (name, Vec::new()));
-        for (name, mut aliases) in whole.into_iter().chain(alone).collect::<Vec<_>>() {
-            remove_predecessor(self, (spec.network, name), &spec.attachment.boot_id).await?;
+        let whole = wanted.candidates.first().map(|name| {
+            let mut aliases = wanted.all;
             aliases.retain(|alias| !alias.eq_ignore_ascii_case(name));
-            let name = name.clone();
-            match create(
-                self,
-                EndpointSpec {
-                    name,
-                    aliases,
-                    ..spec.clone()
-                },
-            )
-            .await
-            {
+            (name.clone(), aliases)
+        });
+        let alone = wanted.candidates.into_iter().map(|name| (name, Vec::new()));
+        let mut attempts: Vec<_> = whole.into_iter().chain(alone).collect();
+        // Without aliases, the first two are equal.
+        attempts.dedup();
+        for (name, aliases) in attempts {
+            remove_predecessor(self, (spec.network, &name), &spec.attachment.boot_id).await?;
+            let attempt = EndpointSpec {
+                name,
+                aliases,
+                ..spec.clone()
+            };
+            match create(self, attempt).await {
                 Err(error) if error.code == ErrorCode::Conflict => {}
                 created => return created,
             }
