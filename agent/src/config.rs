@@ -13,12 +13,14 @@ use ipnet::Ipv4Net;
 use nix::unistd::{Gid, Group};
 use serde::Deserialize;
 use thiserror::Error;
-use weft_raft::codec;
+use weft_base::duration;
+use weft_base::log::LogFormat;
+use weft_model::codec;
 
 use self::file::File;
+
 pub use self::file::{gateway_subnet, metrics_addr};
-use crate::duration;
-pub use weft_raft::control::Timing;
+pub use weft_model::timing::Timing;
 
 /// Configuration file unless another is given; it need not exist.
 pub const DEFAULT_FILE: &str = "/etc/weft/weft.toml";
@@ -109,17 +111,6 @@ pub enum EncryptionPath {
     UserspaceVxlan,
     /// The data-plane process with VXLAN in user space.
     UserspacePort,
-}
-
-/// How log lines are written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum LogFormat {
-    /// For people.
-    #[default]
-    Text,
-    /// One JSON object per line.
-    Json,
 }
 
 /// Settings from the command line and the environment; `None` uses the file's value.
@@ -285,7 +276,7 @@ impl Config {
             ));
         }
         if let Some(name) = &self.node_name {
-            crate::name::check_node(name).map_err(ConfigError::Invalid)?;
+            weft_api::name::check_node(name).map_err(ConfigError::Invalid)?;
         }
         if self.resync < MIN_RESYNC {
             return invalid(format!(
@@ -302,7 +293,7 @@ impl Config {
             ));
         }
         for name in self.docker.networks.iter().flatten() {
-            crate::name::check_network(name)
+            weft_api::name::check_network(name)
                 .map_err(|why| ConfigError::Invalid(format!("docker.networks: {why}")))?;
         }
         self.encryption.check().map_err(ConfigError::Invalid)?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::PathBuf;
 
 use weft_raft::control::ControlProblem;
 
@@ -24,15 +24,16 @@ fn documented(section: &str) -> BTreeSet<&'static str> {
 /// The agent's sources without their tests.
 fn sources() -> String {
     let mut text = String::new();
-    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    let mut folders = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR"))];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
-            } else if !["tests.rs", "manual.rs", "released.rs"]
-                .iter()
-                .any(|test| path.ends_with(test))
+                folders.extend(Some(path).filter(|path| !path.ends_with("tests")));
+            } else if path.extension().is_some_and(|ending| ending == "rs")
+                && !["tests.rs", "manual.rs", "released.rs"]
+                    .iter()
+                    .any(|test| path.ends_with(test))
             {
                 let file = fs::read_to_string(&path).unwrap();
                 text += file.split("\n#[cfg(test)]\nmod tests").next().unwrap();

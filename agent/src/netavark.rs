@@ -6,13 +6,13 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
+use weft_api::client::Client;
+use weft_api::exit::{CliError, EXIT_REFUSED};
+use weft_api::types::Network;
 use weft_lb::dns::address_for;
 use weft_plugins::netavark::{self, NetworkConfig, SetupInput};
 
-use crate::api::client::Client;
-use crate::api::types::Network;
 use crate::cli::CliContext;
-use crate::exit::{CliError, EXIT_REFUSED};
 use crate::runtime;
 
 /// Commands of netavark's plugin interface, version 1.0.0.

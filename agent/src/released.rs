@@ -6,9 +6,9 @@ use clap::CommandFactory;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use weft_api::server::document;
+use weft_api::types::{Endpoint, Network, Node, Service, Status};
 
-use crate::api::server::document;
-use crate::api::types::{Endpoint, Network, Node, Service, Status};
 use crate::cli::args::Cli;
 use crate::config::{Config, Overrides};
 use crate::manual::metrics;

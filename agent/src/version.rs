@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use weft_raft::codec::NEWEST_VERSION;
+use weft_model::codec::NEWEST_VERSION;
 
 /// Commit of a release build; empty if unknown.
 const COMMIT: &str = env!("WEFT_COMMIT");

@@ -6,23 +6,18 @@
 
 mod common;
 
-use std::{
-    fs,
-    io::{BufRead, BufReader},
-    path::PathBuf,
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use weft_agent::lab::{AgentStatus, Lab, LabDir, LabOptions};
+use weft_api::types::{Node, Role};
 
 use common::{wait_until, weft};
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
-use weft_agent::{
-    api::types::{Node, Role},
-    lab::{AgentStatus, Lab, LabDir, LabOptions},
-};
 
 /// Timeout for a response of an agent.
 const AGENT_LIMIT: Duration = Duration::from_secs(60);

@@ -20,40 +20,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use tokio::sync::watch;
+use weft_model::state::cost;
+use weft_model::{Change, EndpointIndex, NodeId, Revision, Role, View, WatchItem};
 
-use crate::model::{Change, EndpointIndex, NodeId, Revision, Role, View};
-use crate::state::cost;
-pub(crate) use filter::EndpointFilter;
 use ring::Ring;
+
+pub(crate) use filter::EndpointFilter;
 
 /// Largest change set, in approximate bytes, that also carries a follower's newly relevant endpoints. Above
 /// it the follower gets a snapshot, which can be sent in pieces.
 const MOST_AT_ONCE: usize = 2 << 20;
-
-/// Update for a subscriber. Revisions strictly increase, except that a snapshot of another cluster or
-/// history may have any.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchItem {
-    /// The complete view; replaces the subscriber's copy.
-    Snapshot(Arc<View>),
-    /// Changes between the previous item's revision and this one.
-    Changes {
-        /// Revision after the changes.
-        revision: Revision,
-        /// Changed rows; empty if the log entries changed none.
-        changes: Arc<[Change]>,
-    },
-}
-
-impl WatchItem {
-    /// The subscriber's revision after this item.
-    pub fn revision(&self) -> Revision {
-        match self {
-            Self::Snapshot(view) => view.revision,
-            Self::Changes { revision, .. } => *revision,
-        }
-    }
-}
 
 /// Limits of the history from which subscribers can resume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,16 +8,14 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use weft_model::codec::since;
+use weft_model::command::{Outcome, Proposal, Refusal};
+use weft_model::{Availability, Change, NodeId, NumbersOf, Revision, Role, ServiceId};
 
-use crate::codec::since;
-use crate::command::{Outcome, Proposal, Refusal};
-use crate::consensus::RaftId;
-use crate::consensus::frozen::{
+use crate::log::RaftId;
+use crate::log::frozen::{
     AppendRequest, AppendResponse, SnapshotMeta, TransferRequest, Vote, VoteRequest, VoteResponse,
 };
-use crate::consensus::history::Position;
-use crate::control::{NumbersOf, Quorum};
-use crate::model::{Availability, Change, NodeId, Revision, Role, ServiceId};
 use crate::watch::EndpointFilter;
 
 /// Request of a call.
@@ -290,7 +288,7 @@ pub(crate) enum Opening {
 /// Frames of a watch session, manager to node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum ManagerFrame {
-    /// A piece of an encoded [`View`](crate::model::View); the last one completes it.
+    /// A piece of an encoded [`View`](weft_model::View); the last one completes it.
     Snapshot {
         /// Whether another piece follows.
         more: bool,
@@ -373,10 +371,30 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
+/// Number of managers in a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quorum {
+    /// Total number of managers.
+    pub total: usize,
+    /// Managers that this node can reach, including itself.
+    pub reachable: usize,
+    /// Quorum size: managers needed to commit a change.
+    pub needed: usize,
+}
+
+/// A revision in one particular history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(crate) revision: Revision,
+    /// See [`weft_model::state::State::stamp`].
+    pub(crate) stamp: u64,
+}
+
 #[cfg(test)]
 mod tests {
+    use weft_model::codec;
+
     use super::*;
-    use crate::codec;
 
     fn place<T: Serialize>(message: &T) -> u8 {
         codec::encode(message).unwrap()[2]
@@ -422,6 +440,14 @@ mod tests {
         assert_eq!(place(&ManagerFrame::Managers(BTreeSet::new())), 4);
         assert_eq!(place(&Opening::Watch { from: None }), 0);
         assert_eq!(place(&Opening::WatchPart { from: None }), 1);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn arbitrary_request_never_panics(body: Vec<u8>) {
+            let bytes = [&codec::NEWEST_VERSION.to_be_bytes()[..], &body].concat();
+            let _ = codec::decode::<Request>(&bytes);
+        }
     }
 
     #[test]

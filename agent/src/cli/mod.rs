@@ -14,12 +14,12 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 use clap_complete::Shell;
 use tracing::Level;
+use weft_api::client::{Client, block_on};
+use weft_api::exit::CliError;
+use weft_base::terminal::{Printable, tell_as};
 
-use crate::api::client::Client;
 use crate::config::{self, Config, Overrides};
-use crate::exit::CliError;
 use crate::install;
-use crate::terminal::{Printable, tell_as};
 use args::{AgentArgs, Cli, InternalCommand, Verb};
 
 /// Context shared by all subcommands.
@@ -39,14 +39,6 @@ impl CliContext {
     pub fn block_on<F: Future>(&self, future: F) -> Result<F::Output, CliError> {
         block_on(future)
     }
-}
-
-/// Runs a future on this thread, without creating others.
-pub(crate) fn block_on<F: Future>(future: F) -> Result<F::Output, CliError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    Ok(runtime.block_on(future))
 }
 
 /// Runs the command line. The process has one thread until a subcommand creates more.
@@ -71,11 +63,6 @@ pub fn print_error(error: &CliError) {
     if !matches!(error, CliError::BrokenPipe) {
         tell_as(Level::ERROR, &error.to_string());
     }
-}
-
-/// Prints a warning about a successful command.
-pub fn warn(message: &str) {
-    tell_as(Level::WARN, &format!("warning: {message}"));
 }
 
 fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
@@ -139,7 +126,7 @@ fn agent(args: AgentArgs, socket: Option<PathBuf>) -> Result<ExitCode, CliError>
         gateway_subnet: args.gateway_subnet,
     })
     .map_err(|error| failed(error.into()))?;
-    crate::log::init(&config).map_err(failed)?;
+    weft_base::log::init(config.log_format, &config.log_level).map_err(failed)?;
     crate::daemon::run(config).map_err(failed)?;
     Ok(ExitCode::SUCCESS)
 }

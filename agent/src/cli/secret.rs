@@ -4,8 +4,7 @@
 use std::io::{self, BufRead, IsTerminal};
 
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
-
-use crate::exit::CliError;
+use weft_api::exit::CliError;
 
 /// Maximum input length, including surrounding white space.
 const MAX_BYTES: u64 = 4096;

@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use crate::terminal;
+use weft_base::terminal;
 
 /// Maximum width, also on wider terminals, so that pasted output looks the same everywhere.
 pub const MAX_WIDTH: usize = 100;

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory};
 use tracing::Level;
+use weft_api::exit::{EXIT_REFUSED, EXIT_USAGE};
+use weft_base::terminal::tell_as;
 
 use super::args::Cli;
-use crate::exit::{EXIT_REFUSED, EXIT_USAGE};
-use crate::terminal::tell_as;
 
 /// Planned subcommands of later versions. They are not offered, but the error for them differs from that for
 /// an unknown subcommand.

@@ -10,14 +10,14 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
+use weft_api::client::Client;
+use weft_api::exit::{CliError, EXIT_REFUSED};
+use weft_api::types::{EndpointsQuery, ErrorCode};
 use weft_lb::dns::address_for;
 use weft_plugins::ContainerInterface;
 use weft_plugins::cni::{self, Call, CniError, CniVersion, Code, Command, NetworkConfig};
 
-use crate::api::client::Client;
-use crate::api::types::{EndpointsQuery, ErrorCode};
 use crate::cli::CliContext;
-use crate::exit::{CliError, EXIT_REFUSED};
 use crate::runtime::links::Links;
 use crate::runtime::{self, AGENT_TIMEOUT};
 
@@ -67,8 +67,9 @@ async fn serve(call: &Call, client: &Client) -> Result<Option<Value>, CniError> 
     match &call.command {
         Command::Add(interface, netns) => {
             let previous = call.previous()?;
-            let (own, gateway) =
-                runtime::attach(client, interface, netns, call.container()?).await?;
+            let (own, gateway) = runtime::attach(client, interface, netns, call.container()?)
+                .await
+                .map_err(cni_error)?;
             let links = (&own, gateway.as_ref());
             Ok(Some(call.result(
                 previous,
@@ -79,7 +80,9 @@ async fn serve(call: &Call, client: &Client) -> Result<Option<Value>, CniError> 
         }
         Command::Del(interface) => {
             portmap::withdraw(&call.config);
-            runtime::detach(client, interface).await?;
+            runtime::detach(client, interface)
+                .await
+                .map_err(cni_error)?;
             Ok(None)
         }
         Command::Check(interface, netns) => {
@@ -121,7 +124,7 @@ async fn check(
         }
         Ok(Ok(id)) => id,
         Ok(Err(CliError::Api(error))) if error.code == ErrorCode::NotFound => {
-            return Err(CliError::Api(error).into());
+            return Err(cni_error(CliError::Api(error)));
         }
         _ => None,
     };
@@ -145,18 +148,20 @@ async fn collect(
     client: &Client,
     valid: &[ContainerInterface],
 ) -> Result<(), CniError> {
-    let network = client.network(network).await?;
+    let network = client.network(network).await.map_err(cni_error)?;
     let query = EndpointsQuery {
         node: Some("self".to_owned()),
-        label: Some(runtime::CONTAINER.to_owned()),
+        label: Some(weft_model::CONTAINER.to_owned()),
     };
-    for endpoint in client.endpoints_with(&query).await? {
+    for endpoint in client.endpoints_with(&query).await.map_err(cni_error)? {
         let is_valid = valid.iter().any(|interface| {
-            endpoint.labels.get(runtime::CONTAINER) == Some(&interface.container)
+            endpoint.labels.get(weft_model::CONTAINER) == Some(&interface.container)
                 && endpoint.ifname == interface.ifname
         });
         if endpoint.network_id == network.id && !is_valid {
-            runtime::remove(client, &endpoint.id).await?;
+            runtime::remove(client, &endpoint.id)
+                .await
+                .map_err(cni_error)?;
         }
     }
     Ok(())
@@ -197,35 +202,34 @@ async fn available(network: &str, client: &Client) -> Result<(), CniError> {
     }
 }
 
-impl From<CliError> for CniError {
-    fn from(error: CliError) -> Self {
-        let code = match &error {
-            _ if runtime::is_temporary(&error) => Code::TryAgainLater,
-            CliError::Api(error) => match error.code {
-                ErrorCode::Locked | ErrorCode::NotMember => Code::TryAgainLater,
-                ErrorCode::Invalid | ErrorCode::NotFound => Code::InvalidConfig,
-                _ => Code::Refused,
-            },
-            _ => Code::Io,
-        };
-        Self::new(code, error.to_string())
-    }
+fn cni_error(error: CliError) -> CniError {
+    let code = match &error {
+        _ if runtime::is_temporary(&error) => Code::TryAgainLater,
+        CliError::Api(error) => match error.code {
+            ErrorCode::Locked | ErrorCode::NotMember => Code::TryAgainLater,
+            ErrorCode::Invalid | ErrorCode::NotFound => Code::InvalidConfig,
+            _ => Code::Refused,
+        },
+        _ => Code::Io,
+    };
+    CniError::new(code, error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_api::types::ApiError;
+
     use super::*;
-    use crate::api::types::ApiError;
 
     #[test]
     fn busy_agent_asks_for_another_attempt() {
-        let error = CniError::from(CliError::Api(ApiError::busy()));
+        let error = cni_error(CliError::Api(ApiError::busy()));
         let message = "weft: too many concurrent requests to the agent; try again";
         assert_eq!(
             error.to_json(CniVersion::V0_4_0),
             json!({"cniVersion": "0.4.0", "code": 11, "msg": message})
         );
         let full = ApiError::new(ErrorCode::Exhausted, "no free address");
-        assert_eq!(CniError::from(CliError::Api(full)).code, 100);
+        assert_eq!(cni_error(CliError::Api(full)).code, 100);
     }
 }

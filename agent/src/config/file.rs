@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde::Deserialize;
+use weft_base::duration;
+use weft_base::log::LogFormat;
+use weft_model::state::reserved_range;
 use weft_overlay::gateway::PREFIXES as GATEWAY_PREFIXES;
-use weft_raft::state::reserved_range;
 
-use super::{ConfigError, DEFAULT_FILE, Docker, Encryption, EncryptionPath, LogFormat};
-use crate::duration;
+use super::{ConfigError, DEFAULT_FILE, Docker, Encryption, EncryptionPath};
 
 /// Maximum file size; a configuration has only a few lines.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::Pid;
-
-use crate::private;
+use weft_base::files;
 
 /// Name of the directory inside the run directory.
 const CONTAINERS: &str = "containers";
@@ -39,7 +38,7 @@ impl Directory {
     pub(super) fn create(run_dir: &Path, inode: u64) -> io::Result<Self> {
         let containers = directory_in(run_dir);
         let sweeping = lock_containers(run_dir, FlockArg::LockExclusive)?;
-        private::make_dir(&containers)?;
+        files::make_dir(&containers)?;
         remove_stale(&containers)?;
         let path = directory_of(run_dir, inode);
         DirBuilder::new().mode(0o700).create(&path)?;
@@ -131,7 +130,7 @@ pub(crate) fn remove_files(run_dir: &Path) -> io::Result<()> {
         // It has files of another program.
         let _ = fs::remove_dir(containers);
     }
-    crate::install::remove_file(&run_dir.join(CONTAINERS_LOCK)).map(drop)
+    files::remove(&run_dir.join(CONTAINERS_LOCK)).map(drop)
 }
 
 /// Returns the number of running containers.
@@ -170,7 +169,7 @@ impl BindSource {
     pub(super) fn create(run_dir: &Path, name: &str) -> io::Result<Self> {
         let containers = directory_in(run_dir);
         let held = lock_containers(run_dir, FlockArg::LockShared)?;
-        private::make_dir(&containers)?;
+        files::make_dir(&containers)?;
         let path = containers.join(format!("{PASSING_PREFIX}{}-{name}", std::process::id()));
         File::create(&path)?;
         Ok(Self {

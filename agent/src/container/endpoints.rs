@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use nix::net::if_::if_nametoindex;
 use tokio::time::{Instant, sleep, timeout_at};
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Kind};
+use weft_base::terminal::tell;
 
 use super::directory::Directory;
 use super::error::RunError;
@@ -12,10 +16,6 @@ use super::files::HostsEntry;
 use super::namespace::OWN_NETNS;
 use super::run::format_port;
 use super::signals::SignalStream;
-use crate::api::client::Client;
-use crate::api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Kind};
-use crate::exit::CliError;
-use crate::terminal::tell;
 
 /// Interval between checks for the interfaces; a check costs one system call per interface.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use weft_api::exit::{CliError, EXIT_REFUSED};
 
 use super::namespace::NamespaceError;
 use super::program::ProgramError;
 use super::supervision::signal_status;
-use crate::exit::{CliError, EXIT_REFUSED};
 
 /// Why a command could not be run in an endpoint's namespace. The message is one line.
 #[derive(Debug, Error)]

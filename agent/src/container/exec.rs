@@ -9,18 +9,17 @@ use std::process::Command;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, setns};
+use weft_api::client::Client;
+use weft_api::types::Endpoint;
 
 use super::directory::{BindSource, directory_of, hosts_in, resolv_conf_in};
 use super::endpoints::hosts_entries;
 use super::error::RunError;
-use super::files;
 use super::fresh::write_public;
 use super::mounts::{self, EtcFiles};
-use super::namespace;
 use super::program::{self, ProgramError};
 use super::run::AgentLocation;
-use crate::api::client::Client;
-use crate::api::types::Endpoint;
+use super::{files, namespace};
 
 /// Returns only after an error: the command replaces this process, and therefore receives its signals and
 /// determines its exit status.

@@ -53,7 +53,7 @@ impl OwnContainer {
     pub(super) async fn loopback_up(&self) -> Result<(), RunError> {
         let failed = |error| RunError::system("cannot bring up the loopback device", error);
         let (connection, handle, _) = rtnetlink::new_connection().map_err(failed)?;
-        let connection = crate::task::spawn(connection);
+        let connection = weft_base::task::spawn(connection);
         let up = LinkUnspec::new_with_index(LOOPBACK_INDEX).up().build();
         let result = handle.link().set(up).execute().await;
         connection.abort();

@@ -49,18 +49,18 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use weft_api::exit::CliError;
+use weft_base::terminal::tell;
+
+use crate::cli::CliContext;
+use crate::cli::args::{ExecArgs, RunArgs};
+use run::AgentLocation;
 
 pub(crate) use check::check_command;
 pub(crate) use directory::{directory_in, remove_files, running, supervisors};
 pub use error::{Failure, RunError};
 pub use namespace::{NamespaceError, NetnsIdentity, boot_id, identify, open_verified};
 pub use program::ProgramError;
-
-use crate::cli::CliContext;
-use crate::cli::args::{ExecArgs, RunArgs};
-use crate::exit::CliError;
-use crate::terminal::tell;
-use run::AgentLocation;
 
 /// Runs `weft run`. Returns the exit status of the command, or 128 plus the signal number. 127 means that the
 /// command was not found, 126 that it cannot be executed.

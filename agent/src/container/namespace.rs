@@ -10,7 +10,7 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{Mode, fstat};
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
 use thiserror::Error;
-use weft_raft::model::Attachment;
+use weft_model::Attachment;
 
 /// Network namespace of the process, not of one of its threads.
 pub(super) const OWN_NETNS: &str = "/proc/self/ns/net";

@@ -9,16 +9,16 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{AttachRequest, Endpoint, Kind, Port, PublishRequest};
+use weft_base::terminal::Printable;
 
 use super::directory;
 use super::error::RunError;
 use super::shim::ShimReport;
 use super::signals::Signals;
-use crate::api::client::Client;
-use crate::api::types::{AttachRequest, Endpoint, Kind, Port, PublishRequest};
 use crate::cli::args::{Format, RunArgs};
-use crate::exit::CliError;
-use crate::terminal::Printable;
 
 /// Paths of the agent's socket and run directory.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +77,7 @@ fn publish(args: &RunArgs) -> Option<PublishRequest> {
     (!args.publish.is_empty()).then(|| PublishRequest {
         name: args.service.clone(),
         networks: others.to_vec(),
-        ports: crate::publish::ports(specs, args.force),
+        ports: weft_api::publish::ports(specs, args.force),
     })
 }
 
@@ -146,7 +146,7 @@ fn start_detached(mut shim: Command) -> Result<Vec<Endpoint>, RunError> {
             .read_line(&mut line)
             .map_err(no_shim)?;
     }
-    match crate::json::parse(&line) {
+    match weft_base::json::parse(&line) {
         Ok(ShimReport::Started(endpoints)) => Ok(endpoints),
         Ok(ShimReport::Failed(failure)) => {
             // The process cleans up before it exits.
@@ -174,7 +174,7 @@ fn print(endpoints: &[Endpoint], format: Format) -> Result<(), RunError> {
 /// Prints warnings about the published ports.
 pub(super) fn warn(endpoints: &[Endpoint]) {
     let warnings = endpoints.iter().flat_map(|endpoint| &endpoint.warnings);
-    warnings.for_each(|warning| crate::cli::warn(&warning.to_string()));
+    warnings.for_each(|warning| weft_base::terminal::warn(&warning.to_string()));
 }
 
 /// Prints one line per port, including port numbers that the cluster has chosen. Prints nothing if the

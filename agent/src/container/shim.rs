@@ -17,20 +17,18 @@ use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, close, dup2_stderr, dup2_stdout, getppid, pipe2, setsid};
 use serde::{Deserialize, Serialize};
+use weft_api::client::Client;
+use weft_api::types::{AttachRequest, Endpoint};
+use weft_base::terminal::tell;
 
-use super::children;
 use super::endpoints::Endpoints;
 use super::error::{Failure, RunError};
 use super::fresh::OwnContainer;
 use super::launcher::{self, Streams};
-use super::mounts;
 use super::output::Output;
-use super::program;
 use super::signals::{SignalStream, Signals};
 use super::supervisor::ContainerSupervisor;
-use crate::api::client::Client;
-use crate::api::types::{AttachRequest, Endpoint};
-use crate::terminal::tell;
+use super::{children, mounts, program};
 
 /// The shim's command line.
 #[derive(Debug, Args)]
@@ -77,7 +75,7 @@ pub(super) fn shim(args: &ShimArgs) -> ExitCode {
 }
 
 fn parse_request(text: &str) -> Result<AttachRequest, serde_json::Error> {
-    crate::json::parse(text)
+    weft_base::json::parse(text)
 }
 
 fn supervise(args: &ShimArgs) -> Result<u8, RunError> {
@@ -140,7 +138,7 @@ fn become_supervisor(starter: Option<Pid>) -> io::Result<Signals> {
             close_inherited()?;
             setsid()?;
             if let Err(error) = super::session::leave() {
-                crate::cli::warn(&format!(
+                weft_base::terminal::warn(&format!(
                     "the container may end with this login session, whose control group it cannot leave \
                      ({error}); start it from a systemd unit instead"
                 ));

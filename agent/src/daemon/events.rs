@@ -4,14 +4,14 @@ mod warnings;
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, broadcast};
-use weft_raft::model::{self, Change, NetworkId, NodeId, Revision, View};
-
-use super::health_reasons::Reasons;
-use crate::api::lookup;
-use crate::api::types::{
+use weft_api::lookup;
+use weft_api::types::{
     Endpoint, EndpointState, Event, EventAction, EventObject, EventType, Network, Node, Service,
     Warning,
 };
+use weft_model::{Change, NetworkId, NodeId, Revision, View};
+
+use super::health_reasons::Reasons;
 use crate::translate::{self, EndpointIndex};
 
 /// Number of events that a slow listener may lag behind before it gets a resync event.
@@ -74,7 +74,7 @@ impl EventBroadcaster {
     }
 
     /// Sends a notice about an endpoint of this node.
-    pub(super) fn notice(&self, view: &View, row: &model::Endpoint, notice: String) {
+    pub(super) fn notice(&self, view: &View, row: &weft_model::Endpoint, notice: String) {
         let endpoint = Endpoint {
             notice: Some(notice),
             ..Endpoint::from_row(row, view, EndpointState::Ready, None)

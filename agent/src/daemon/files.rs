@@ -14,7 +14,7 @@ use super::{SEGMENTS, VIEW_FILE, run_lock};
 use crate::config::Config;
 use crate::dataplane::DataplanePaths;
 use crate::runtime::records::Records;
-use crate::{container, docker, install};
+use crate::{container, docker};
 
 /// Returns the files that a data directory may contain.
 pub(crate) fn data_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
@@ -38,7 +38,7 @@ pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
     let names = names.into_iter().chain(DataplanePaths::FILES);
     let socket_lock = config.socket.with_added_extension("lock");
     for file in with_temporary(names.map(|name| dir.join(name))).chain([socket_lock]) {
-        install::remove_file(&file)?;
+        weft_base::files::remove(&file)?;
     }
     for empty in [&config.netns_dir(), &dir.join(SEGMENTS), dir] {
         // It has other files, or is a mount point.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tokio::sync::watch;
-use weft_raft::model::{BackendState, Endpoint, EndpointId};
+use weft_model::{BackendState, Endpoint, EndpointId};
 
 use crate::health::HealthChange;
 

@@ -15,27 +15,20 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
+use weft_api::server;
+use weft_api::socket::ApiSocket;
+use weft_base::limits::{self, raise_descriptor_limit};
+use weft_base::supervision::{self, Tasks};
+use weft_base::task::{self, Failures};
+use weft_model::{Role, codec};
 use weft_overlay::segment::SegmentReconciler;
 use weft_overlay::{Overlay, OverlayConfig, host};
-use weft_raft::codec;
 use weft_raft::control::{ControlConfig, ControlPlane};
-use weft_raft::model::Role;
-
-pub(crate) use self::api::diagnosis::disk;
-pub(crate) use self::api::member::CONTROL_PORT;
-pub(crate) use self::api::status::features;
-pub(crate) use self::files::{data_files, remove_run_files};
-pub(crate) use self::node::host_info::moved::is_public;
-pub(crate) use self::node::host_info::other_overlay::{
-    DATA_PATH_PORT, OTHER_PORTS, first_taken_vni,
-};
-pub(crate) use self::node::host_ports::programs;
 
 use self::api::daemon::{Daemon, DaemonParts};
 use self::api::metrics;
@@ -48,17 +41,20 @@ use self::node::reconcile::{Reconciler, ReconcilerParts};
 use self::node::this_host::host_netns;
 use self::node::{pmtu, port_obstacles};
 use self::run_lock::RunClaim;
-use crate::api::server;
-use crate::api::socket::ApiSocket;
 use crate::config::Config;
-use crate::container;
-use crate::core_dumps;
-use crate::docker;
 use crate::metrics::PageSource;
-use crate::private;
 use crate::runtime::records::Records;
-use crate::supervision::{self, Tasks};
-use crate::task::{self, Failures};
+use crate::{container, docker};
+
+pub(crate) use self::api::diagnosis::disk;
+pub(crate) use self::api::member::CONTROL_PORT;
+pub(crate) use self::api::status::features;
+pub(crate) use self::files::{data_files, remove_run_files};
+pub(crate) use self::node::host_info::moved::is_public;
+pub(crate) use self::node::host_info::other_overlay::{
+    DATA_PATH_PORT, OTHER_PORTS, first_taken_vni,
+};
+pub(crate) use self::node::host_ports::programs;
 
 /// Directory in the run directory for the namespaces of networks on interfaces of the host.
 const SEGMENTS: &str = "segments";
@@ -78,7 +74,7 @@ pub fn run(config: Config) -> Result<(), anyhow::Error> {
         codec::speak_at_most(protocol);
     }
     raise_descriptor_limit();
-    core_dumps::disable();
+    limits::disable_core_dumps();
     supervision::watch_threads(THREAD_NAME.to_owned());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)
@@ -111,7 +107,7 @@ pub(crate) fn remove(config: Config) -> Result<(), anyhow::Error> {
         log_level: "error".to_owned(),
         ..config
     };
-    crate::log::init(&config)?;
+    weft_base::log::init(config.log_format, &config.log_level)?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
     let data_dir = config.data_dir.clone();
     let result = runtime.block_on(serve(config, Purpose::Remove));
@@ -131,16 +127,6 @@ pub(crate) async fn backup(data_dir: &Path) -> Option<Vec<u8>> {
     backup.filter(|file| file.complete).map(|file| file.bytes)
 }
 
-/// Raises the soft descriptor limit. Reconciling a network takes two descriptors per local endpoint, and the
-/// usual limit of 1024 exists only for programs that use `select`.
-pub(crate) fn raise_descriptor_limit() {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE)
-        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
-    if let Err(error) = raised {
-        warn!(%error, "cannot raise the limit of open files");
-    }
-}
-
 async fn serve(config: Config, purpose: Purpose) -> Result<(), anyhow::Error> {
     make_dir(&config.run_dir, 0o711)?;
     make_dir(&config.data_dir, 0o700)?;
@@ -150,7 +136,7 @@ async fn serve(config: Config, purpose: Purpose) -> Result<(), anyhow::Error> {
         config.run_dir.join(SEGMENTS),
         containers,
     ] {
-        private::make_dir(&dir)
+        weft_base::files::make_dir(&dir)
             .with_context(|| format!("cannot create the directory {}", dir.display()))?;
     }
     // Lock both directories before any change: the run directory here, the data directory when it is opened.
@@ -319,19 +305,5 @@ fn make_dir(path: &Path, mode: u32) -> Result<(), anyhow::Error> {
 fn notify_service_manager(states: &[sd_notify::NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         warn!(%error, "cannot notify the service manager");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn descriptor_limit_is_raised_to_maximum() {
-        let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-        setrlimit(Resource::RLIMIT_NOFILE, soft.min(hard - 1), hard).unwrap();
-        raise_descriptor_limit();
-        let limits = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-        assert_eq!(limits, (hard, hard));
     }
 }

@@ -216,7 +216,7 @@ impl Esp {
         descriptors: Vec<OwnedFd>,
     ) -> Result<(), String> {
         let (spec, left): (PathSpec, HandedOverPath) =
-            crate::json::parse(&state.0).map_err(text)?;
+            weft_base::json::parse(&state.0).map_err(text)?;
         let running = match left {
             HandedOverPath::Userspace(state) => {
                 let from = HandedOver::new(*state, descriptors);

@@ -34,10 +34,12 @@ pub(crate) mod wire;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use weft_base::log::LogFormat;
+
+use crate::config::{Config, Overrides};
+
 pub(crate) use identity::build;
 pub(crate) use paths::DataplanePaths;
-
-use crate::config::{Config, LogFormat, Overrides};
 
 /// Runs the process until it has no tasks left or is killed.
 ///
@@ -54,7 +56,7 @@ pub fn run(
         log_level,
         ..Overrides::default()
     })?;
-    crate::log::init(&config)?;
+    weft_base::log::init(config.log_format, &config.log_level)?;
     process::run(DataplanePaths::new(&config.run_dir))?;
     Ok(ExitCode::SUCCESS)
 }

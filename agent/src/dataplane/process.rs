@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, interval, sleep, sleep_until};
 use tracing::{debug, info};
+use weft_base::limits;
 use weft_encrypt::keys::SaKey;
 
 use self::take_over::take_over;
@@ -26,7 +27,6 @@ use super::paths::DataplanePaths;
 use super::relay::Relay;
 use super::wire::{self, DataplaneRequest, DataplaneResponse, Hello, KeyBytes, PROTOCOL};
 use super::{build, descriptors};
-use crate::core_dumps;
 
 /// Process name in the kernel.
 const NAME: &CStr = c"weft-dataplane";
@@ -51,15 +51,15 @@ pub(super) fn run(paths: DataplanePaths) -> anyhow::Result<()> {
     let _ = setsid();
     std::env::set_current_dir("/").context("cannot change the working directory to /")?;
     let descriptors = raise_descriptor_limit();
-    core_dumps::disable();
+    limits::disable_core_dumps();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)
         .thread_name(NAME.to_string_lossy())
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    crate::supervision::watch_threads(NAME.to_string_lossy().into_owned());
-    let mut failures = crate::task::Failures::subscribe();
+    weft_base::supervision::watch_threads(NAME.to_string_lossy().into_owned());
+    let mut failures = weft_base::task::Failures::subscribe();
     runtime.block_on(async {
         tokio::select! {
             result = serve(paths, descriptors) => result,
@@ -133,7 +133,8 @@ async fn serve(paths: DataplanePaths, descriptors: u64) -> anyhow::Result<()> {
         hello,
     });
     let listener = take_over(&paths, &work).await?;
-    let clients = crate::task::spawn_endless("control socket", answer_all(listener, work.clone()));
+    let clients =
+        weft_base::task::spawn_endless("control socket", answer_all(listener, work.clone()));
     let untold = Instant::now() + UNCONFIGURED_TIMEOUT;
     let mut looks = interval(dns::CHECK_INTERVAL);
     let mut done_at = None;
@@ -185,7 +186,7 @@ async fn answer_all(listener: UnixListener, work: Arc<ProcessTasks>) {
             }
         };
         let work = work.clone();
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             if let Err(error) = answer(stream, &work).await {
                 debug!(%error, "a client has disconnected");
             }

@@ -298,7 +298,7 @@ impl Relay {
 
     fn open(self: &Arc<Self>, at: SocketAddr, socket: TcpListener) -> OpenListener {
         let socket = Arc::new(socket);
-        let accepting = crate::task::spawn(accept(self.clone(), at, socket.clone()));
+        let accepting = weft_base::task::spawn(accept(self.clone(), at, socket.clone()));
         let task = accepting.abort_handle();
         OpenListener { socket, task }
     }
@@ -309,7 +309,7 @@ impl Relay {
             connection::reset(&client);
             return;
         };
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             connection::serve(&place.relay, listener, client, from).await;
         });
     }

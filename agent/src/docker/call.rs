@@ -9,7 +9,7 @@ use std::str::FromStr;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use weft_raft::model::{MacAddr, Network};
+use weft_model::{MacAddr, Network};
 
 /// Option of a Docker network: the weft network that it stands for.
 pub(super) const NETWORK: &str = "weft.network";

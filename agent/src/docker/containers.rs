@@ -63,7 +63,7 @@ impl Containers {
         };
         let mut next: Vec<Listed> = exited.iter().filter(is_member).cloned().collect();
         let this = self.clone();
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             let mut is_cause: fn(&str) -> bool = blames_weft;
             while !next.is_empty() {
                 let started = stream::iter(next).map(|container| this.restart(container, is_cause));

@@ -15,20 +15,21 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 use tracing::warn;
-use weft_raft::model::{Endpoint, EndpointKind, Network, View};
+use weft_api::types::{ApiError, AttachRequest, ErrorCode, NetworkCreateRequest};
+use weft_api::{ApiBackend, lookup};
+use weft_base::mutex::lock;
+use weft_model::{Endpoint, EndpointKind, Network, View};
 
 use super::call::{Call, CreateEndpoint, CreateNetwork, Interface, NETWORK};
 use super::engine::{DURING_CALL, Engine};
 use super::joining::{Joining, PREFIX, prefix};
 use super::known::KnownNetworks;
 use super::server::Handler;
-use crate::api::types::{ApiError, AttachRequest, ErrorCode, NetworkCreateRequest};
-use crate::api::{ApiBackend, lookup};
 use crate::daemon::api::daemon::Daemon;
 use crate::daemon::api::naming::is_refusal;
 use crate::daemon::api::reserve::reserve;
-use crate::mutex::lock;
-use crate::translate::{self, dns::ExpectedEndpoints};
+use crate::translate;
+use crate::translate::dns::ExpectedEndpoints;
 
 /// Time until Docker lists a network that a user creates.
 const CREATION_TIME: Duration = Duration::from_secs(10);

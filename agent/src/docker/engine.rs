@@ -19,13 +19,13 @@ use serde_json::{Value, json};
 use thiserror::Error;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
-use weft_raft::model::Labels;
+use weft_base::http::{self, Lines, segment};
+use weft_model::Labels;
 
 use super::activation::Listener;
 use super::call::{MANAGED, NETWORK};
 use super::networks::Offer;
 use super::objects::{Connection, Container, Event, Image, Info, Listed, Network};
-use crate::http::{self, Lines, segment};
 
 /// Timeout for questions during a call to the plugin.
 pub(super) const DURING_CALL: Duration = Duration::from_millis(500);

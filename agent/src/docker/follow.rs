@@ -11,9 +11,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
-use weft_raft::command::EndpointChange;
-use weft_raft::model::{Endpoint, Hold, NetworkId, Revision};
-use weft_raft::state::REPLICAS;
+use weft_api::types::ApiError;
+use weft_base::mutex::lock;
+use weft_model::command::EndpointChange;
+use weft_model::protocol::REPLICAS;
+use weft_model::{Endpoint, Hold, NetworkId, Revision};
 
 use super::driver::Driver;
 use super::engine::{EngineError, REQUESTS, TIMEOUT};
@@ -24,10 +26,8 @@ use super::objects::{Connection, Container, Event};
 use super::report::{DockerReport, Findings};
 use super::service_plan::{Choice, Planner};
 use super::state::{check_addresses, hold};
-use crate::api::types::ApiError;
 use crate::daemon::api::naming::is_refusal;
 use crate::daemon::api::reserve::complete;
-use crate::mutex::lock;
 
 /// First and longest pause before another attempt, if nothing changes meanwhile. Each attempt writes to the log.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -80,7 +80,10 @@ impl Followers {
             known: None,
             seen: Vec::new(),
         };
-        let task = crate::task::spawn(crate::task::essential("Docker container", follower.run()));
+        let task = weft_base::task::spawn(weft_base::task::essential(
+            "Docker container",
+            follower.run(),
+        ));
         tasks.insert(id.to_owned(), (sender, task.abort_handle()));
     }
 

@@ -1,11 +1,11 @@
 //! Derives the names and the service of a container from its settings.
 #![deny(clippy::disallowed_methods, reason = "a pure conversion")]
 
-use weft_raft::model::{LABEL_PORTS, Labels};
+use weft_api::{name, publish};
+use weft_model::name::SHORT_ID;
+use weft_model::{LABEL_PORTS, Labels};
 
 use crate::daemon::api::naming::ContainerNames;
-use crate::name::SHORT_ID;
-use crate::{name, publish};
 
 /// Label of a container: the service to join.
 const SERVICE: &str = "weft.service";

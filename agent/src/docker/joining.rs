@@ -16,10 +16,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, warn};
+use weft_api::lookup;
+use weft_api::types::ApiError;
+use weft_base::mutex::lock;
+use weft_model::{Endpoint, Hold, Labels, NetworkId};
 use weft_netns::IFNAME_MAX;
 use weft_overlay::handover::{self, Interface};
 use weft_overlay::plan::names;
-use weft_raft::model::{Endpoint, Hold, Labels, NetworkId};
 
 use super::call::Join;
 use super::driver::Driver;
@@ -28,12 +31,9 @@ use super::identity::{Identity, Settings, identity, needs_image};
 use super::membership::Applicant;
 use super::objects::{Listed, RequestedAddresses};
 use super::state::check_addresses;
-use crate::api::lookup;
-use crate::api::types::ApiError;
 use crate::container;
 use crate::daemon::api::attach::programmed;
 use crate::daemon::api::reserve::complete;
-use crate::mutex::lock;
 
 /// Start of the names that Docker gives interfaces.
 pub(super) const PREFIX: &str = "eth";
@@ -103,7 +103,7 @@ impl Driver {
         joining.done = is_namespace(&join.sandbox).then_some(done);
         joining.task = Some(stop.clone().drop_guard());
         let (this, id) = (self.clone(), row.id);
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             let completed = stop
                 .run_until_cancelled(this.complete(row, join.sandbox))
                 .await;

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use tracing::warn;
-
-use crate::private;
+use weft_base::files;
 
 /// File in the data directory, with a line for each network: Docker's id, name of the weft network.
 pub(crate) const FILE: &str = "docker-networks";
@@ -60,7 +59,7 @@ impl KnownNetworks {
             return;
         }
         let lines = names.iter().map(|(id, name)| format!("{id} {name}\n"));
-        if let Err(error) = private::replace_file(&self.path, &lines.collect::<String>()) {
+        if let Err(error) = files::replace_file(&self.path, &lines.collect::<String>()) {
             warn!(path = %self.path.display(), %error, "cannot save the names of Docker's networks");
         }
     }

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_raft::command::{Command, EndpointChange};
-use weft_raft::model::{
+use weft_api::types::{ApiError, ErrorCode, PublishRequest};
+use weft_model::command::{Command, EndpointChange};
+use weft_model::protocol::REPLICAS;
+use weft_model::{
     Endpoint, EndpointId, Hold, LABEL_PORTS, Labels, NetworkId, PublishedPort, REPLICA_SET, Service,
 };
-use weft_raft::state::REPLICAS;
 
 use super::driver::Driver;
 use super::identity::ServiceWish;
 use super::service_plan::{Choice, Planner, requests};
-use crate::api::types::{ApiError, ErrorCode, PublishRequest};
 use crate::daemon::api::endpoint_update::command;
 use crate::daemon::api::idle_services::make_room;
 use crate::daemon::api::naming::{is_refusal, new_labels};

@@ -39,19 +39,20 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
+use weft_api::socket::{ApiSocket, SocketError};
 
 use self::driver::Driver;
 use self::engine::{Engine, TIMEOUT};
-pub(crate) use self::known::FILE as KNOWN_NETWORKS;
 use self::known::KnownNetworks;
 use self::networks::DRIVER;
-pub(crate) use self::report::DockerReport;
-pub(crate) use self::swarm::Swarm;
 use self::sync::Synchroniser;
-use crate::api::socket::{ApiSocket, SocketError};
 use crate::config::Config;
 use crate::daemon::api::daemon::Daemon;
 use crate::translate::dns::ExpectedEndpoints;
+
+pub(crate) use self::known::FILE as KNOWN_NETWORKS;
+pub(crate) use self::report::DockerReport;
+pub(crate) use self::swarm::Swarm;
 
 /// Socket by which Docker finds the driver `weft`.
 const PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";
@@ -86,7 +87,7 @@ pub(crate) fn start(
     let known = KnownNetworks::open(&config.data_dir);
     let driver = Arc::new(Driver::new(daemon, engine, known, expected));
     let synchroniser = Synchroniser::new(driver.clone(), config.docker.networks.clone(), report);
-    Some(crate::task::spawn(async move {
+    Some(weft_base::task::spawn(async move {
         tokio::select! {
             () = server::serve(listener, driver, stop) => {}
             () = synchroniser.run() => {}

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_raft::model::{NodeId, Role, View};
+use weft_model::{NodeId, Role, View};
 
 use super::call::MANAGED;
 use super::objects::Network;

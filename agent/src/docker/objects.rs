@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer};
-use weft_raft::model::Labels;
+use weft_model::Labels;
+use weft_model::name::SHORT_ID;
 
 use super::call::NETWORK;
 use super::networks::DRIVER;
-use crate::name::SHORT_ID;
 
 /// A network of Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_raft::model::Revision;
+use weft_model::Revision;
 
 /// State of weft's networks and their containers in this host's Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -87,7 +87,7 @@ async fn answer<H: Handler>(
         }
     };
     let (sender, receiver) = oneshot::channel();
-    crate::task::spawn(async move {
+    weft_base::task::spawn(async move {
         let result = handler.clone().call(call.clone()).await;
         if let Err(Ok(_)) = sender.send(result) {
             handler.abandoned(call).await;
@@ -124,9 +124,9 @@ mod tests {
     use http_body_util::{BodyExt, Full};
     use hyper::Request;
     use tokio::net::UnixStream;
+    use weft_base::http;
 
     use super::*;
-    use crate::http;
 
     /// Answers all calls after a delay, and records abandoned ones.
     #[derive(Default)]

@@ -10,19 +10,18 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_raft::command::ServiceChange;
-use weft_raft::model::{
+use weft_api::name::Spelling;
+use weft_api::types::Port;
+use weft_api::{lookup, publish};
+use weft_model::command::ServiceChange;
+use weft_model::limits::DYNAMIC_PORTS;
+use weft_model::{
     Endpoint, EndpointIndex, EndpointKind, LABEL_PORTS, Labels, NetworkId, PublishedPort,
     REPLICA_SET, Service, View,
 };
-use weft_raft::state::limits::DYNAMIC_PORTS;
 
 use super::identity::ServiceWish;
-use crate::api::lookup;
-use crate::api::types::Port;
 use crate::daemon::api::naming::{new_labels, spelling};
-use crate::name::Spelling;
-use crate::publish;
 
 /// A container's request for a service, with the state of the cluster.
 #[derive(Clone, Copy)]

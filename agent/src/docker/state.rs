@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use nix::sys::signal::Signal;
-use weft_raft::model::{Endpoint, Hold};
+use weft_model::{Endpoint, Hold};
 
 use super::objects::{Container, RequestedAddresses};
 
@@ -66,8 +66,9 @@ pub(super) fn check_addresses(
 
 #[cfg(test)]
 mod tests {
+    use weft_model::samples::endpoint;
+
     use super::*;
-    use crate::translate::tests::endpoint;
 
     #[test]
     fn only_running_healthy_containers_get_connections() {

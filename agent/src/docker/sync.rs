@@ -10,8 +10,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
-use weft_raft::model::{Change, EndpointId, EndpointKind, Revision};
-use weft_raft::watch::WatchItem;
+use weft_api::ApiBackend;
+use weft_base::ages::Ages;
+use weft_model::{Change, EndpointId, EndpointKind, Revision, WatchItem};
 
 use super::containers::Containers;
 use super::driver::Driver;
@@ -20,8 +21,6 @@ use super::follow::Followers;
 use super::networks::{DRIVER, Offer, offers, plan};
 use super::objects::Network;
 use super::report::DockerReport;
-use crate::ages::Ages;
-use crate::api::ApiBackend;
 use crate::daemon::api::reserve::Reservations;
 
 /// Interval between attempts to connect to Docker.
@@ -93,7 +92,7 @@ impl Synchroniser {
                 self.reservations.remove_expired(&self.driver.daemon).await;
                 expiry = Instant::now() + EXPIRY_INTERVAL;
             }
-            crate::tick::sleep(CONNECT_INTERVAL).await;
+            weft_base::tick::sleep(CONNECT_INTERVAL).await;
         }
     }
 

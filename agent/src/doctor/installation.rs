@@ -7,12 +7,12 @@ use std::path::Path;
 
 use nix::unistd::geteuid;
 use tokio::net::UnixStream;
+use weft_api::types::Feature;
 use weft_encrypt::datapath::ESP_PORT;
 use weft_netns::listeners::{self, IPPROTO_UDP};
 use weft_raft::control::DataDir;
 
 use super::next_start::NextStart;
-use crate::api::types::Feature;
 use crate::config::Config;
 use crate::daemon::{self, CONTROL_PORT};
 use crate::install::layout;

@@ -18,25 +18,25 @@ mod survey;
 
 use std::io::{self, Write};
 
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{Diagnosis, Network, Node, Service, Status};
+use weft_base::terminal;
 use weft_overlay::host::HostFacts;
+
+use self::conntrack::ConntrackUsage;
+use self::installation::Installation;
+use self::neighbours::FullTable;
+use self::saved::SavedTables;
+use crate::cli::args::Format;
+use crate::daemon::DATA_PATH_PORT;
+use crate::install::settings;
 
 pub(crate) use self::checks::SYNCHRONISE;
 pub(crate) use self::conntrack::conntrack_warning;
 pub(crate) use self::finding::{Finding, Severity};
 pub(crate) use self::report::{HostReport, now_ms, report};
 pub(crate) use self::survey::{PortSurvey, Survey};
-
-use self::conntrack::ConntrackUsage;
-use self::installation::Installation;
-use self::neighbours::FullTable;
-use self::saved::SavedTables;
-use crate::api::client::Client;
-use crate::api::types::{Diagnosis, Network, Node, Service, Status};
-use crate::cli::args::Format;
-use crate::daemon::DATA_PATH_PORT;
-use crate::exit::CliError;
-use crate::install::settings;
-use crate::terminal;
 
 /// Input of all checks.
 #[derive(Clone, Debug)]

@@ -4,9 +4,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use weft_api::types::{Role, Status};
 use weft_raft::control::DataDir;
 
-use crate::api::types::{Role, Status};
 use crate::config::{Config, ConfigError, DEFAULT_FILE, Overrides};
 use crate::install::layout;
 

@@ -3,15 +3,15 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::timeout;
+use weft_api::client::Client;
+use weft_api::exit::CliError;
 use weft_overlay::host;
 
 use super::conntrack::ConntrackUsage;
-use super::installation::{Installation, Silence};
-use super::{Facts, installation, neighbours, next_start, saved};
-use crate::api::client::Client;
+use super::installation::{self, Installation, Silence};
+use super::{Facts, neighbours, next_start, saved};
 use crate::config::Config;
 use crate::daemon;
-use crate::exit::CliError;
 use crate::install::{layout, settings};
 
 /// Timeout of each request to the agent.

@@ -6,16 +6,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{Node, Role, Status};
 use weft_overlay::host::is_own_link;
 
 use super::finding::{Finding, Severity};
 use super::installation::Silence;
 use super::{Facts, checks, read};
-use crate::api::client::Client;
-use crate::api::types::{Node, Role, Status};
 use crate::config::Config;
 use crate::daemon::DATA_PATH_PORT;
-use crate::exit::CliError;
 use crate::install::{self, Installed, Program, layout, settings};
 
 /// A host, in relation to the program that is to be installed. Release 0.2.0 reads the fields up to `findings`.

@@ -5,6 +5,9 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 
 use futures_util::future::join_all;
+use weft_api::exit::CliError;
+use weft_api::types::Node;
+use weft_base::terminal;
 
 use super::enrol::{Task, enrol};
 use super::host::{Host, HostState};
@@ -17,12 +20,9 @@ use super::ssh::Ssh;
 use super::step::Step;
 use super::verify::{self, Expected};
 use super::{Work, addresses, problems};
-use crate::api::types::Node;
 use crate::cli::args::BootstrapArgs;
 use crate::cli::table::Table;
 use crate::doctor::{Finding, HostReport};
-use crate::exit::CliError;
-use crate::terminal;
 
 /// Runs `weft bootstrap`.
 pub(crate) async fn bootstrap(args: BootstrapArgs, out: &mut dyn Write) -> Result<(), CliError> {

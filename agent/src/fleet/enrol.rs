@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use futures_util::future::join_all;
+use weft_api::types::{InitRequest, JoinRequest, Role, Token};
 
 use super::host::{Host, HostState};
 use super::network::ClusterSettings;
 use super::plan::Action;
 use super::step::Step;
-use crate::api::types::{InitRequest, JoinRequest, Role, Token};
 use crate::daemon::CONTROL_PORT;
 use crate::doctor::Finding;
 

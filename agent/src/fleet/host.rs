@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
+use weft_base::terminal;
 
 use super::problems::problem;
 use super::ssh::LOCALHOST;
@@ -16,7 +17,6 @@ use super::transport::{Connection, Transport};
 use super::verify::{self, Expected};
 use super::{RETRY, VERIFY};
 use crate::doctor::{Finding, HostReport, Severity, now_ms};
-use crate::terminal;
 
 /// Pauses before the attempts to connect again. Firewalls often admit six connections in 30 seconds.
 const RECONNECT: [Duration; 3] = [

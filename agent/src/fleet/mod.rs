@@ -34,12 +34,12 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use weft_api::exit::CliError;
+use weft_base::terminal;
 
 use self::host::{Host, HostState};
 use self::transport::Transport;
 use crate::doctor::Finding;
-use crate::exit::CliError;
-use crate::terminal;
 
 pub(crate) use self::bootstrap::bootstrap;
 pub(crate) use self::serve::serve;

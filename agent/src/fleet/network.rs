@@ -4,8 +4,8 @@
 use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
+use weft_model::state::overlap;
 use weft_raft::control::DEFAULT_POOL;
-use weft_raft::state::overlap;
 
 use super::plan::Candidate;
 use super::problems::problem;

@@ -5,8 +5,8 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use flate2::read::GzDecoder;
+use weft_api::exit::CliError;
 
-use crate::exit::CliError;
 use crate::install::THIS_PROGRAM;
 
 /// First bytes of an ELF program, of an ar(5) archive, which a .deb is, and of a compressed file (RFC 1952).

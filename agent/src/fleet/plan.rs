@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use weft_api::types::{Node, Role, Status};
+
 use super::request::Request;
-use crate::api::types::{Node, Role, Status};
 use crate::doctor::{Finding, HostReport, SYNCHRONISE, Severity};
 
 /// Clock difference at which a host is refused. Smaller ones are findings of `weft doctor`.

@@ -2,9 +2,10 @@
 
 use std::io::{self, Write};
 
+use weft_api::exit::CliError;
+use weft_base::terminal;
+
 use crate::doctor::{Finding, Severity};
-use crate::exit::CliError;
-use crate::terminal;
 
 /// Longer host names move the other column of their row.
 const HOST_MAX: usize = 24;

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use weft_api::types::{Node, Status};
+
 use super::plan::missing_managers;
 use super::problems::problem;
 use super::upgrade::Upgrade;
-use crate::api::types::{Node, Status};
 use crate::doctor::{Finding, HostReport, Severity};
 
 /// Returns the indices of hosts that do not run the package yet: workers, managers, then the leader, so that the
@@ -145,8 +146,9 @@ pub(super) fn quorum(report: &HostReport) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use weft_api::types::Role;
+
     use super::*;
-    use crate::api::types::Role;
     use crate::fleet::plan::tests::{member, report};
 
     fn cluster() -> Vec<HostReport> {
@@ -189,7 +191,7 @@ mod tests {
     fn needed_manager_is_not_restarted() {
         let is_refused = |total: u32, reachable, force| {
             let mut reports = cluster();
-            reports[0].status.as_mut().unwrap().managers = crate::api::types::Managers {
+            reports[0].status.as_mut().unwrap().managers = weft_api::types::Managers {
                 total,
                 reachable,
                 needed: total / 2 + 1,

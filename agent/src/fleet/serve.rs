@@ -10,17 +10,16 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+use weft_api::client::{Client, block_on};
+use weft_api::exit::CliError;
+use weft_api::types::{KeyChange, LeaveRequest, NodeUpdateRequest, Role, Status, UnlockRequest};
 use weft_raft::control::DataDir;
 
 use super::signals::Signals;
 use super::step::{Answer, LINE_MAX, READY, SILENCE, Step};
 use super::{RETRY, VERIFY};
-use crate::api::client::Client;
-use crate::api::types::{KeyChange, LeaveRequest, NodeUpdateRequest, Role, Status, UnlockRequest};
-use crate::cli::block_on;
 use crate::config::Config;
 use crate::doctor::{HostReport, Survey};
-use crate::exit::CliError;
 use crate::install::{self, Change, InstallLock, Installed, Program, settings};
 
 /// Time limit for the agent's status.

@@ -12,9 +12,9 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use weft_base::mutex::lock;
 
 use super::step::{HEARTBEAT, LINE_MAX};
-use crate::mutex::lock;
 
 /// Number and length of the last lines that explain a failure.
 const REMARKS_MAX: usize = 4;

@@ -11,6 +11,7 @@ use futures_util::future::LocalBoxFuture;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::process::Command;
 use tokio::sync::Semaphore;
+use weft_api::exit::CliError;
 
 use super::package::Package;
 use super::problems::problem;
@@ -18,7 +19,6 @@ use super::shell::{Shell, quoted};
 use super::step::{Answer, READY, Step};
 use super::transport::{Connection, Transport};
 use crate::doctor::Finding;
-use crate::exit::CliError;
 use crate::install::THIS_PROGRAM;
 
 /// Destination that runs commands on this machine, without `ssh`.
@@ -55,7 +55,7 @@ pub(super) struct Ssh {
 impl Ssh {
     pub(super) fn new(package: Package) -> Self {
         // Each host takes three pipes.
-        crate::daemon::raise_descriptor_limit();
+        weft_base::limits::raise_descriptor_limit();
         Self {
             package: package.bytes.into(),
             is_deb: package.is_deb,

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::api::types::{InitRequest, JoinRequest, Role};
+use weft_api::types::{InitRequest, JoinRequest, Role};
 
 /// First answer of the program.
 pub(super) const READY: &str = "ready";
@@ -42,7 +41,7 @@ pub(super) enum Step {
         protocol: Option<u16>,
     },
     Init(InitRequest),
-    /// Returns a [`Token`](crate::api::types::Token).
+    /// Returns a [`Token`](weft_api::types::Token).
     Token(Role),
     Join(JoinRequest),
     /// Makes the node with this id a manager.

@@ -2,11 +2,12 @@
 
 mod fake;
 
+use weft_api::types::Role;
+
 use self::fake::{Disk, Fake, Fault, PACKAGE};
 use super::plan::tests::request;
 use super::upgrade::Upgrade;
 use super::{Work, run};
-use crate::api::types::Role;
 
 const FAULTS: [Fault; 5] = [
     Fault::Fails,

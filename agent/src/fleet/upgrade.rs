@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use tokio::time::{Instant, sleep};
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{Node, NodeStatus};
 
 use super::host::{Host, HostState};
 use super::package::Package;
@@ -12,12 +15,9 @@ use super::ssh::{LOCALHOST, Ssh};
 use super::step::Step;
 use super::verify::Expected;
 use super::{RETRY, VERIFY, Work, problems, rolling};
-use crate::api::client::Client;
-use crate::api::types::{Node, NodeStatus};
 use crate::cli::args::UpgradeArgs;
 use crate::cli::table::Table;
 use crate::doctor::{Finding, HostReport};
-use crate::exit::CliError;
 
 /// Options of an upgrade.
 #[derive(Clone, Copy, Debug, Default)]

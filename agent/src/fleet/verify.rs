@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::types::NodeStatus;
+use weft_api::types::NodeStatus;
+
 use crate::doctor::{Finding, HostReport, Severity};
 
 /// What a host must report.

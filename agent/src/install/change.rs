@@ -5,6 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
+use weft_api::exit::CliError;
 use weft_raft::control::DataDir;
 
 use super::journal::Journal;
@@ -15,7 +16,6 @@ use super::unit::{self, UnitKind};
 use super::{Program, changing, deb, files, former_settings, purge, run};
 use crate::config::{Config, DEFAULT_FILE};
 use crate::daemon;
-use crate::exit::CliError;
 
 const CONFIG_TEXT: &str = include_str!("../../../deploy/config/weft.toml");
 /// Lets the administrator forbid packages to start services (Debian Policy 9.3.3).
@@ -112,7 +112,7 @@ impl Change {
         let link = Path::new(SUDO_LINK);
         // The link is a convenience, which a read-only `/usr` forbids.
         if layout::sudo_misses(&sudoers, path)
-            && !files::exists(link)
+            && !weft_base::files::exists(link)
             && self
                 .journal
                 .change(link, |link| symlink(path, link))
@@ -159,7 +159,8 @@ impl Change {
             UnitKind::Current | UnitKind::Edited => {
                 if is_upgrade {
                     // It belongs to the program before the previous one.
-                    self.journal.change(&previous(path), files::remove)?;
+                    self.journal
+                        .change(&previous(path), weft_base::files::remove)?;
                 }
                 if is_upgrade && found == UnitKind::Edited {
                     self.warnings.push(format!(
@@ -264,7 +265,7 @@ fn was_at(executable: &Path, path: &Path) -> bool {
 /// Removes the limit of [`Change::limit`] and restarts the agent. Returns whether there was a limit.
 pub(crate) fn lift_limit() -> Result<bool, CliError> {
     let mut journal = Journal::default();
-    if !journal.change(Path::new(LIMIT), files::remove)? {
+    if !journal.change(Path::new(LIMIT), weft_base::files::remove)? {
         return Ok(false);
     }
     if let Err(error) = service::reload().and_then(|()| service::restart()) {
@@ -279,7 +280,7 @@ pub(crate) fn lift_limit() -> Result<bool, CliError> {
 
 fn remove_limit() -> Result<(), CliError> {
     let limit = Path::new(LIMIT);
-    files::remove(limit).map_err(changing(limit))?;
+    weft_base::files::remove(limit).map_err(changing(limit))?;
     // It may have other drop-ins.
     let _ = limit.parent().map(fs::remove_dir);
     Ok(())
@@ -298,7 +299,7 @@ pub(crate) fn restore_previous(digest: Option<&str>) -> Result<(), CliError> {
     if previous(unit).exists()
         && let Some(kept) = unit::remove(unit, program).map_err(changing(unit))?
     {
-        crate::cli::warn(&format!("your edited {UNIT} is now {}", kept.display()));
+        weft_base::terminal::warn(&format!("your edited {UNIT} is now {}", kept.display()));
     }
     for path in [program, unit] {
         if previous(path).exists() {

@@ -7,10 +7,11 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use weft_api::exit::CliError;
+
 use super::layout::DROP_INS;
-use super::{changing, files, program, purge, run};
+use super::{changing, program, purge, run};
 use crate::config::{DEFAULT_DATA_DIR, DEFAULT_FILE};
-use crate::exit::CliError;
 
 const REPACK: &str = include_str!("repack.sh");
 /// How long to wait for another package manager, such as unattended-upgrades.
@@ -80,7 +81,7 @@ impl Undo {
         }
         dpkg("--remove", "weft")?;
         // The caller knows better which files are new.
-        files::remove(Path::new(purge::LIST))?;
+        weft_base::files::remove(Path::new(purge::LIST))?;
         if matches!(self, Self::Purge) {
             dpkg("--purge", "weft")?;
         }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use ring::digest::{Context, SHA256};
-
-use crate::mutex::lock;
+use weft_base::files::remove;
+use weft_base::mutex::lock;
 
 /// Device, inode and time of the last change.
 type FileVersion = (u64, u64, i64, i64);
@@ -56,24 +56,6 @@ fn make_dir(dir: &Path) -> io::Result<()> {
         fs::create_dir(dir)?;
         fs::set_permissions(dir, Permissions::from_mode(0o755))
     })
-}
-
-/// Removes a file or a symbolic link, if it exists. Returns whether it did.
-pub(crate) fn remove(path: &Path) -> io::Result<bool> {
-    // A read-only file system also refuses to remove a missing file.
-    if !exists(path) {
-        return Ok(false);
-    }
-    match fs::remove_file(path) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
-    }
-}
-
-/// Whether there is a file, or a symbolic link that may lead nowhere.
-pub(super) fn exists(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok()
 }
 
 /// Returns the SHA-256 digest of a file in hexadecimal; `None` if it cannot be read.

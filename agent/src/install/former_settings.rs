@@ -4,8 +4,6 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::files;
-
 /// Sysctls below `/proc/sys/net`, the values that weft installed, and the kernel's defaults.
 const SETTINGS: [(&str, &str, &str); 8] = [
     ("core/rmem_max", "4194304", "212992"),
@@ -29,7 +27,7 @@ const SOURCES: [&str; 5] = [
 /// Removes the file, if it exists, and restores the defaults of settings that have its values and that no
 /// other file configures. Returns whether it existed.
 pub(super) fn remove(file: &Path) -> io::Result<bool> {
-    if !files::remove(file)? {
+    if !weft_base::files::remove(file)? {
         return Ok(false);
     }
     let others: String = SOURCES

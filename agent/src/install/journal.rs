@@ -7,8 +7,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use weft_api::exit::CliError;
+
 use super::{changing, files};
-use crate::exit::CliError;
 
 /// The earlier state of a path.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ impl Journal {
         if self.0.iter().any(is_known) || path.is_dir() {
             return Ok(());
         }
-        if files::exists(path) {
+        if weft_base::files::exists(path) {
             files::link(path, &saved(path)).map_err(changing(path))?;
             self.0.push(EarlierPath::Existed(path.to_owned()));
             return Ok(());
@@ -76,9 +77,11 @@ impl Journal {
         let undone = self.0.iter().rev().map(|entry| match entry {
             EarlierPath::Existed(path) => fs::rename(saved(path), path)
                 // Both names remain if the file has not changed.
-                .and_then(|()| files::remove(&saved(path)).map(drop))
+                .and_then(|()| weft_base::files::remove(&saved(path)).map(drop))
                 .map_err(changing(path)),
-            EarlierPath::NoFile(path) => files::remove(path).map(drop).map_err(changing(path)),
+            EarlierPath::NoFile(path) => weft_base::files::remove(path)
+                .map(drop)
+                .map_err(changing(path)),
             EarlierPath::NoDirectory(path) => {
                 let _ = fs::remove_dir(path);
                 Ok(())
@@ -122,7 +125,9 @@ mod tests {
             let put = |path: &Path| files::put(path, &b"new"[..], 0o644);
             journal.change(&dir.join(name), put).unwrap();
         }
-        journal.change(&dir.join("gone"), files::remove).unwrap();
+        journal
+            .change(&dir.join("gone"), weft_base::files::remove)
+            .unwrap();
         journal.save(&dir.join("same")).unwrap();
         journal
     }

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use weft_api::exit::CliError;
+
 use super::changing;
-use crate::exit::CliError;
 
 const FILE: &str = "/run/weft-install.lock";
 /// Longer than a host needs to notice that its operator has gone, and to undo the changes.

@@ -26,9 +26,14 @@ use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
 use nix::unistd::geteuid;
+use weft_api::client::block_on;
+use weft_api::exit::CliError;
+use weft_base::terminal::warn;
+
+use crate::cli::args::InstallArgs;
+use crate::{doctor, version};
 
 pub(crate) use self::change::{Change, lift_limit, restore_previous};
-pub(crate) use self::files::remove as remove_file;
 pub(crate) use self::lock::InstallLock;
 pub(crate) use self::obstacles::obstacles;
 pub(crate) use self::program::{Installed, Program, THIS_PROGRAM};
@@ -36,10 +41,6 @@ pub(crate) use self::purge::prepare_purge;
 pub(crate) use self::remove::remove_state;
 pub(crate) use self::replace::replace_installation;
 pub(crate) use self::uninstall::uninstall;
-use crate::cli::args::InstallArgs;
-use crate::cli::{block_on, warn};
-use crate::exit::CliError;
-use crate::{doctor, version};
 
 /// Lines of a program's error output that a message includes.
 const REASON_LINES: usize = 3;

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde::{Deserialize, Serialize};
-use weft_raft::codec;
+use weft_api::exit::CliError;
+use weft_model::codec;
 use weft_raft::control::DataDir;
 
 use super::{files, layout};
 use crate::config::{Config, DEFAULT_FILE};
-use crate::exit::CliError;
 
 /// The running executable, even if its file was replaced.
 pub(crate) const THIS_PROGRAM: &str = "/proc/self/exe";

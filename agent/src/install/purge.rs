@@ -5,14 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use weft_api::client::Client;
+use weft_api::exit::CliError;
 use weft_raft::control::DataDir;
 
 use super::{block_on, changing, files, settings};
-use crate::api::client::Client;
 use crate::config::Config;
 use crate::daemon;
 use crate::doctor::now_ms;
-use crate::exit::CliError;
 
 /// Deletion list for the package's `postrm`, which runs without program and configuration: the data directory,
 /// then one file per line.
@@ -118,7 +118,7 @@ pub(crate) fn prepare_purge() -> Result<ExitCode, CliError> {
 pub(super) fn forget(config: &Config) -> Result<(), CliError> {
     let copies = ["purge.backup", "purge.tar"].map(|name| config.data_dir.join(name));
     for path in [PathBuf::from(LIST)].iter().chain(&copies) {
-        files::remove(path).map_err(changing(path))?;
+        weft_base::files::remove(path).map_err(changing(path))?;
     }
     Ok(())
 }

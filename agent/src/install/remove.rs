@@ -6,16 +6,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use weft_api::exit::CliError;
+use weft_base::terminal::warn;
 use weft_overlay::gateway::restore_forwarding;
 use weft_overlay::host::firewall::HostFirewall;
 
 use super::{block_on, changing, say, settings};
-use crate::cli::{error_chain, warn};
+use crate::cli::error_chain;
 use crate::config::{Config, DEFAULT_RUN_DIR};
 use crate::daemon;
 use crate::dataplane::DataplanePaths;
 use crate::dataplane::client::DataplaneClient;
-use crate::exit::CliError;
 
 /// Time limit for data-plane processes to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +49,7 @@ pub(super) fn remove(config: &Config) -> Result<(), CliError> {
     }
     daemon::remove(config.clone()).map_err(|error| CliError::failed(error_chain(&error)))?;
     block_on(end_dataplane(&config.run_dir))??;
-    super::files::remove(Path::new(PLUGIN_LOCK))?;
+    weft_base::files::remove(Path::new(PLUGIN_LOCK))?;
     for directory in PLUGIN_DIRS {
         // Docker's own directories are not empty.
         let _ = std::fs::remove_dir(directory);

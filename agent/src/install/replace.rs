@@ -4,10 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 
+use weft_api::exit::CliError;
+use weft_base::terminal::warn;
+
 use super::layout::{self, FORMER_SETTINGS, PACKAGED_PROGRAM, UNIT, previous};
-use super::{changing, files, former_settings, purge, say, settings, unit};
-use crate::cli::warn;
-use crate::exit::CliError;
+use super::{changing, former_settings, purge, say, settings, unit};
 
 /// Enables the unit of `weft install`.
 const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/weft.service";
@@ -25,10 +26,10 @@ pub(crate) fn replace_installation() -> Result<ExitCode, CliError> {
             say(&format_args!("Moved {UNIT} to {}", kept.display()))?;
         }
         if fs::read_link(ENABLED).is_ok_and(|target| target == unit) {
-            files::remove(Path::new(ENABLED)).map_err(changing(Path::new(ENABLED)))?;
+            weft_base::files::remove(Path::new(ENABLED)).map_err(changing(Path::new(ENABLED)))?;
         }
     }
-    files::remove(&previous(unit)).map_err(changing(unit))?;
+    weft_base::files::remove(&previous(unit)).map_err(changing(unit))?;
     // A package must not change `/usr/local` (Debian Policy 9.1.2).
     if fs::symlink_metadata(program).is_ok_and(|found| found.is_file()) {
         warn(&format!(

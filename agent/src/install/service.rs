@@ -4,8 +4,9 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use weft_api::exit::CliError;
+
 use super::{files, program};
-use crate::exit::CliError;
 
 const NAME: &str = "weft.service";
 /// The unit starts after this target, which a host with an unconfigured interface reaches late or never.

@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use weft_api::exit::CliError;
+
 use super::layout::{self, DROP_INS};
 use crate::config::{Config, Overrides};
-use crate::exit::CliError;
 
 /// Returns the configuration of the service. Of an invalid one, only the paths count.
 pub(crate) fn config() -> Result<Config, CliError> {

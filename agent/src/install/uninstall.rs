@@ -6,6 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{LeaveRequest, NodeUpdateRequest, Role, Status};
+use weft_base::terminal::warn;
 use weft_raft::control::DataDir;
 
 use super::layout::{self, DROP_INS, FORMER_SETTINGS, SUDO_LINK, UNIT, previous};
@@ -13,12 +17,8 @@ use super::{
     InstallLock, block_on, changing, files, former_settings, journal, purge, remove, say, service,
     settings, unit,
 };
-use crate::api::client::Client;
-use crate::api::types::{LeaveRequest, NodeUpdateRequest, Role, Status};
 use crate::cli::args::UninstallArgs;
-use crate::cli::warn;
 use crate::config::{Config, DEFAULT_DATA_DIR, DEFAULT_FILE};
-use crate::exit::CliError;
 use crate::{daemon, docker};
 
 /// Time limit for a demoted manager to become a worker.
@@ -151,7 +151,7 @@ fn remove_files(config: &Config, program: &Path) -> Result<(), CliError> {
     former_settings::remove(settings).map_err(changing(settings))?;
     purge::forget(config)?;
     for file in daemon::data_files(&config.data_dir) {
-        files::remove(&file).map_err(changing(&file))?;
+        weft_base::files::remove(&file).map_err(changing(&file))?;
     }
     let edited = unit::remove(unit, program).map_err(changing(unit))?;
     service::reload()?;
@@ -175,7 +175,7 @@ fn remove_files(config: &Config, program: &Path) -> Result<(), CliError> {
         .chain(is_own.then(|| link.into()))
         .chain(replaced.clone())
     {
-        files::remove(&file).map_err(changing(&file))?;
+        weft_base::files::remove(&file).map_err(changing(&file))?;
     }
     let directories = [
         &*config.data_dir,
@@ -198,8 +198,9 @@ fn remove_files(config: &Config, program: &Path) -> Result<(), CliError> {
 
 #[cfg(test)]
 mod tests {
+    use weft_api::types::samples::a_status;
+
     use super::*;
-    use crate::api::fake::a_status;
 
     #[test]
     fn only_manager_stays_for_its_workers() {

@@ -79,7 +79,7 @@ pub(super) fn remove(unit: &Path, program: &Path) -> io::Result<Option<PathBuf>>
         return Ok(None);
     }
     if matches!(read(unit, program), UnitKind::Current | UnitKind::Released) {
-        return files::remove(unit).map(|_| None);
+        return weft_base::files::remove(unit).map(|_| None);
     }
     fs::rename(unit, aside(unit))?;
     Ok(Some(aside(unit)))
@@ -115,6 +115,6 @@ mod tests {
         assert_eq!(fs::read(remove().unwrap()).unwrap(), b"[Service]");
         symlink("/dev/null", &unit).unwrap();
         assert_eq!(remove(), None);
-        assert!(files::exists(&unit));
+        assert!(weft_base::files::exists(&unit));
     }
 }

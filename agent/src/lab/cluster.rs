@@ -72,7 +72,7 @@ pub(crate) fn wait_ready(host: &Host, nodes: usize) -> Result<(), LabError> {
 
 /// Counts ready nodes in the output of `weft node ls --format json`.
 fn ready_nodes(list: &str) -> usize {
-    let nodes: Vec<serde_json::Value> = crate::json::parse(list).unwrap_or_default();
+    let nodes: Vec<serde_json::Value> = weft_base::json::parse(list).unwrap_or_default();
     nodes
         .iter()
         .filter(|node| node["status"] == "ready")

@@ -171,7 +171,7 @@ impl Control {
             .take(LINE_MAX)
             .read_line(&mut answer)
             .map_err(broken)?;
-        match crate::json::parse(&answer) {
+        match weft_base::json::parse(&answer) {
             Ok(LabResponse::Refused(reason)) => Err(LabError::Refused(reason)),
             Ok(LabResponse::NoSuchHost { known }) => {
                 let host = match request {

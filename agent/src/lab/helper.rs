@@ -3,23 +3,19 @@
 //! New single-threaded processes enter the namespaces after `exec`, never between `fork` and
 //! `exec`, so nothing here needs `unsafe`.
 
-use std::{
-    ffi::OsString,
-    os::unix::process::CommandExt,
-    path::Path,
-    process::{Command, ExitCode, ExitStatus},
-};
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, ExitCode, ExitStatus};
 
 use serde::{Deserialize, Serialize};
+use weft_api::exit::CliError;
 
-use super::{
-    enter::EnterSpec,
-    holder::HoldSpec,
-    launch::LabSpec,
-    ping::PingSpec,
-    web::{FetchSpec, PullSpec, ServeSpec},
-};
-use crate::exit::CliError;
+use super::enter::EnterSpec;
+use super::holder::HoldSpec;
+use super::launch::LabSpec;
+use super::ping::PingSpec;
+use super::web::{FetchSpec, PullSpec, ServeSpec};
 
 /// Arguments that make `weft` a helper; a [`HelperTask`] as JSON follows.
 const HELPER: [&str; 2] = ["internal", "lab"];
@@ -52,7 +48,9 @@ pub(crate) enum HelperTask {
 /// Runs a helper process of a lab. The process must have a single thread.
 pub fn internal(args: Vec<OsString>) -> Result<ExitCode, CliError> {
     let role = match args.as_slice() {
-        [json] => json.to_str().and_then(|json| crate::json::parse(json).ok()),
+        [json] => json
+            .to_str()
+            .and_then(|json| weft_base::json::parse(json).ok()),
         _ => None,
     };
     let done = match role {

@@ -209,7 +209,7 @@ impl Host {
             args.extend(["exec", endpoint, "--", "weft"].map(str::to_owned));
         }
         args.extend(arguments(role).map_err(failed)?);
-        crate::json::parse(&self.weft(&args)?).map_err(failed)
+        weft_base::json::parse(&self.weft(&args)?).map_err(failed)
     }
 
     /// Starts to capture the host's underlay traffic; returns once the capture runs.

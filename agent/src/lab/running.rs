@@ -72,7 +72,7 @@ impl<T: DeserializeOwned> RunningHelper<T> {
             pipe.read_to_string(&mut said).map_err(failed)?;
         }
         self.child.wait().map_err(failed)?;
-        crate::json::parse(&out)
+        weft_base::json::parse(&out)
             .map_err(|_| LabError::Refused(format!("{}: {}", self.what, said.trim())))
     }
 }

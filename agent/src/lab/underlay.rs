@@ -171,7 +171,7 @@ fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()
 
 fn connect() -> anyhow::Result<Handle> {
     let (connection, handle, _) = rtnetlink::new_connection().context("cannot open netlink")?;
-    crate::task::spawn(connection);
+    weft_base::task::spawn(connection);
     Ok(handle)
 }
 

@@ -1,16 +1,14 @@
 //! Subcommands of `weft lab`.
 
 use std::io::Write as _;
-use std::{path::PathBuf, process::ExitCode};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use weft_api::exit::CliError;
 
 use super::{Lab, LabDir, LabError, LabOptions, LabStatus, OUTSIDE};
-use crate::{
-    cli::{
-        CliContext,
-        args::{Format, LabCommand, LabExecArgs, LabStatusArgs, LabUpArgs},
-    },
-    exit::CliError,
-};
+use crate::cli::CliContext;
+use crate::cli::args::{Format, LabCommand, LabExecArgs, LabStatusArgs, LabUpArgs};
 
 impl From<LabError> for CliError {
     fn from(error: LabError) -> Self {

@@ -87,7 +87,7 @@ async fn retry_start(
     if let Err(error) = &first {
         warn!(%addr, %error, "cannot serve metrics; retrying every {every:?}");
     }
-    crate::task::spawn(async move {
+    weft_base::task::spawn(async move {
         let mut bound = first;
         let listener = loop {
             match bound {

@@ -9,17 +9,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{ApiError, AttachRequest, EndpointsQuery, ErrorCode, RuntimeContainer};
+use weft_model::{CONTAINER, HostPort, LABEL_HOST_PORTS, Labels, POD_NAMESPACE, Protocol};
 use weft_plugins::{Container, ContainerInterface, Link, MAX_INPUT, PortRange};
-use weft_raft::model::{HostPort, LABEL_HOST_PORTS, Labels, POD_NAMESPACE, Protocol};
 
 use self::links::Links;
 use self::records::Records;
-use crate::api::client::Client;
-use crate::api::types::{ApiError, AttachRequest, EndpointsQuery, ErrorCode, RuntimeContainer};
-use crate::exit::CliError;
-
-/// Label with the container's id in its runtime.
-pub(crate) const CONTAINER: &str = "weft.container";
 
 /// Time to wait for the agent and a leader, as at boot or during an upgrade.
 const START_TIMEOUT: Duration = Duration::from_secs(10);

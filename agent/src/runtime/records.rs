@@ -9,12 +9,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use weft_base::files;
+use weft_model::{CONTAINER, Endpoint, EndpointId, View};
 use weft_overlay::NetnsRef;
 use weft_plugins::ContainerInterface;
-use weft_raft::model::{Endpoint, EndpointId, View};
 
-use super::CONTAINER;
-use crate::{install, private, translate};
+use crate::translate;
 
 /// Shortest prefix of a network's id that no name of another network matches by chance.
 const ID_PREFIX_MIN: usize = 6;
@@ -57,7 +57,7 @@ impl Records {
 
     /// Asks the agent to remove an endpoint as soon as it can.
     pub(super) fn mark_detached(&self, record: &Record) -> io::Result<()> {
-        private::make_dir(&self.detached)?;
+        files::make_dir(&self.detached)?;
         File::create(self.detached.join(&record.endpoint)).map(drop)
     }
 
@@ -71,7 +71,7 @@ impl Records {
 
     /// Removes the mark of an endpoint.
     pub(crate) fn unmark(&self, id: EndpointId) -> io::Result<()> {
-        install::remove_file(&self.detached.join(id.to_string())).map(drop)
+        files::remove(&self.detached.join(id.to_string())).map(drop)
     }
 
     /// Adds and removes records, for these local endpoints. With `full`, it also reads the directory back.
@@ -83,7 +83,7 @@ impl Records {
         full: bool,
     ) -> io::Result<()> {
         for (_, file) in written.extract_if(.., |id, _| !view.endpoints.contains_key(id)) {
-            install::remove_file(&file)?;
+            files::remove(&file)?;
         }
         let mut found: BTreeSet<PathBuf> = BTreeSet::new();
         if full {
@@ -105,20 +105,20 @@ impl Records {
                 network_id: network.id.to_string(),
             };
             let file = self.file(container, &row.ifname);
-            private::make_dir(&self.attached)?;
-            private::replace_file(&file, &serde_json::to_string(&record)?)?;
+            files::make_dir(&self.attached)?;
+            files::replace_file(&file, &serde_json::to_string(&record)?)?;
             found.remove(&file);
             written.insert(row.id, file);
         }
         found
             .iter()
-            .try_for_each(|file| install::remove_file(file).map(drop))
+            .try_for_each(|file| files::remove(file).map(drop))
     }
 
     /// Removes all records and marks.
     pub(crate) fn clear(&self) -> io::Result<()> {
         for file in self.record_files() {
-            install::remove_file(&file)?;
+            files::remove(&file)?;
         }
         for id in self.detached() {
             self.unmark(id)?;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use weft_raft::model::{Change, IpFamily, Network, NetworkId, ServiceNetwork, View};
-use weft_raft::state::AddressUsage;
+use weft_model::state::AddressUsage;
+use weft_model::{Change, IpFamily, Network, NetworkId, ServiceNetwork, View};
 
 /// Usage of a network's addresses, in percent, from which a warning is issued.
 const SHORT_PERCENT: u64 = 80;
@@ -126,10 +126,10 @@ fn addresses_after(
 mod tests {
     use std::sync::Arc;
 
-    use weft_raft::model::Subnet;
+    use weft_model::Subnet;
+    use weft_model::samples::{endpoint, network};
 
     use super::*;
-    use crate::translate::tests::{endpoint, network};
 
     #[test]
     fn shortage_starts_at_80_percent() {

@@ -7,19 +7,19 @@ mod records;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use weft_api::name::{to_label, to_name};
 use weft_lb::dns::{OWN_ADDRESS, SrvTarget, Zone, address_for, is_pod_name};
-use weft_netns::NamespaceIdentity;
-use weft_raft::model::{
-    Change, Endpoint, EndpointKind, EndpointMode, Network, NetworkId, Node, NodeId, POD_NAMESPACE,
-    Service, ServiceId, View,
+use weft_model::{
+    CONTAINER, Change, Endpoint, EndpointKind, EndpointMode, Network, NetworkId, Node, NodeId,
+    POD_NAMESPACE, Service, ServiceId, View,
 };
+use weft_netns::NamespaceIdentity;
 
-pub(crate) use self::current::{ContainerDns, ExpectedEndpoints, container_key};
 use super::services::{LocalNode, weight, weights};
 use super::{EndpointIndex, netns};
 use crate::dataplane::dns::PlaceSpec;
-use crate::name::{to_label, to_name};
-use crate::runtime::CONTAINER;
+
+pub(crate) use self::current::{ContainerDns, ExpectedEndpoints, container_key};
 
 /// Returns the networks whose whole zones may be affected by a change to `before`.
 fn affected_networks(before: &View, index: &EndpointIndex, change: &Change) -> Vec<NetworkId> {

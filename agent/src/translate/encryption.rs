@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use weft_encrypt::datapath::{DeviceForm, ESP_PORT, PathSpec, PeerSpec, PortSpec, RemoteSpec};
+use weft_model::{NetworkId, Node, NodeId, NodeStatus, View, Vni};
 use weft_overlay::{Mac, SandboxSpec};
-use weft_raft::model::{NetworkId, Node, NodeId, NodeStatus, View, Vni};
 
 use super::services::published;
 use super::{EndpointIndex, inner_port};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use weft_model::{NetworkId, View};
 use weft_overlay::EndpointChanges;
-use weft_raft::model::{NetworkId, View};
 
 use super::services::LocalNode;
 use super::{Dirty, device, has_interface, hosts, local_endpoint, mac, remote};
@@ -52,11 +52,11 @@ pub(crate) fn endpoint_changes(
 mod tests {
     use std::sync::Arc;
 
-    use weft_raft::model::{Change, Endpoint, EndpointId};
+    use weft_model::samples::{client, view};
+    use weft_model::{Change, Endpoint, EndpointId};
 
     use super::*;
-    use crate::translate::services::testing::{HERE, client};
-    use crate::translate::tests::view;
+    use crate::translate::services::testing::HERE;
     use crate::translate::{EndpointIndex, sandbox};
 
     const NETWORK: NetworkId = NetworkId::new([1; 10]);

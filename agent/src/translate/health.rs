@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_raft::model::{
+use weft_model::{
     BackendState, Endpoint, EndpointId, HealthCheck, Probe, Service, SourceMode, View,
 };
 
@@ -80,10 +80,10 @@ mod tests {
     use std::net::IpAddr;
     use std::sync::Arc;
 
-    use weft_raft::model::*;
+    use weft_model::samples::{endpoint, view};
+    use weft_model::*;
 
     use super::*;
-    use crate::translate::tests::{endpoint, view};
 
     const BOOT: &str = "this boot";
 

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_model::{Driver, Endpoint, EndpointKind, Network, NetworkId, NodeId, View};
 use weft_overlay::StaticRoute;
 use weft_overlay::router::{Hop, RouterSpec};
-use weft_raft::model::{Driver, Endpoint, EndpointKind, Network, NetworkId, NodeId, View};
 
 use super::EndpointIndex;
 
@@ -169,11 +169,11 @@ fn routes_via<'a>(
 mod tests {
     use std::sync::Arc;
 
-    use weft_raft::model::{Change, Route};
+    use weft_model::samples::{endpoint, network, view};
+    use weft_model::{Change, Route};
 
     use super::*;
     use crate::translate::sandbox;
-    use crate::translate::tests::{endpoint, network, view};
 
     const HERE: NodeId = NodeId::new([1; 10]);
     const NETWORK: NetworkId = NetworkId::new([1; 10]);

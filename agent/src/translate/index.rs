@@ -1,8 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(crate) use weft_raft::model::EndpointIndex;
-use weft_raft::model::{Change, Endpoint, EndpointId, NetworkId, Node, View};
+use weft_model::{Change, Endpoint, EndpointId, NetworkId, Node, View};
+
+pub(crate) use weft_model::EndpointIndex;
 
 /// Parts of this node's configuration that a change may affect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -20,14 +20,13 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_encrypt::mtu::{Family, TooNarrow};
+use weft_model::{
+    Attachment, Cluster, Endpoint, EndpointKind, IpFamily, MacAddr, Network, NetworkId, Node,
+    NodeId, NodeStatus, Subnet, View, Vni, limits,
+};
 use weft_overlay::handover::Handover;
 use weft_overlay::plan::names;
 use weft_overlay::{LocalEndpoint, Mac, NetnsRef, Remote, SandboxSpec, StaticRoute, Tunnel, Vtep};
-use weft_raft::model::{
-    Attachment, Cluster, Endpoint, EndpointKind, IpFamily, MacAddr, Network, NetworkId, Node,
-    NodeId, NodeStatus, Subnet, View, Vni,
-};
-use weft_raft::state::limits;
 
 pub(crate) use address_usage::{shortage, shortage_changes};
 pub(crate) use encryption::{NodeEncryption, encryption, port};

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use weft_raft::model::{Change, Network, NetworkId, Node, View};
-use weft_raft::state::overlap;
+use weft_model::state::overlap;
+use weft_model::{Change, Network, NetworkId, Node, View};
 
 /// Describes the addresses that a network's subnets hide from its hosts, one line per host.
 pub(crate) fn hidden_by(view: &View, network: &Network) -> Vec<String> {
@@ -74,10 +74,10 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    use weft_raft::model::Driver;
+    use weft_model::Driver;
+    use weft_model::samples::{network, node};
 
     use super::*;
-    use crate::translate::tests::{network, node};
 
     #[test]
     fn later_route_overlap_is_reported_until_gone() {
@@ -86,7 +86,7 @@ mod tests {
         let mut admitted = network(3);
         admitted.allow_overlap = true;
         let mut lan = network(4);
-        lan.driver = Driver::Vlan(weft_raft::model::Vlan {
+        lan.driver = Driver::Vlan(weft_model::Vlan {
             parent: "eth1".to_owned(),
             id: 7,
         });

@@ -3,11 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use weft_model::{Driver, Endpoint, IpvlanMode, MacvlanMode, Network, NetworkId, NodeId, View};
 use weft_overlay::StaticRoute;
 use weft_overlay::segment::{IpVlanMode, MacVlanMode, SegmentDevice, SegmentSpec};
-use weft_raft::model::{
-    Driver, Endpoint, IpvlanMode, MacvlanMode, Network, NetworkId, NodeId, View,
-};
 
 use super::{EndpointIndex, local_endpoint, network_mtu};
 

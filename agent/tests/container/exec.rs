@@ -1,8 +1,7 @@
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::Signal;
-
-use weft_agent::api::types::AttachRequest;
+use weft_api::types::AttachRequest;
 
 use super::Test;
 use super::world::{Running, World};

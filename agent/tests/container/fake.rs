@@ -14,7 +14,7 @@ use nix::sched::{CloneFlags, setns};
 use rtnetlink::LinkBridge;
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
-use weft_agent::api::types::{ApiError, AttachRequest, Endpoint, EndpointState, ErrorCode, Status};
+use weft_api::types::{ApiError, AttachRequest, Endpoint, EndpointState, ErrorCode, Status};
 
 /// Node ID of the fake agent.
 pub(crate) const NODE: &str = "aaaaaaaaaaaaaaaa";
@@ -187,7 +187,7 @@ fn endpoint_for(request: &AttachRequest, book: &Book) -> Endpoint {
 
 /// Uses a separate thread, because the thread cannot leave the namespace.
 fn add_interface(netns: &Path, ifname: &str, mac: &str) {
-    let mac: weft_raft::model::MacAddr = mac.parse().unwrap();
+    let mac: weft_model::MacAddr = mac.parse().unwrap();
     setns(
         std::fs::File::open(netns).unwrap(),
         CloneFlags::CLONE_NEWNET,

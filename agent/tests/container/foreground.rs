@@ -3,7 +3,7 @@ use std::process::Stdio;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use weft_agent::api::types::Kind;
+use weft_api::types::Kind;
 
 use super::terminal::Terminal;
 use super::world::{Running, World, runs, shim_of, state, until};

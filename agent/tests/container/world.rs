@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-use weft_agent::api::client::Client;
-use weft_agent::api::types::AttachRequest;
+use weft_api::client::Client;
+use weft_api::types::AttachRequest;
 
 use super::fake::{Book, Fake, Shared, runtime};
 

@@ -11,18 +11,18 @@ use openraft::{
     ChangeMembers, Instant as _, RaftMetrics, RaftNetworkFactory as _, RaftNetworkV2 as _,
     ReadPolicy,
 };
+use weft_model::command::{Outcome, Proposal};
+use weft_model::timing::Timing;
+use weft_model::{Node, NodeId, Revision, Role, codec};
 
 use super::machine::{Machine, Replica, Snapshot};
 use super::network::RaftTransport;
 use super::reversion::ReversionChecks;
 use super::timers::settings;
-use super::{AppendResponse, Payload, RaftId, RaftMember, TypeConfig, VoteRequest, frozen};
-use crate::codec;
-use crate::command::{Outcome, Proposal};
-use crate::control::{Compaction, Locator, StoreStatus, Timing};
-use crate::model::{Node, NodeId, Revision, Role};
+use super::{Compaction, StoreStatus};
+use crate::log::{AppendResponse, Payload, RaftId, RaftMember, TypeConfig, VoteRequest, frozen};
 use crate::store::{FlushTimes, Store};
-use crate::transport::Transport;
+use crate::transport::{Locator, Transport};
 use crate::watch::WatchHub;
 use crate::wire::{Failure, Request, Response, SnapshotPiece};
 
@@ -480,13 +480,13 @@ impl RaftGroup {
         while metrics.changed().await.is_ok() {}
         // It publishes the reason of every end except a panic.
         if self.metrics().running_state.is_ok() {
-            crate::task::TaskFailure::ended("Raft").report();
+            weft_base::task::TaskFailure::ended("Raft").report();
         }
     }
 
     pub(crate) fn store_status(&self) -> StoreStatus {
         let metrics = self.metrics();
-        let index = |id: Option<super::LogId>| id.map_or(0, |id| id.index);
+        let index = |id: Option<crate::log::LogId>| id.map_or(0, |id| id.index);
         StoreStatus {
             last_log: metrics.last_log_index.unwrap_or(0),
             applied: index(metrics.last_applied),

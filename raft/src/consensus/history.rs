@@ -9,11 +9,10 @@
 
 use std::collections::VecDeque;
 
-use serde::{Deserialize, Serialize};
+use weft_model::Revision;
+use weft_model::state::State;
 
-use crate::model::Revision;
-use crate::state::State;
-use crate::wire::Request;
+use crate::wire::{Position, Request};
 
 /// Length of a history in log entries, more than any cluster writes. Small enough for thousands of histories
 /// within the integers that JSON represents exactly (RFC 8259 section 6).
@@ -53,14 +52,6 @@ pub(crate) fn earlier(request: &Request, last: Revision) -> Option<Revision> {
     };
     let index = id.map(|id| id.index);
     index.filter(|theirs| number(*theirs) < number(last))
-}
-
-/// A revision in one particular history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Position {
-    pub(crate) revision: Revision,
-    /// See [`State::stamp`].
-    pub(crate) stamp: u64,
 }
 
 /// Positions of the latest commands, oldest first.

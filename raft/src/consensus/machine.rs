@@ -8,14 +8,14 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
+use weft_model::state::State;
+use weft_model::{Revision, codec};
 
-use super::history::{self, Position, Positions};
-use super::{Entry, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::codec;
-use crate::model::Revision;
-use crate::state::State;
+use super::history::{self, Positions};
+use crate::log::{Entry, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::SnapshotStore;
 use crate::watch::WatchHub;
+use crate::wire::Position;
 
 pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Bytes>;
 

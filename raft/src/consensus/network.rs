@@ -7,15 +7,15 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{SnapshotResponse, TransferLeaderResponse};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
+use weft_model::codec;
+use weft_model::timing::Timing;
 
 use super::machine::{Replica, Snapshot};
-use super::{
+use crate::log::{
     AppendRequest, AppendResponse, LogId, RaftId, RaftMember, TransferLeaderRequest, TypeConfig,
     Vote, VoteRequest, VoteResponse, frozen,
 };
-use crate::codec;
-use crate::control::{Locator, Timing};
-use crate::transport::{CallError, Transport};
+use crate::transport::{CallError, Locator, Transport};
 use crate::wire::{Blob, Failure, Request, Response, SnapshotPiece};
 
 /// Longer than a heartbeat, because the entries may be large and the follower writes them to disk.

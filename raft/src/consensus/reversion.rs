@@ -3,9 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::history::Position;
-use super::{AppendRequest, LogId, RaftGroup};
-use crate::model::Revision;
+use weft_model::Revision;
+
+use super::RaftGroup;
+use crate::log::{AppendRequest, LogId};
+use crate::wire::Position;
 
 /// A manager's evidence about the other managers' logs.
 #[derive(Debug, Default)]

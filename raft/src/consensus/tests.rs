@@ -1,14 +1,18 @@
+mod suite;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
 use openraft::EntryPayload;
 use serde::Serialize;
+use weft_model::command::{Command, Proposal};
+use weft_model::{NodeId, codec};
 
-use super::*;
-use crate::codec;
-use crate::command::{Command, Proposal};
-use crate::model::NodeId;
+use crate::log::{
+    AppendRequest, AppendResponse, Entry, LogId, Membership, Payload, RaftMember, SnapshotMeta,
+    StoredMembership, TransferLeaderRequest, Vote, VoteRequest, VoteResponse, frozen,
+};
 use crate::wire::{Blob, Request, Response, SnapshotPiece};
 
 /// Name and bytes of every Raft message and record, as protocol 8 defines them.

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Config, SnapshotPolicy};
+use weft_model::protocol::HISTORIES;
+use weft_model::timing::Timing;
 
-use super::RaftGroup;
-use crate::control::{Compaction, Timing};
-use crate::state::HISTORIES;
+use super::{Compaction, RaftGroup};
 
 /// Maximum number of log entries per replication request; the log limits their bytes.
 const ENTRIES_PER_REQUEST: u64 = 512;

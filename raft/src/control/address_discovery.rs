@@ -1,14 +1,10 @@
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use weft_model::{NodeId, codec};
 
 use super::running::ActiveMembership;
-use crate::codec;
-use crate::model::NodeId;
-use crate::state::limits;
 use crate::wire::Request;
 
 /// Interval of the search for unreachable managers.
@@ -19,60 +15,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of addresses to try per name.
 const MAX_RESOLVED: usize = 4;
-
-/// Current addresses of members whose address in the cluster's state is outdated. Only addresses
-/// verified by a certificate are used, so a wrong guess merely costs a dial. Clones share the table.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Locator {
-    table: Arc<Mutex<KnownAddresses>>,
-}
-
-#[derive(Debug, Default)]
-struct KnownAddresses {
-    /// Verified addresses of nodes that did not respond at the address in the state.
-    found: BTreeMap<NodeId, DiscoveredAddress>,
-    /// Last source address of each node's calls.
-    seen: BTreeMap<NodeId, SocketAddr>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct DiscoveredAddress {
-    instead_of: SocketAddr,
-    at: SocketAddr,
-}
-
-impl Locator {
-    /// Returns the address to dial for a node that the state lists at `told`.
-    pub(crate) fn of(&self, node: NodeId, told: SocketAddr) -> SocketAddr {
-        match self.lock().found.get(&node) {
-            Some(found) if found.instead_of == told => found.at,
-            _ => told,
-        }
-    }
-
-    /// Records the source address of a member's call. Calls leave from the listening port, so the node
-    /// can be dialled there.
-    pub(super) fn saw(&self, node: NodeId, from: SocketAddr) {
-        let mut table = self.lock();
-        if table.seen.len() < limits::NODES || table.seen.contains_key(&node) {
-            table.seen.insert(node, from);
-        }
-    }
-
-    fn note(&self, node: NodeId, instead_of: SocketAddr, at: SocketAddr) {
-        self.lock()
-            .found
-            .insert(node, DiscoveredAddress { instead_of, at });
-    }
-
-    fn seen(&self, node: NodeId) -> Option<SocketAddr> {
-        self.lock().seen.get(&node).copied()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, KnownAddresses> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl ActiveMembership {
     /// Searches for unreachable managers at the addresses from which they called, and at those of their
@@ -142,22 +84,5 @@ impl ActiveMembership {
             Ok(Ok(found)) => found.take(MAX_RESOLVED).collect(),
             _ => Vec::new(),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn found_address_is_used_until_changed() {
-        let places = Locator::default();
-        let at = |port| SocketAddr::from(([192, 0, 2, 1], port));
-        let node = NodeId::new([1; 10]);
-        assert_eq!(places.of(node, at(1)), at(1));
-        places.note(node, at(1), at(2));
-        assert_eq!(places.of(node, at(1)), at(2));
-        assert_eq!(places.of(node, at(3)), at(3));
-        assert_eq!(places.of(NodeId::new([2; 10]), at(1)), at(1));
     }
 }

@@ -2,14 +2,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
+use weft_model::command::{Command, NodeSpec, Object, Proposal, Secrets};
+use weft_model::{NodeId, Revision, Role};
 
 use super::counters::count;
 use super::running::ActiveMembership;
 use super::{ProposeError, random};
-use crate::command::{Command, NodeSpec, Object, Proposal, Secrets};
 use crate::consensus::RaftGroup;
 use crate::identity::{Authority, IdentityError};
-use crate::model::{NodeId, Revision, Role};
 use crate::wire::{Blob, Failure, JoinAnswer, JoinAsk, Request, Response, Secret};
 
 /// Time that a manager searches for the leader on behalf of a joining node. The node retries afterwards.

@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use weft_model::command::{Command, Proposal};
+use weft_model::{NodeId, NodeStatus};
+
 use super::reclaim::encryption;
 use super::running::{ActiveMembership, lock};
-use crate::command::{Command, Proposal};
-use crate::model::{NodeId, NodeStatus};
 use crate::wire::{ProgressReport, Response};
 
 /// Interval at which a waiting command checks the gate.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::command::Command;
+use weft_model::command::Command;
+use weft_model::{HealthCheck, NodeId, Probe, Role, View};
+
 use crate::identity::PeerIdentity;
-use crate::model::{HealthCheck, NodeId, Probe, Role, View};
 use crate::wire::Request;
 
 /// Protocol version that added the requesting worker to proposals.
@@ -243,11 +244,12 @@ fn member(node: NodeId, view: &View) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use weft_model::BackendState;
+    use weft_model::command::{EndpointSpec, ServiceChange, ServiceSpec};
+    use weft_model::state::State;
+    use weft_model::state::testing::*;
+
     use super::*;
-    use crate::command::{EndpointSpec, ServiceChange, ServiceSpec};
-    use crate::model::BackendState;
-    use crate::state::State;
-    use crate::state::testing::*;
 
     /// Nodes 1 (manager) and 2 (worker), with endpoints 1 and 2.
     fn view() -> View {
@@ -285,7 +287,7 @@ mod tests {
         assert_eq!(asked_by(Role::Manager, &ready(&[2, 1])), Ok(()));
         let weight = |number| Command::UpdateEndpoint {
             id: endpoint_id(number),
-            change: Box::new(crate::command::EndpointChange {
+            change: Box::new(weft_model::command::EndpointChange {
                 weight: Some(0),
                 ..Default::default()
             }),

@@ -2,13 +2,13 @@ use std::fmt;
 
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
+use weft_model::BackupFile;
+use weft_model::codec::{self, CodecError};
+use weft_model::state::State;
 use zeroize::Zeroizing;
 
 use super::{Inner, now_ms};
-use crate::codec::{self, CodecError};
-use crate::consensus::{LogId, RaftId, frozen};
-use crate::model::Revision;
-use crate::state::State;
+use crate::log::{LogId, RaftId, frozen};
 use crate::wire::Blob;
 
 /// Prefix of a backup file.
@@ -27,17 +27,6 @@ pub(super) struct Backup {
     pub(super) last: LogId,
     /// The complete state.
     pub(super) state: State,
-}
-
-/// An encoded backup. It gives full control over the cluster.
-pub struct BackupFile {
-    /// Contents of the file.
-    pub bytes: Vec<u8>,
-    /// Revision of the state.
-    pub revision: Revision,
-    /// Whether it includes every change that was acknowledged before the request. False if there was no leader
-    /// to ask.
-    pub complete: bool,
 }
 
 /// Reason why a backup was not created or cannot be used.
@@ -124,12 +113,6 @@ impl Backup {
 impl fmt::Debug for Backup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Backup(revision {}, ..)", self.last.index)
-    }
-}
-
-impl fmt::Debug for BackupFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BackupFile(revision {}, ..)", self.revision)
     }
 }
 

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
+use weft_model::command::{Command, CommandResult, NewCa, NodeChange, Secrets};
+use weft_model::state::State;
+use weft_model::{Change, Cluster, NodeCertificate, NodeId, WatchItem};
 
 use super::running::{ActiveMembership, lock};
 use super::{ProposeError, RenewError, random};
-use crate::command::{Command, CommandResult, NewCa, NodeChange, Secrets};
 use crate::consensus::RaftGroup;
 use crate::identity::{Authority, Identity, IdentityError, PeerIdentity, Trust, renewal};
-use crate::model::{Change, Cluster, NodeCertificate, NodeId};
-use crate::state::State;
-use crate::watch::{Subscription, WatchItem};
+use crate::watch::Subscription;
 use crate::wire::{Blob, Failure, Issued, Request, Response};
 
 /// Timeout for the leader to sign a certificate.

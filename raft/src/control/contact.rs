@@ -3,9 +3,10 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use weft_model::protocol::HISTORIES;
+use weft_model::{NodeId, Revision};
+
 use super::running::{ActiveMembership, hastens_return, lock};
-use crate::model::{NodeId, Revision};
-use crate::state::HISTORIES;
 use crate::wire::{Leader, ProbeAnswer, Request, Response};
 
 /// Time limit for this node to catch up with the leader.

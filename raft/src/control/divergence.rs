@@ -6,13 +6,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use weft_model::{NodeId, Revision, View};
+
 use super::Inner;
 use super::running::ActiveMembership;
 use crate::consensus::RaftGroup;
-use crate::consensus::history::Position;
-use crate::model::{NodeId, Revision, View};
 use crate::transport::CallError;
-use crate::wire::{Request, Response};
+use crate::wire::{Position, Request, Response};
 
 /// A position that no history contains.
 const LOST: Position = Position {

@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
 use tokio::time::Instant;
+use weft_model::{NodeId, codec};
 
 use super::local::Local;
 use super::running::lock;
-use crate::codec;
-use crate::model::NodeId;
 use crate::transport::Transport;
 use crate::wire::Request;
 

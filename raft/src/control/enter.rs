@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use tokio::time::timeout;
+use weft_model::command::{Command, InitCluster, NodeSpec, Proposal, Secrets, UnlockSecret};
+use weft_model::protocol::ADDRESS_RANGES;
+use weft_model::state::State;
+use weft_model::{Cluster, ClusterId, NetworkId, Role, View, codec};
 
-use super::duplicate;
 use super::local::{self, Local};
 use super::running::{ActiveMembership, MembershipParts};
 use super::saved_view::SavedView;
 use super::storage_failure::{RaftParticipation, StorageFailure};
-use super::{InitError, InitRequest, Inner, Member, OpenError, now_ms, random};
-use crate::codec;
-use crate::command::{Command, InitCluster, NodeSpec, Proposal, Secrets, UnlockSecret};
-use crate::consensus::{GroupConfig, RaftGroup, RaftMember};
+use super::{InitError, InitRequest, Inner, Member, OpenError, duplicate, now_ms, random};
+use crate::consensus::{GroupConfig, RaftGroup};
 use crate::identity::{Authority, Identity, NodeKey};
-use crate::model::{Cluster, ClusterId, NetworkId, Role, View};
-use crate::state::{ADDRESS_RANGES, State};
+use crate::log::RaftMember;
 use crate::store::{Padlock, Store, StoreHeader};
 use crate::transport::{BindError, Transport};
 

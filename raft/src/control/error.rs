@@ -3,13 +3,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::Quorum;
-use crate::command::Refusal;
+use weft_model::command::Refusal;
+use weft_model::{ClusterId, NodeId, Revision, Role};
+
 use crate::consensus::LEFT_BEHIND;
 use crate::identity::IdentityError;
-use crate::model::{ClusterId, NodeId, Revision, Role};
 use crate::store::{LockError, StoreError};
 use crate::transport::{BindError, CallError};
+use crate::wire::Quorum;
 
 /// Failure to open the control plane.
 #[derive(Debug, thiserror::Error)]

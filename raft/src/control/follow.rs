@@ -7,16 +7,15 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use weft_model::{NodeId, Revision, View, codec};
+
 use self::updates::{ENDED, WatchSession};
 use super::contact::LeaderContact;
 use super::lineage::PositionSlot;
 use super::running::{ActiveMembership, lock};
-use crate::codec;
-use crate::consensus::history::Position;
-use crate::model::{NodeId, Revision, View};
 use crate::transport::{FrameSender, PeerActivity};
 use crate::watch::{WatchHub, WatchLimits};
-use crate::wire::{NodeFrame, Opening, Request, Response};
+use crate::wire::{NodeFrame, Opening, Position, Request, Response};
 
 /// Consecutive reports without an acknowledgement after which a node switches to another manager.
 const UNANSWERED: u32 = 3;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::task::AbortHandle;
+use weft_model::{Service, View};
 
 use super::{ControlPlane, Inner, ProposeError};
-use crate::model::{Service, View};
 use crate::watch::{EndpointFilter, Subscription, WatchHub};
 
 /// Complete view of the cluster. On a manager this is the local view. A worker's local view has only the

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
+use weft_model::Role;
+use weft_model::codec::{self, CodecError};
 
 use super::enter::{addresses, close};
 use super::local::{self, Local};
-use super::{ControlConfig, Inner, JoinError, JoinRequest, Member, Quorum};
-use crate::codec::{self, CodecError};
+use super::{ControlConfig, Inner, JoinError, JoinRequest, Member};
 use crate::consensus::RaftGroup;
 use crate::identity::{Identity, NodeKey};
-use crate::model::Role;
 use crate::store::{Store, StoreHeader};
 use crate::transport::{CallError, Transport};
-use crate::wire::{Blob, Failure, JoinAnswer, JoinAsk, Request, Response, Secret};
+use crate::wire::{Blob, Failure, JoinAnswer, JoinAsk, Quorum, Request, Response, Secret};
 
 /// Time that a joining node waits for the cluster to have a leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,13 +1,13 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_model::Role;
+use weft_model::command::{Command, RefusalKind};
 
 use super::local::MarkError;
 use super::running::ActiveMembership;
 use super::storage_failure::RaftParticipation;
 use super::{Inner, LeaveError, OpenError, ProposeError};
-use crate::command::{Command, RefusalKind};
-use crate::model::Role;
 use crate::wire::{Request, Response};
 
 /// Time limit for notifying the cluster.

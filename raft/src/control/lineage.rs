@@ -9,13 +9,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
+use weft_model::{NodeId, View};
 
 use super::running::{ActiveMembership, lock};
 use super::saved_view::SavedView;
-use crate::consensus::RaftGroup;
-use crate::consensus::history::{self, Position};
-use crate::model::{NodeId, View};
-use crate::wire::{Failure, ProbeAnswer, ProposalOrigin, Request, Response};
+use crate::consensus::{RaftGroup, history};
+use crate::wire::{Failure, Position, ProbeAnswer, ProposalOrigin, Request, Response};
 
 /// Interval of checks whether this manager has applied a revision.
 const POLL: Duration = Duration::from_millis(10);

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use weft_model::{ClusterId, NodeId, Revision, codec};
 
 use super::OpenError;
-use crate::codec;
 use crate::identity::{Identity, IdentityError, NodeKey};
-use crate::model::{ClusterId, NodeId, Revision};
 use crate::store::{Padlock, Store, StoreError, files};
 
 /// File that contains [`Local`].

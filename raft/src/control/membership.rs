@@ -1,10 +1,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use weft_model::{Change, WatchItem};
+
 use super::running::ActiveMembership;
 use crate::consensus::RaftGroup;
-use crate::model::Change;
-use crate::watch::WatchItem;
 
 /// Interval at which the leader retries without a change: a step may have failed, or a new manager may have
 /// caught up.

@@ -16,6 +16,7 @@ mod divergence;
 mod duplicate;
 mod enter;
 mod error;
+mod error_codes;
 mod follow;
 mod full_view;
 mod join;
@@ -42,7 +43,6 @@ mod split;
 mod status;
 mod storage_failure;
 mod stored;
-mod timing;
 mod tunnel_test;
 mod types;
 mod unlock;
@@ -57,40 +57,42 @@ use futures_util::future::BoxFuture;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use weft_model::command::{Command, CommandResult, JoinSecret, Proposal};
+use weft_model::{
+    BackupFile, CaDigest, ClusterId, Endpoint, EndpointIndex, NodeId, NumbersOf, Revision, Role,
+    ServiceId, View, codec,
+};
 
-pub use backup::{BackupError, BackupFile};
+use crate::identity::{JoinToken, UnlockKey};
+use crate::peering::Peering;
+use crate::store::DirLock;
+use crate::transport::Locator;
+use crate::watch::{Subscription, WatchHub};
+use crate::wire::{Failure, ProposalOrigin, Request, Response, Secret};
+use counters::RejectedRequests;
+use numbers::SourceSlot;
+use running::{ActiveMembership, PersistentError};
+use unlock::Vault;
+
+pub use crate::consensus::{Compaction, StoreStatus};
+pub use crate::store::{LockError, StoreError};
+pub use crate::wire::Quorum;
+pub use backup::BackupError;
 pub use enter::DEFAULT_POOL;
 pub use error::{InitError, JoinError, LeaveError, OpenError, ProposeError, RenewError, TimedOut};
 pub use full_view::{Everything, ViewExtent};
 pub use lineage::ViewCheck;
-pub use numbers::{BackendNumbers, NumbersOf, NumbersSource};
+pub use numbers::NumbersSource;
 pub use problems::ControlProblem;
 pub use reclaim::Unregistered;
 pub use recover::{RecoverError, Recovered, RecoveryAddresses};
 pub use storage_failure::RejoinError;
 pub use stored::DataDir;
-pub use timing::Timing;
 pub use types::{
-    Compaction, ControlConfig, ControlStatus, InitRequest, JoinRequest, Member, NodeFacts,
-    PeerStatus, Quorum, RequestCounters, StoreStatus,
+    ControlConfig, ControlStatus, InitRequest, JoinRequest, Member, NodeFacts, PeerStatus,
+    RequestCounters,
 };
-
-pub use crate::store::{LockError, StoreError};
-
-use crate::codec;
-use crate::command::{Command, CommandResult, JoinSecret, Proposal};
-use crate::identity::{CaDigest, JoinToken, UnlockKey};
-use crate::model::{ClusterId, Endpoint, EndpointIndex, NodeId, Revision, Role, ServiceId, View};
-use crate::peering::Peering;
-use crate::store::DirLock;
-use crate::watch::{Subscription, WatchHub};
-use crate::wire::{Failure, ProposalOrigin, Request, Response, Secret};
-pub(crate) use address_discovery::Locator;
-use counters::RejectedRequests;
-use numbers::SourceSlot;
-use running::{ActiveMembership, PersistentError};
 pub use unlock::UnlockError;
-use unlock::Vault;
 
 /// Largest encoded command. A node with a thousand routes takes about 10 KiB.
 const MAX_PROPOSAL: usize = 128 << 10;
@@ -217,7 +219,7 @@ impl ControlPlane {
             }
             inner.set_running(running);
             let inner = Arc::new(inner);
-            crate::task::spawn_endless("role changes", role_sync::keep(Arc::downgrade(&inner)));
+            weft_base::task::spawn_endless("role changes", role_sync::keep(Arc::downgrade(&inner)));
             Ok(Self { inner })
         })
     }

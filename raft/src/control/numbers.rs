@@ -9,15 +9,14 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream;
-use serde::{Deserialize, Serialize};
+use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
+use weft_model::{
+    BackendNumbers, EndpointId, Node, NodeId, NodeStatus, NumbersOf, Role, ServiceId, codec,
+};
 
 use super::running::ActiveMembership;
-use crate::codec;
-use crate::model::{EndpointId, Node, NodeId, NodeStatus, Role, ServiceId};
 use crate::transport::CallError;
 use crate::wire::{Failure, Request, Response};
 
@@ -36,26 +35,6 @@ const AT_A_TIME: usize = 32;
 pub(super) const GATHERINGS: usize = 4;
 /// Longest error message that is repeated from another node, in characters.
 const REASON_MAX: usize = 200;
-
-/// Traffic statistics of a backend since it was attached.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackendNumbers {
-    /// Current connections.
-    pub connections: u64,
-    /// Connections that clients have opened to it.
-    pub connections_total: u64,
-    /// Packets from clients.
-    pub packets_in: u64,
-    /// Bytes of the IP packets from clients.
-    pub bytes_in: u64,
-    /// Packets to clients.
-    pub packets_out: u64,
-    /// Bytes of the IP packets to clients.
-    pub bytes_out: u64,
-}
-
-/// Statistics per backend, or the reason why they are unknown, in one line.
-pub type NumbersOf = BTreeMap<EndpointId, Result<BackendNumbers, String>>;
 
 /// Answers other nodes' questions about the local kernel.
 pub trait NumbersSource: Send + Sync + 'static {

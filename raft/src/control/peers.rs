@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
+use weft_model::{NodeId, NodeStatus, Role};
 
-use super::Quorum;
 use super::running::ActiveMembership;
-use crate::model::{NodeId, NodeStatus, Role};
-use crate::wire::{Failure, Response};
+use crate::wire::{Failure, Quorum, Response};
 
 /// Interval of probes: of a manager, and of a worker while no watch session reports the managers' status.
 const PERIOD: Duration = Duration::from_secs(2);

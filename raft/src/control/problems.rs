@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::Timing;
+use weft_model::NodeId;
+use weft_model::timing::Timing;
+
 use super::running::{ActiveMembership, lock};
-use crate::model::NodeId;
 use crate::store::{FLUSHES_PER_WRITE, FlushTimes};
 
 /// Detection times for which a sighting is reported, which is longer than the interval of its probes.

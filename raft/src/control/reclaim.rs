@@ -9,16 +9,16 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
+use weft_model::protocol::HISTORIES;
+use weft_model::{Endpoint, EndpointKind, Id, NodeId, Revision, View, WatchItem};
 
-pub(super) use self::plan::encryption;
 use self::plan::{Claim, ClaimPlan};
 use super::ProposeError;
 use super::running::{ActiveMembership, lock};
 use crate::consensus::history;
-use crate::model::{Endpoint, EndpointKind, Id, NodeId, Revision, View};
-use crate::state::HISTORIES;
-use crate::watch::WatchItem;
 use crate::wire::{ProgressReport, ProposalOrigin, Request, Response};
+
+pub(super) use self::plan::encryption;
 
 /// Timeout for one command.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,6 +10,9 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use openraft::{EntryPayload, RaftLogReader};
+use weft_model::command::Refusal;
+use weft_model::state::{State, TakeoverAddresses};
+use weft_model::{ClusterId, Revision, Role, View, codec};
 
 use super::backup::{Backup, BackupError};
 use super::enter::{addresses, close};
@@ -18,14 +21,9 @@ use super::local::{self, Local, MarkError};
 use super::running::ActiveMembership;
 use super::split::RecoverySurvey;
 use super::{Inner, Member, OpenError, random};
-use crate::codec;
-use crate::command::Refusal;
-use crate::consensus::{
-    LogId, Membership, RaftMember, SnapshotMeta, StoredMembership, Vote, history,
-};
+use crate::consensus::history;
 use crate::identity::{Authority, Identity, IdentityError, NodeKey};
-use crate::model::{ClusterId, Revision, Role, View};
-use crate::state::{State, TakeoverAddresses};
+use crate::log::{LogId, Membership, RaftMember, SnapshotMeta, StoredMembership, Vote};
 use crate::store::{Store, StoreError, StoreHeader};
 use crate::transport::{BindError, Transport};
 use crate::wire::{Request, Response};

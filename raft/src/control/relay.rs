@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
+use weft_model::protocol::HISTORIES;
+use weft_model::{NodeId, Role, codec};
+
 use super::route::LONGEST_WAIT;
 use super::running::ActiveMembership;
-use crate::codec;
 use crate::identity::PeerIdentity;
-use crate::model::{NodeId, Role};
-use crate::state::HISTORIES;
 use crate::wire::{Blob, Failure, Request, Response};
 
 /// Whether a follower forwards this request. A relayed one is not among them, so requests do not nest.

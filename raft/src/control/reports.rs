@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
+use weft_model::command::{Command, Proposal};
+use weft_model::{NodeId, NodeStatus, Revision};
 
 use super::running::{ActiveMembership, TURN, hastens_return, lock};
 use super::{now_ms, random};
-use crate::command::{Command, Proposal};
-use crate::model::{NodeId, NodeStatus, Revision};
 use crate::wire::{ProgressReport, Request, Response};
 
 /// Minimum interval at which a manager forwards revision changes. A single change is forwarded at once, because a

@@ -4,16 +4,17 @@
 use std::sync::Arc;
 
 use tokio::time::{Duration, Instant};
+use weft_model::command::{Command, Object};
+use weft_model::state::State;
+use weft_model::{NodeId, Role, View};
 
 use super::authorise::{self, AuthorisationError};
 use super::running::ActiveMembership;
 use super::storage_failure::RaftParticipation;
 use super::{Inner, ProposeError, RenewError};
-use crate::command::{Command, Object};
-use crate::consensus::{RaftGroup, RaftId};
+use crate::consensus::RaftGroup;
 use crate::identity::{Identity, PeerIdentity};
-use crate::model::{NodeId, Role, View};
-use crate::state::State;
+use crate::log::RaftId;
 use crate::store::{Store, StoreHeader};
 use crate::wire::{ProbeAnswer, Request, Response};
 

@@ -3,13 +3,13 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::local;
+use weft_model::{Revision, View};
+
 use super::running::ActiveMembership;
 use super::saved_view::SavedView;
 use super::storage_failure::{RaftParticipation, StorageFailure, StorageFailureCause};
-use super::{Inner, LeaveError};
-use crate::consensus::RaftId;
-use crate::model::{Revision, View};
+use super::{Inner, LeaveError, local};
+use crate::log::RaftId;
 
 /// Retry interval after a failure.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
+use weft_model::NodeId;
 
 use super::ProposeError;
 use super::running::ActiveMembership;
-use crate::model::NodeId;
 use crate::transport::CallError;
 use crate::wire::{Failure, Leader, Request, Response};
 

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
+use weft_base::task::{endless, essential};
+use weft_model::timing::Timing;
+use weft_model::{ClusterId, NodeId, Revision, Role, View, codec};
 
 use super::allocation_gate::AllocationGate;
 use super::contact::LeaderContact;
@@ -24,13 +27,10 @@ use super::session::VIEWS_AT_ONCE;
 use super::sessions::Sessions;
 use super::storage_failure::{RaftParticipation, StorageFailure};
 use super::unlock::Vault;
-use super::{ControlConfig, Locator, Member, Timing, server};
-use crate::codec;
+use super::{ControlConfig, Member, server};
 use crate::consensus::RaftGroup;
-use crate::model::{ClusterId, NodeId, Revision, Role, View};
 use crate::peering::{self, PeerSessionTask, Peering, PeeringAcceptor};
-use crate::task::{endless, essential};
-use crate::transport::{CallError, Transport};
+use crate::transport::{CallError, Locator, Transport};
 use crate::watch::WatchHub;
 use crate::wire::{Failure, Leader, Request, Response};
 
@@ -589,11 +589,12 @@ fn all_turns(nodes: usize) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use weft_model::NodeStatus;
+    use weft_model::command::Command;
+    use weft_model::state::State;
+    use weft_model::state::testing::{init_cluster, proposal};
+
     use super::*;
-    use crate::command::Command;
-    use crate::model::NodeStatus;
-    use crate::state::State;
-    use crate::state::testing::{init_cluster, proposal};
 
     #[test]
     fn large_clusters_hasten_no_return() {

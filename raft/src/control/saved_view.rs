@@ -11,14 +11,13 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
+use weft_model::{Change, View, codec};
 
 use super::Member;
 use super::running::{ActiveMembership, lock};
-use crate::codec;
-use crate::consensus::history::Position;
-use crate::model::{Change, View};
 use crate::store::files;
 use crate::watch::EndpointFilter;
+use crate::wire::Position;
 
 /// Shortest pause between two writes.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -3,17 +3,16 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use weft_model::command::Proposal;
+use weft_model::{NodeId, Role, ServiceId, View, codec};
 
 use super::MAX_PROPOSAL;
 use super::allocation_gate::resembles_claim;
 use super::authorise::{self, AuthorisationError};
 use super::counters::count;
 use super::running::ActiveMembership;
-use crate::codec;
-use crate::command::Proposal;
 use crate::consensus::{RaftGroup, WriteError};
 use crate::identity::PeerIdentity;
-use crate::model::{NodeId, Role, ServiceId, View};
 use crate::transport::{FrameStream, Handler, PeerClose, PeerConnection};
 use crate::wire::{Failure, Leader, Opening, ProgressReport, Request, Response, Secret};
 

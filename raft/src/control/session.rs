@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
+use weft_model::state::cost;
+use weft_model::{Change, NodeId, NodeStatus, Revision, View, WatchItem, codec};
 
 use super::authorise;
 use super::counters::count;
 use super::running::{ActiveMembership, hastens_return};
 use super::sessions::SessionScope;
-use crate::codec;
-use crate::consensus::RaftId;
 use crate::identity::PeerIdentity;
-use crate::model::{Change, NodeId, NodeStatus, Revision, View};
-use crate::state::cost;
+use crate::log::RaftId;
 use crate::transport::{FrameReceiver, FrameSender, FrameStream};
-use crate::watch::{Subscription, WatchItem};
+use crate::watch::Subscription;
 use crate::wire::{Blob, Failure, Leader, ManagerFrame, NodeFrame, Opening};
 
 /// Bytes of an encoded view per frame. Small frames keep a session alive on a slow link: a node that
@@ -413,13 +412,14 @@ impl MergedChanges {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::command::{Command, EndpointSpec, NetworkSpec};
-    use crate::model::{EndpointKind, Node};
-    use crate::state::testing::{
+    use weft_model::command::{Command, EndpointSpec, NetworkSpec};
+    use weft_model::state::State;
+    use weft_model::state::testing::{
         endpoint_spec, init_cluster, network_spec, node_id, proposal, subnet,
     };
-    use crate::state::{State, limits};
+    use weft_model::{EndpointKind, Node, limits};
+
+    use super::*;
     use crate::watch::{WatchHub, WatchLimits};
 
     /// Returns a state with `count` endpoints, each with a command of the maximum length.

@@ -2,8 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
-
-use crate::model::NodeId;
+use weft_model::NodeId;
 
 /// Scope of a watch session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

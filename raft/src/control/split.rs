@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use weft_model::protocol::HISTORIES;
+use weft_model::{Node, NodeId, NodeStatus, Revision, Role, View, codec};
 
 use super::running::ActiveMembership;
-use crate::codec;
 use crate::consensus::{RaftGroup, history};
-use crate::model::{Node, NodeId, NodeStatus, Revision, Role, View};
-use crate::state::HISTORIES;
 use crate::transport::Transport;
 use crate::wire::{Failure, ProbeAnswer, Request, Response};
 

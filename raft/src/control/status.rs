@@ -1,9 +1,10 @@
 use std::net::SocketAddr;
 
+use weft_model::{NodeStatus, Role};
+
 use super::running::ActiveMembership;
 use super::{ControlStatus, PeerStatus};
 use crate::consensus::RaftGroup;
-use crate::model::{NodeStatus, Role};
 
 impl ActiveMembership {
     /// See [`super::ControlPlane::status`].
@@ -67,7 +68,7 @@ impl ActiveMembership {
         self.hub.with_view(|view| {
             let others = view.nodes.values().filter(|node| node.id != self.node);
             let shown = others.filter(|node| node.role == Role::Manager || leads);
-            let status = |node: &std::sync::Arc<crate::model::Node>| {
+            let status = |node: &std::sync::Arc<weft_model::Node>| {
                 let health = self.peers.of(node.id);
                 let link = links.iter().find(|link| link.node == node.id);
                 PeerStatus {

@@ -5,13 +5,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
+use weft_model::Revision;
+use weft_model::command::Command;
 
 use super::running::ActiveMembership;
-use super::{Inner, OpenError, ProposeError, Quorum};
-use crate::command::Command;
-use crate::consensus::{RaftGroup, RaftId};
-use crate::model::Revision;
+use super::{Inner, OpenError, ProposeError};
+use crate::consensus::RaftGroup;
+use crate::log::RaftId;
 use crate::store::{StoreError, files};
+use crate::wire::Quorum;
 
 /// Interval of checks whether a manager has rejoined.
 const LOOK: Duration = Duration::from_millis(20);

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use weft_model::Role;
+
 use super::enter::without_identity;
 use super::{Member, OpenError, local};
 use crate::identity::Identity;
-use crate::model::Role;
 use crate::store::{DirLock, Padlock, Store, files};
 
 /// The data directory of an agent, which may be running.

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use weft_model::NodeId;
+
 use super::running::ActiveMembership;
 use crate::identity::PeerIdentity;
-use crate::model::NodeId;
 use crate::wire::{Failure, Request, Response};
 
 /// Time limit for the other node's answer.

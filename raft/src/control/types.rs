@@ -3,13 +3,15 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use ipnet::{IpNet, Ipv4Net};
-use serde::{Deserialize, Serialize};
+use weft_model::timing::Timing;
+use weft_model::{Availability, ClusterId, NodeId, Revision, Role};
 
-use super::{ControlProblem, Timing};
+use super::ControlProblem;
+use crate::consensus::{Compaction, StoreStatus};
 use crate::identity::JoinToken;
-use crate::model::{Availability, ClusterId, NodeId, Revision, Role};
 use crate::transport::{TransportCounters, TransportLimits};
 use crate::watch::WatchLimits;
+use crate::wire::Quorum;
 
 /// Configuration of a control plane.
 #[derive(Clone, Debug)]
@@ -45,26 +47,6 @@ impl ControlConfig {
     }
 }
 
-/// Log compaction settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Compaction {
-    /// Number of log entries between snapshots.
-    pub snapshot_every: u64,
-    /// Entries to keep before the snapshot, so that a follower that was briefly disconnected does not
-    /// need a snapshot.
-    pub keep: u64,
-}
-
-impl Default for Compaction {
-    /// A snapshot every 4,096 entries, with 1,024 kept: a few megabytes of log.
-    fn default() -> Self {
-        Self {
-            snapshot_every: 4096,
-            keep: 1024,
-        }
-    }
-}
-
 /// This node's membership in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -87,7 +69,7 @@ pub struct NodeFacts {
     pub underlay_mtu: u32,
     /// Prefixes in the host's routing table, except default routes.
     pub host_routes: Vec<IpNet>,
-    /// See [`Node::surroundings`](crate::model::Node::surroundings). A joining node reports them once
+    /// See [`Node::surroundings`](weft_model::Node::surroundings). A joining node reports them once
     /// it is a member.
     pub surroundings: Vec<Ipv4Net>,
 }
@@ -181,17 +163,6 @@ pub struct ControlStatus {
     pub problems: Vec<ControlProblem>,
 }
 
-/// Number of managers in a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Quorum {
-    /// Total number of managers.
-    pub total: usize,
-    /// Managers that this node can reach, including itself.
-    pub reachable: usize,
-    /// Quorum size: managers needed to commit a change.
-    pub needed: usize,
-}
-
 /// Status of another node, as seen by this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
@@ -216,17 +187,4 @@ pub struct RequestCounters {
     pub unauthorised: u64,
     /// Join requests with an invalid secret.
     pub bad_tokens: u64,
-}
-
-/// Status of the log and its snapshot.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StoreStatus {
-    /// Index of the last entry in the log.
-    pub last_log: Revision,
-    /// Index of the last applied entry.
-    pub applied: Revision,
-    /// Index of the last entry in the snapshot.
-    pub snapshot: Revision,
-    /// Index of the last entry purged from the log.
-    pub purged: Revision,
 }

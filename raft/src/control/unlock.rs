@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use weft_model::command::{Command, CommandResult, UnlockSecret};
+use weft_model::{ClusterId, Revision};
+
 use super::running::ActiveMembership;
 use super::{Inner, Member, OpenError, ProposeError, random};
-use crate::command::{Command, CommandResult, UnlockSecret};
 use crate::identity::{Identity, IdentityError, UnlockKey};
-use crate::model::{ClusterId, Revision};
 use crate::store::{self, Padlock, PadlockError, Store};
 
 /// Time limit for committing a new unlock key.

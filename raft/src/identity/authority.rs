@@ -8,14 +8,14 @@ use rcgen::{
 };
 use ring::rand::{SecureRandom, SystemRandom};
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer};
+use weft_model::{CaDigest, ClusterId, NodeId, Revision, Role};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 use zeroize::Zeroizing;
 
+use super::IdentityError;
 use super::certificate::{CaFacts, public_key, require_p256};
 use super::key::{node_id, pair_from_der};
-use super::{CaDigest, IdentityError};
-use crate::model::{ClusterId, NodeId, Revision, Role};
 
 /// The CA outlives all hosts from the cluster's creation; it is replaced by rotation, not by expiry.
 const CA_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3600);

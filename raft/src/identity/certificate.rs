@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{PKCS_ECDSA_P256_SHA256, PublicKeyData, SubjectPublicKeyInfo};
+use weft_model::{ClusterId, NodeId, Revision, Role};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
@@ -11,7 +12,6 @@ use x509_parser::x509::AttributeTypeAndValue;
 use super::IdentityError;
 use super::authority::NODE_SERIAL_LEN;
 use super::key::node_id;
-use crate::model::{ClusterId, NodeId, Revision, Role};
 
 /// Identity that a node certificate binds to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,13 +4,13 @@ use std::time::SystemTime;
 
 use rustls_pki_types::CertificateDer;
 use thiserror::Error;
+use weft_model::{CaDigest, ClusterId, NodeId, Role};
 use zeroize::Zeroizing;
 
 use super::authority::BACKDATED;
 use super::certificate::{CaFacts, NodeFacts, check_signed_by, split};
 use super::renewal::Validity;
-use super::{CaDigest, NodeKey, files};
-use crate::model::{ClusterId, NodeId, Role};
+use super::{NodeKey, files};
 use crate::store::{Padlock, reveal};
 
 const CERT_FILE: &str = "node.crt";

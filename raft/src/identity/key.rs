@@ -5,10 +5,10 @@ use rcgen::{
 };
 use ring::digest::{SHA256, digest};
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use weft_model::{Id, NodeId};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::IdentityError;
-use crate::model::{Id, NodeId};
 
 /// A node's key pair (ECDSA over P-256). Debug output shows only the node id.
 pub struct NodeKey {

@@ -5,10 +5,8 @@
 //! the ID to a cluster and a role, and ignores all other contents of a certificate request.
 
 mod authority;
-mod base32;
 mod certificate;
 mod credentials;
-mod digest;
 mod files;
 mod key;
 mod pasted;
@@ -16,19 +14,18 @@ pub(crate) mod renewal;
 mod token;
 mod unlock_key;
 
+use std::time::SystemTime;
+
+use weft_model::{ClusterId, NodeId, Revision, Role};
+
 pub use authority::Authority;
 pub(crate) use certificate::{CaFacts, NodeFacts};
 pub(crate) use credentials::Trust;
 pub use credentials::{Identity, IdentityError};
-pub use digest::CaDigest;
 pub use key::NodeKey;
 pub use pasted::pasted;
 pub use token::{JoinToken, TokenError};
 pub use unlock_key::{UnlockKey, UnlockKeyError};
-
-use std::time::SystemTime;
-
-use crate::model::{ClusterId, NodeId, Revision, Role};
 
 /// Returns the end of a CA certificate's validity (DER).
 pub fn ca_not_after(der: &[u8]) -> Result<SystemTime, IdentityError> {

@@ -7,12 +7,12 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519, PublicKeyData, SanType,
 };
+use weft_model::{CaDigest, ClusterId, Role};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 use super::key::node_id as key_node_id;
 use super::*;
-use crate::model::{ClusterId, Role};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const CLUSTER: ClusterId = ClusterId::new([7; 10]);

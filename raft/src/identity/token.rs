@@ -2,10 +2,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use thiserror::Error;
+use weft_model::CaDigest;
+use weft_model::base32::{self, Base32Error};
 use zeroize::Zeroize;
 
-use super::base32::{self, Base32Error};
-use super::{CaDigest, pasted};
+use super::pasted;
 
 /// Join token: identifies the CA to trust, and contains the secret that the cluster's managers accept.
 ///

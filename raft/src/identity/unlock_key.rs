@@ -2,12 +2,12 @@ use std::fmt;
 use std::str::FromStr;
 
 use thiserror::Error;
+use weft_model::base32::{self, Base32Error};
+use weft_model::command::UnlockSecret;
+use weft_model::{ClusterId, Id};
 use zeroize::Zeroize;
 
-use super::base32::{self, Base32Error};
 use super::pasted;
-use crate::command::UnlockSecret;
-use crate::model::{ClusterId, Id};
 
 /// Key that unlocks the managers of a cluster after a start.
 ///

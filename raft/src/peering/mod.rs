@@ -17,13 +17,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, watch};
+use weft_model::NodeId;
+
+use outbox::Outbox;
 
 pub use crate::transport::{ExportError, MAX_PEER_MESSAGE};
 pub use session::PeerSession;
 pub(crate) use session_task::{PeerSessionTask, PeeringAcceptor, doorway};
-
-use crate::model::NodeId;
-use outbox::Outbox;
 
 /// Events queued for the reader, in addition to the outbox.
 const EVENTS: usize = 16;
@@ -109,7 +109,7 @@ impl Peering {
         let (sender, receiver) = mpsc::channel(EVENTS);
         if !self.shared.taken.swap(true, Ordering::Relaxed) {
             let handing_on = hand_on(self.shared.outbox.clone(), sender);
-            crate::task::spawn(crate::task::essential("peer events", handing_on));
+            weft_base::task::spawn(weft_base::task::essential("peer events", handing_on));
         }
         receiver
     }

@@ -6,9 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use weft_model::NodeId;
 
 use super::{PeerEvent, PeerSession};
-use crate::model::NodeId;
 
 /// Capacity for unread messages of a session; when full, the oldest is dropped.
 pub(super) const INBOX: usize = 64;

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use weft_model::NodeId;
 
 use super::outbox::push_bounded;
-use crate::model::NodeId;
 use crate::transport::{ExportError, Exporter, MAX_PEER_MESSAGE};
 
 /// Capacity of a session's send queue; when full, the oldest message is dropped.

@@ -8,12 +8,11 @@ use futures_util::FutureExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
+use weft_model::{NodeId, codec};
 
 use super::link::{CloseReason, LinkEffect, Number, PeerLink};
 use super::outbox::Outbox;
 use super::{PeerSession, Peering, PeeringRequests};
-use crate::codec;
-use crate::model::NodeId;
 use crate::transport::{
     CallError, FrameStream, PeerClose, PeerConnection, PeerDialError, Transport,
 };

@@ -15,10 +15,10 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use weft_model::{Availability, Change, ClusterId, Labels, Node, NodeStatus, Role, View};
 
 use super::*;
 use crate::identity::{Authority, Identity, NodeKey, PeerIdentity};
-use crate::model::{Availability, Change, ClusterId, Labels, Node, NodeStatus, Role, View};
 use crate::transport::{FrameStream, Handler, PeerConnection, Transport, TransportLimits};
 use crate::watch::{WatchHub, WatchLimits};
 

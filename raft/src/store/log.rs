@@ -7,11 +7,11 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use weft_model::codec;
 
 use super::tables::meta;
 use super::thread::{StoreJob, StoreQueue};
-use crate::codec;
-use crate::consensus::{Entry, LogId, TypeConfig, Vote, frozen};
+use crate::log::{Entry, LogId, TypeConfig, Vote, frozen};
 
 /// Bytes of entries per replication request; well below the frame limit.
 const READ_BYTES: usize = 2 << 20;

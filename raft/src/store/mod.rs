@@ -24,22 +24,20 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use redb::{Database, Durability};
 use serde::{Deserialize, Serialize};
+use weft_model::{ClusterId, NodeId, codec};
 
-pub use lock::LockError;
-
-pub(crate) use flush::{FLUSHES_PER_WRITE, FlushTimes};
-pub(crate) use lock::DirLock;
-pub(crate) use log::LogStore;
-pub(crate) use padlock::{Padlock, PadlockError, reveal, settle};
-
-use crate::codec;
-use crate::consensus::{RaftId, SnapshotMeta, Vote, frozen};
-use crate::model::{ClusterId, NodeId};
+use crate::log::{RaftId, SnapshotMeta, Vote, frozen};
 use flush::FlushMeter;
 use log::Log;
 use seal::Sealer;
 use tables::meta;
 use thread::{StoreJob, StoreQueue};
+
+pub(crate) use flush::{FLUSHES_PER_WRITE, FlushTimes};
+pub(crate) use lock::DirLock;
+pub use lock::LockError;
+pub(crate) use log::LogStore;
+pub(crate) use padlock::{Padlock, PadlockError, reveal, settle};
 
 /// Memory for database pages, in bytes. The log is served from memory, so pages are only read for writing.
 const PAGE_CACHE: usize = 4 << 20;
@@ -386,4 +384,4 @@ fn private(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

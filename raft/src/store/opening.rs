@@ -8,13 +8,13 @@ use std::path::Path;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use openraft::entry::RaftEntry;
 use redb::{Database, DatabaseError, ReadTransaction, ReadableDatabase, StorageError};
+use weft_model::codec::{self, CodecError};
 
 use super::log::{Log, Stored};
 use super::seal::Sealer;
 use super::tables::{self, meta};
 use super::{PAGE_CACHE, StoreError, StoreHeader, damage, slots};
-use crate::codec::{self, CodecError};
-use crate::consensus::{Entry, LogId, frozen};
+use crate::log::{Entry, LogId, frozen};
 
 /// Contents of an intact database.
 pub(super) struct Contents {

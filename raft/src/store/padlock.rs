@@ -3,13 +3,12 @@ use std::path::Path;
 
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
+use weft_model::command::UnlockSecret;
+use weft_model::{Revision, codec};
 use zeroize::Zeroizing;
 
 use super::files;
 use super::seal::{KEY_LEN, Sealer};
-use crate::codec;
-use crate::command::UnlockSecret;
-use crate::model::Revision;
 use crate::wire::Blob;
 
 /// Prefix of an encrypted key file; no PKCS #8 key has it, nor in practice do 32 random bytes.

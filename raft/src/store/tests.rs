@@ -6,34 +6,15 @@ mod released;
 use std::io;
 use std::sync::Arc;
 
-use openraft::StorageError;
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, RaftLogReader};
+use weft_model::command::{Command, Proposal};
 
 use super::*;
-use crate::command::{Command, Proposal};
-use crate::consensus::{Entry, LogId, Machine, Payload, Replica, TypeConfig, Vote};
-use crate::model::View;
-use crate::watch::{WatchHub, WatchLimits};
+use crate::log::{Entry, LogId, Payload, TypeConfig, Vote};
 
-struct Builder;
-
-impl StoreBuilder<TypeConfig, LogStore, Machine, (tempfile::TempDir, Store)> for Builder {
-    async fn build(
-        &self,
-    ) -> Result<((tempfile::TempDir, Store), LogStore, Machine), StorageError<TypeConfig>> {
-        let dir = tempfile::tempdir().unwrap();
-        let store = Store::create(dir.path(), header(), claim(dir.path())).unwrap();
-        let hub = WatchHub::new(View::default(), WatchLimits::default());
-        let machine = Machine::new(Replica::default(), hub, store.snapshots());
-        let log = store.log();
-        Ok(((dir, store), log, machine))
-    }
-}
-
-fn header() -> StoreHeader {
+pub(crate) fn header() -> StoreHeader {
     StoreHeader {
         node: NodeId::new([1; 10]),
         cluster: ClusterId::new([2; 10]),
@@ -42,7 +23,7 @@ fn header() -> StoreHeader {
 }
 
 /// Locks a directory for one store: these tests never have two stores open in it at once.
-fn claim(dir: &Path) -> Arc<DirLock> {
+pub(crate) fn claim(dir: &Path) -> Arc<DirLock> {
     let own = dir.join("claim");
     Arc::new(DirLock::acquire(&own).unwrap())
 }
@@ -81,11 +62,6 @@ async fn append(log: &mut LogStore, indexes: std::ops::Range<u64>) -> io::Result
     log.append(indexes.map(entry), IOFlushed::signal(flushed))
         .await?;
     done.await.map_err(io::Error::other)?
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn store_passes_openraft_suite() {
-    Suite::test_all(Builder).await.unwrap();
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ use super::flush::FlushMeter;
 use super::lock::DirLock;
 use super::seal::Sealer;
 use super::tables::{LOG, META, RawSnapshot, SNAPSHOT, SNAPSHOT_CHUNK, meta};
-use crate::consensus::TypeConfig;
+use crate::log::TypeConfig;
 
 /// Capacity of the queue; senders wait when it is full.
 const QUEUE: usize = 4096;

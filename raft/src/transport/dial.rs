@@ -10,6 +10,7 @@ use quinn::{
     WriteError,
 };
 use tokio::time::timeout;
+use weft_model::{CaDigest, NodeId};
 
 use super::counters::Counters;
 use super::frame::{FrameError, StreamKind};
@@ -17,8 +18,7 @@ use super::io::{FrameInput, FrameOutput, InputError};
 use super::pool::PooledConnection;
 use super::verify::{CertificateRejection, RejectionSlot};
 use super::{CallError, TransportLimits, code, tls};
-use crate::identity::{CaDigest, PeerIdentity};
-use crate::model::NodeId;
+use crate::identity::PeerIdentity;
 
 /// Completes a handshake started with `to`.
 pub(super) async fn finish_dial(

@@ -3,9 +3,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use thiserror::Error;
-
-use crate::identity::CaDigest;
-use crate::model::NodeId;
+use weft_model::{CaDigest, NodeId};
 
 /// Failure to open the control port.
 #[derive(Debug, Error)]

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quinn::Connection;
+use weft_model::NodeId;
 
 use super::strangers::Strangers;
 use super::{ConnectionInfo, TransportLimits, code, plain};
 use crate::identity::PeerIdentity;
-use crate::model::NodeId;
 
 /// Open incoming connections, within limits.
 pub(super) struct Inbound {

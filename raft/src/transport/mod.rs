@@ -13,6 +13,7 @@ mod frame;
 mod inbound;
 mod io;
 mod limits;
+mod locator;
 mod peer;
 mod pool;
 mod server;
@@ -32,27 +33,27 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quinn::{Endpoint, TokioRuntime};
 use tokio::time::{Instant, timeout, timeout_at};
+use weft_base::task::{TaskFailure, essential};
+use weft_model::{CaDigest, NodeId};
+
+use crate::identity::{Identity, IdentityError, NodeKey, PeerIdentity};
+use counters::Counters;
+use dial::unreachable;
+use frame::StreamKind;
+use pool::Pool;
+use server::Server;
+use shared::Core;
+use socket::CountedSocket;
+use tls::Credentials;
 
 pub use counters::TransportCounters;
 pub use error::{BindError, CallError, StreamError};
 pub use limits::TransportLimits;
+pub(crate) use locator::Locator;
 pub use peer::{ExportError, MAX_PEER_MESSAGE, PeerConnection};
+pub(crate) use peer::{Exporter, PeerClose, PeerDialError};
 pub(crate) use stream::PeerActivity;
 pub use stream::{FrameReceiver, FrameSender, FrameStream};
-
-pub(crate) use peer::{Exporter, PeerClose, PeerDialError};
-
-use self::counters::Counters;
-use self::dial::unreachable;
-use self::frame::StreamKind;
-use self::pool::Pool;
-use self::server::Server;
-use self::shared::Core;
-use self::socket::CountedSocket;
-use self::tls::Credentials;
-use crate::identity::{CaDigest, Identity, IdentityError, NodeKey, PeerIdentity};
-use crate::model::NodeId;
-use crate::task::{TaskFailure, essential};
 
 /// Handles incoming calls and streams, and authorises them.
 pub trait Handler: Send + Sync + 'static {
@@ -211,7 +212,7 @@ impl Transport {
         }
         let accepting = core.server.clone().run(core.endpoint.clone());
         let closed = core.closed.clone();
-        crate::task::spawn(essential(SERVER_TASK, async move {
+        weft_base::task::spawn(essential(SERVER_TASK, async move {
             accepting.await;
             // The endpoint also ends with its driver, after a panic or an error of the socket.
             if !closed.load(Ordering::Relaxed) {

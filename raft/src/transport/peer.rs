@@ -13,12 +13,12 @@ use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, VarInt};
 use thiserror::Error;
 use tokio::time::timeout;
+use weft_model::NodeId;
 
 use super::counters::Counters;
 use super::dial::unreachable;
 use super::io::{FrameInput, FrameOutput};
 use super::{CallError, FrameStream, Transport, TransportLimits, code, tls};
-use crate::model::NodeId;
 
 /// Maximum size of a message in bytes.
 pub const MAX_PEER_MESSAGE: usize = 4 << 10;

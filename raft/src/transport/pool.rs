@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, Shared};
 use quinn::Connection;
+use weft_model::NodeId;
 
 use super::{CallError, ConnectionInfo, code};
-use crate::model::NodeId;
 
 /// An outgoing connection.
 #[derive(Clone, Debug)]

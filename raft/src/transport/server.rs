@@ -114,7 +114,7 @@ impl Server {
         }
         match incoming.accept() {
             Ok(connecting) => {
-                crate::task::spawn(self.clone().shake_hands(connecting, share));
+                weft_base::task::spawn(self.clone().shake_hands(connecting, share));
             }
             Err(e) => self.count_failed_handshake(&e),
         }
@@ -231,7 +231,7 @@ impl Server {
             };
             let serving = self.clone().serve_stream(session.clone(), send, recv);
             let busy = busy.clone();
-            crate::task::spawn(async move {
+            weft_base::task::spawn(async move {
                 serving.await;
                 drop(busy);
             });

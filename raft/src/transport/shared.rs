@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use quinn::{Connection, Endpoint};
 use tokio::time::{Instant, timeout_at};
+use weft_model::NodeId;
 
 use super::counters::Counters;
 use super::dial::{self, NewStream, unreachable};
@@ -18,7 +19,6 @@ use super::server::Server;
 use super::socket::CountedSocket;
 use super::tls::{self, ConnectionPurpose, Credentials};
 use super::{CallError, TransportLimits, code};
-use crate::model::NodeId;
 
 /// Maximum number of dials per call. A caller that finds an unexpected node at an address dials again;
 /// addresses do not change owners more often than this during one call.

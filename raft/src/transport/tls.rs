@@ -15,11 +15,11 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore, ServerConfig};
+use weft_model::{CaDigest, ClusterId, NodeId};
 
 use super::TransportLimits;
 use super::verify::{ClientVerifier, ExpectedPeer, RejectionSlot, ServerVerifier};
-use crate::identity::{CaDigest, Identity, NodeFacts, NodeKey, PeerIdentity};
-use crate::model::{ClusterId, NodeId};
+use crate::identity::{Identity, NodeFacts, NodeKey, PeerIdentity};
 
 /// Protocol and version; the handshake fails with peers that do not support it.
 const ALPN: &[u8] = b"weft/1";

@@ -15,9 +15,9 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
+use weft_model::{CaDigest, ClusterId, NodeId, Role};
 
-use crate::identity::{CaDigest, CaFacts, NodeFacts};
-use crate::model::{ClusterId, NodeId, Role};
+use crate::identity::{CaFacts, NodeFacts};
 
 /// Reason for rejecting a server, because TLS itself only reports an alert.
 #[derive(Clone, Debug, PartialEq, Eq)]

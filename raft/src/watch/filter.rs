@@ -1,9 +1,9 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use weft_model::{Change, Endpoint, NetworkId, NodeId, Service, ServiceId, View};
 
 use super::ring::{FormerRow, RevisionChanges};
-use crate::model::{Change, Endpoint, NetworkId, NodeId, Service, ServiceId, View};
 
 /// Filter for the endpoints that are relevant to a node: those on its networks, and those behind published
 /// ports, which every node balances. All other rows are sent to every node.

@@ -1,9 +1,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use weft_model::state::cost;
+use weft_model::{Change, NetworkId, Revision, ServiceId, View};
+
 use super::WatchLimits;
-use crate::model::{Change, NetworkId, Revision, ServiceId, View};
-use crate::state::cost;
 
 /// The most recent changes, oldest first, within [`WatchLimits`].
 #[derive(Debug)]

@@ -3,14 +3,14 @@ mod parts;
 use std::time::Duration;
 
 use proptest::prelude::*;
-
-use super::*;
-use crate::command::{Command, EndpointSpec, NetworkSpec, Proposal};
-use crate::model::EndpointKind;
-use crate::state::State;
-use crate::state::testing::{
+use weft_model::EndpointKind;
+use weft_model::command::{Command, EndpointSpec, NetworkSpec, Proposal};
+use weft_model::state::State;
+use weft_model::state::testing::{
     any_command, endpoint_spec, init_cluster, network_spec, proposal, small_cluster, subnet,
 };
+
+use super::*;
 
 const WIDE: WatchLimits = WatchLimits {
     entries: 1000,

@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 use tokio::runtime::{Builder, Runtime};
-use weft_agent::api::client::Client;
-use weft_agent::api::types::{Endpoint, Network, Node, Status};
-use weft_agent::exit::CliError;
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{Endpoint, Network, Node, Status};
 
 use crate::cluster::Cluster;
 

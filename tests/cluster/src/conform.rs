@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use weft_agent::api::types::{Endpoint, Kind, Network, Node};
+use weft_api::types::{Endpoint, Kind, Network, Node};
 
 use crate::api::Api;
 use crate::cluster::Cluster;

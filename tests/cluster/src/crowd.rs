@@ -11,10 +11,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 use weft_agent::lab::LabOptions;
-use weft_raft::command::{Command, NodeChange};
+use weft_model::command::{Command, NodeChange};
+use weft_model::{Availability, Change, NodeStatus, WatchItem};
 use weft_raft::control::{ControlConfig, ControlPlane, JoinRequest, NodeFacts};
-use weft_raft::model::{Availability, Change, NodeStatus};
-use weft_raft::watch::{Subscription, WatchItem};
+use weft_raft::watch::Subscription;
 
 use crate::cluster::{Cluster, OUTSIDE, options};
 use crate::talk::Talk;

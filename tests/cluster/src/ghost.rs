@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use weft_raft::command::{Command, EndpointSpec};
-use weft_raft::control::{ControlConfig, ControlPlane, JoinRequest, NodeFacts};
-use weft_raft::model::{
+use weft_model::command::{Command, EndpointSpec};
+use weft_model::{
     Attachment, Availability, EndpointId, EndpointKind, Id, Labels, NetworkId, NodeId,
 };
+use weft_raft::control::{ControlConfig, ControlPlane, JoinRequest, NodeFacts};
 
 /// Number of proposals in flight.
 const LANES: usize = 64;

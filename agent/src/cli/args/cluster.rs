@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 use ipnet::Ipv4Net;
+use weft_api::types::{Availability, Role};
+use weft_base::log::LogFormat;
 
 use super::{Format, value};
-use crate::api::types::{Availability, Role};
-use crate::config::{EncryptionPath, LogFormat};
+use crate::config::EncryptionPath;
 
 /// `weft agent`.
 #[derive(Debug, Args)]
@@ -50,7 +51,7 @@ pub struct AgentArgs {
     pub encryption: Option<EncryptionPath>,
     /// Age at which encryption keys are replaced [default: 1h]
     #[arg(long, value_name = "D", env = "WEFT_REKEY", hide_env = true,
-          value_parser = crate::duration::parse)]
+          value_parser = weft_base::duration::parse)]
     pub rekey: Option<Duration>,
     /// Newest protocol to use: allows a return to an older version
     #[arg(long, value_name = "N", env = "WEFT_PROTOCOL", hide_env = true)]

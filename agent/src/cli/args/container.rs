@@ -3,7 +3,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use weft_raft::model::MacAddr;
+use weft_model::MacAddr;
 
 use super::{Format, InspectArgs, Publish, ReadArgs, value};
 

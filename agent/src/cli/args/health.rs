@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use weft_raft::state::limits;
+use weft_api::types::Probe;
+use weft_model::limits;
 
 use super::value;
-use crate::api::types::Probe;
 
 /// Timing of a health check.
 #[derive(Clone, Copy, Debug, Args)]

@@ -3,9 +3,9 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args, Subcommand};
 use ipnet::IpNet;
+use weft_api::types::Route;
 
 use super::{InspectArgs, ReadArgs, value};
-use crate::api::types::Route;
 
 /// `weft network`.
 #[derive(Debug, Subcommand)]

@@ -1,7 +1,7 @@
 use clap::{Args, Subcommand};
+use weft_api::types::Availability;
 
 use super::{InspectArgs, ReadArgs, value};
-use crate::api::types::Availability;
 
 /// `weft node`.
 #[derive(Debug, Subcommand)]

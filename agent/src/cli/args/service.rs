@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use weft_api::types::{Affinity, EndpointMode, Port, PortKey, Probe, Scheduler};
 
 use super::health::{self, ProbeOrNone};
 use super::{HealthTimingArgs, InspectArgs, ReadArgs, value};
-use crate::api::types::{Affinity, EndpointMode, Port, PortKey, Probe, Scheduler};
 
 /// `weft service`.
 #[derive(Debug, Subcommand)]

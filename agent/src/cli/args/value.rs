@@ -5,15 +5,14 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
+use weft_api::types::{Affinity, Route};
+use weft_api::{MAX_WAIT, name, publish};
+use weft_base::duration;
+use weft_model::{Driver, MacAddr, limits};
 use weft_raft::identity::pasted;
-use weft_raft::model::{Driver, MacAddr};
-use weft_raft::state::limits;
 
 use super::fleet::Advertise;
 use super::service::{Publish, Unpublish};
-use crate::api::MAX_WAIT;
-use crate::api::types::{Affinity, Route};
-use crate::{duration, name, publish};
 
 const MIN_CERT_EXPIRY: Duration = Duration::from_secs(10);
 /// Default affinity timeout, as in Kubernetes.
@@ -315,7 +314,7 @@ pub(crate) fn token(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn log_level(text: &str) -> Result<String, String> {
-    crate::log::filter::parse(text).map(|_| text.to_owned())
+    weft_base::log::filter::parse(text).map(|_| text.to_owned())
 }
 
 pub(super) fn addr_or_iface(text: &str) -> Result<String, String> {

@@ -1,11 +1,12 @@
 use clap::Parser;
+use weft_api::exit::CliError;
+use weft_api::publish;
+use weft_api::server::fake::Served;
+use weft_api::types::samples::{a_network, a_node, a_service, an_endpoint};
+use weft_api::types::*;
 
-use crate::api::fake::{Served, a_network, a_node, a_service, an_endpoint};
-use crate::api::types::*;
 use crate::cli::args::Cli;
 use crate::cli::verbs;
-use crate::exit::CliError;
-use crate::publish;
 
 async fn output(served: &Served, line: &str) -> Result<String, CliError> {
     let cli = Cli::try_parse_from(std::iter::once("weft").chain(line.split(' '))).unwrap();

@@ -2,8 +2,8 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{CommandFactory, Parser};
+use weft_api::types::{Affinity, Availability, EndpointMode, Role, Scheduler};
 
-use crate::api::types::{Affinity, Availability, EndpointMode, Role, Scheduler};
 use crate::cli::args::*;
 use crate::cli::usage;
 

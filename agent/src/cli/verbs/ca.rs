@@ -1,12 +1,13 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{Ca, CaHolder, NodeStatus};
+use weft_base::terminal;
+
 use super::read;
-use crate::api::client::Client;
-use crate::api::types::{Ca, CaHolder, NodeStatus};
 use crate::cli::args::{CaArgs, Format};
-use crate::exit::CliError;
-use crate::terminal;
 
 /// Interval between progress checks.
 const POLL: Duration = Duration::from_millis(100);

@@ -1,11 +1,12 @@
 use std::io::Write;
 
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{InitRequest, JoinRequest, KeyChange, LeaveRequest, Role, Token};
+
 use super::unlock;
-use crate::api::client::Client;
-use crate::api::types::{InitRequest, JoinRequest, KeyChange, LeaveRequest, Role, Token};
 use crate::cli::args::{InitArgs, JoinArgs, LeaveArgs, TokenArgs, value};
 use crate::cli::secret;
-use crate::exit::CliError;
 
 pub(super) async fn init(
     client: &Client,

@@ -1,11 +1,12 @@
 use std::io::Write;
 use std::path::absolute;
 
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{AttachRequest, EndpointUpdateRequest, Kind};
+
 use super::read;
-use crate::api::client::Client;
-use crate::api::types::{AttachRequest, EndpointUpdateRequest, Kind};
 use crate::cli::args::{AttachArgs, DetachArgs, EndpointUpdateArgs, Format, ReadArgs};
-use crate::exit::CliError;
 
 pub(super) async fn attach(
     client: &Client,

@@ -14,9 +14,10 @@ mod watch;
 
 use std::io::Write;
 
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+
 use super::args::{EndpointCommand, NetworkCommand, Verb};
-use crate::api::client::Client;
-use crate::exit::CliError;
 
 /// Runs a subcommand that sends requests to the agent.
 pub(super) async fn run(verb: Verb, client: &Client, out: &mut dyn Write) -> Result<(), CliError> {

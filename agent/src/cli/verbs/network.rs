@@ -5,14 +5,14 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use ipnet::IpNet;
-use weft_raft::model::{Driver, NetworkSettings, NetworkSettingsChange};
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{Network, NetworkCreateRequest, NetworkUpdateRequest};
+use weft_model::{Driver, NetworkSettings, NetworkSettingsChange};
 
 use super::read;
-use crate::api::client::Client;
-use crate::api::types::{Network, NetworkCreateRequest, NetworkUpdateRequest};
 use crate::cli::args::{Format, InspectArgs, NetworkCreateArgs, NetworkUpdateArgs, ReadArgs};
 use crate::config;
-use crate::exit::CliError;
 
 pub(super) async fn create(
     client: &Client,
@@ -121,7 +121,7 @@ fn by_name(addresses: Vec<(String, IpAddr)>) -> Result<BTreeMap<String, IpAddr>,
 
 fn warn(network: &Network) {
     let warnings = network.warnings.iter();
-    warnings.for_each(|warning| crate::cli::warn(warning));
+    warnings.for_each(|warning| weft_base::terminal::warn(warning));
 }
 
 /// Prints the network. Below a table, also prints its warnings.
@@ -173,7 +173,7 @@ pub(super) async fn cni(
         .get("host-access")
         .is_some_and(|value| value == "true");
     if !has_access && network.driver != "host-gw" {
-        crate::cli::warn(&format!(
+        weft_base::terminal::warn(&format!(
             "hosts do not reach the containers of network {}, so a kubelet's probes fail; for Kubernetes, create an \
              overlay network with --opt host-access=true",
             network.name

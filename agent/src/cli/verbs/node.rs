@@ -1,10 +1,11 @@
 use std::io::Write;
 
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{Node, NodeUpdateRequest, Role};
+
 use super::read;
-use crate::api::client::Client;
-use crate::api::types::{Node, NodeUpdateRequest, Role};
 use crate::cli::args::{NodeCommand, NodeUpdateArgs};
-use crate::exit::CliError;
 
 pub(super) async fn run(
     client: &Client,
@@ -72,7 +73,7 @@ async fn set_role(
     let all = client.nodes().await?;
     let managers = all.iter().filter(|node| node.role == Role::Manager).count();
     if managers > 0 && managers % 2 == 0 {
-        crate::cli::warn(&format!(
+        weft_base::terminal::warn(&format!(
             "{managers} managers tolerate no more failures than {}; use an odd number",
             managers - 1
         ));
@@ -100,8 +101,9 @@ async fn remove(
 
 #[cfg(test)]
 mod tests {
+    use weft_api::types::samples::a_node;
+
     use super::*;
-    use crate::api::fake::a_node;
 
     #[test]
     fn this_host_is_demoted_last() {

@@ -3,12 +3,12 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 
 use serde::Serialize;
+use weft_api::exit::CliError;
+use weft_api::types::{Endpoint, Network, Node, Port, PublishMode, Service};
+use weft_base::terminal;
 
-use crate::api::types::{Endpoint, Network, Node, Port, PublishMode, Service};
 use crate::cli::args::{Format, InspectArgs, ReadArgs};
 use crate::cli::table::Table;
-use crate::exit::CliError;
-use crate::terminal;
 
 /// An object that can be listed.
 pub(super) trait Listed: Serialize {
@@ -222,10 +222,10 @@ fn port(port: &Port) -> String {
 
 #[cfg(test)]
 mod tests {
-    use weft_raft::model::NetworkSettings;
+    use weft_api::types::samples::{a_network, a_node, a_service, an_endpoint};
+    use weft_model::NetworkSettings;
 
     use super::*;
-    use crate::api::fake::{a_network, a_node, a_service, an_endpoint};
     use crate::cli::table::MAX_WIDTH;
 
     fn table<T: Listed>(row: &T) -> String {

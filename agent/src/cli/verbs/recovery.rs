@@ -3,11 +3,12 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::api::MAX_BACKUP_BYTES;
-use crate::api::client::Client;
-use crate::api::types::{InitRequest, Joined, RestoreQuery};
+use weft_api::MAX_BACKUP_BYTES;
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{InitRequest, Joined, RestoreQuery};
+
 use crate::cli::args::{BackupArgs, RestoreArgs, WhereArgs};
-use crate::exit::CliError;
 
 /// Runs `weft init --force-new-cluster`.
 pub(super) async fn take_over(
@@ -66,7 +67,7 @@ pub(super) async fn backup(
         path.display()
     )?;
     if !saved.complete {
-        crate::cli::warn("no leader is reachable, so the latest changes may be missing");
+        weft_base::terminal::warn("no leader is reachable, so the latest changes may be missing");
     }
     Ok(())
 }

@@ -1,18 +1,19 @@
 use std::io::Write;
 use std::time::Duration;
 
-use super::read;
-use crate::api::client::Client;
-use crate::api::types::{
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::publish;
+use weft_api::types::{
     HealthCheck, HealthUpdate, Service, ServiceCreateRequest, ServiceUpdateRequest, Totals,
 };
+
+use super::read;
 use crate::cli::args::{
     Format, HealthTimingArgs, InspectArgs, ProbeOrNone, ServiceCommand, ServiceCreateArgs,
     ServiceUpdateArgs,
 };
 use crate::cli::table::Table;
-use crate::exit::CliError;
-use crate::publish;
 
 pub(super) async fn run(
     client: &Client,
@@ -40,7 +41,7 @@ async fn create(
     answer
         .warnings
         .iter()
-        .for_each(|warning| crate::cli::warn(&warning.to_string()));
+        .for_each(|warning| weft_base::terminal::warn(&warning.to_string()));
     Ok(())
 }
 
@@ -80,7 +81,7 @@ async fn update(
     answer
         .warnings
         .iter()
-        .for_each(|warning| crate::cli::warn(&warning.to_string()));
+        .for_each(|warning| weft_base::terminal::warn(&warning.to_string()));
     Ok(())
 }
 

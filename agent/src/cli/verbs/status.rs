@@ -1,12 +1,13 @@
 use std::io::{self, Write};
 
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{ApiError, Certificate, DnsStatus, EncryptionStatus, Status};
+use weft_base::terminal;
+
 use super::read;
-use crate::api::client::Client;
-use crate::api::types::{ApiError, Certificate, DnsStatus, EncryptionStatus, Status};
 use crate::cli::args::{Format, ReadArgs};
 use crate::cli::table::Table;
-use crate::exit::CliError;
-use crate::terminal;
 
 pub(super) async fn status(
     client: &Client,

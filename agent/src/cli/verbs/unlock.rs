@@ -1,10 +1,11 @@
 use std::io::Write;
 
-use crate::api::client::Client;
-use crate::api::types::{KeyChange, UnlockKey, UnlockRequest};
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{KeyChange, UnlockKey, UnlockRequest};
+
 use crate::cli::args::UnlockKeyArgs;
 use crate::cli::secret;
-use crate::exit::CliError;
 
 pub(super) async fn unlock(client: &Client, out: &mut dyn Write) -> Result<(), CliError> {
     let key = secret::ask("Unlock key")?;

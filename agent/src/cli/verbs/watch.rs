@@ -1,12 +1,12 @@
 use std::io::Write;
 
 use futures_util::StreamExt;
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{Event, EventAction, EventObject, EventType, WaitRequest};
+use weft_base::terminal;
 
-use crate::api::client::Client;
-use crate::api::types::{Event, EventAction, EventObject, EventType, WaitRequest};
 use crate::cli::args::{EventsArgs, Format, WaitArgs};
-use crate::exit::CliError;
-use crate::terminal;
 
 pub(super) async fn wait(client: &Client, args: WaitArgs) -> Result<(), CliError> {
     let request = WaitRequest {

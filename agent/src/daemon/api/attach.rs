@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
-use weft_raft::command::{Command, EndpointSpec, RefusalKind};
+use weft_api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Warning};
+use weft_model::command::{Command, EndpointSpec, RefusalKind};
+use weft_model::{BackendState, EndpointId, NetworkId, NodeId, Revision};
 use weft_raft::control::ProposeError;
-use weft_raft::model::{self, BackendState, EndpointId, NetworkId, NodeId, Revision};
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::endpoint_spec::spec;
 use super::naming::ContainerNames;
-use super::services::PriorState;
-use super::{drain, host_ports, idle_services, runtime_containers, services};
-use crate::api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Warning};
+use super::services::{self, PriorState};
+use super::{drain, host_ports, idle_services, runtime_containers};
 use crate::daemon::node::kernel_state::KernelState;
 use crate::translate;
 
@@ -91,9 +91,9 @@ pub(super) async fn attach(
 /// Gives a new endpoint the remaining names of its container, and waits for the kernel.
 async fn complete(
     daemon: &Daemon,
-    mut row: Arc<model::Endpoint>,
+    mut row: Arc<weft_model::Endpoint>,
     names: Option<ContainerNames>,
-) -> Result<Arc<model::Endpoint>, ApiError> {
+) -> Result<Arc<weft_model::Endpoint>, ApiError> {
     if let Some(names) = names {
         let refused = daemon.name(row.id, &names).await?;
         row = runtime_containers::set_missing(daemon, row.id, refused).await?;
@@ -122,7 +122,7 @@ pub(crate) async fn remove_predecessor(
 }
 
 /// Whether the container of a local endpoint has ended.
-pub(super) async fn has_ended(row: &model::Endpoint, boot_id: &str) -> bool {
+pub(super) async fn has_ended(row: &weft_model::Endpoint, boot_id: &str) -> bool {
     let place = translate::netns(&row.attachment);
     // The path may be on a file system that does not respond.
     let is_gone = || tokio::task::spawn_blocking(move || place.is_gone());
@@ -150,7 +150,7 @@ async fn remove(daemon: &Daemon, id: EndpointId) -> Result<(), ApiError> {
 pub(super) async fn create(
     daemon: &Daemon,
     spec: EndpointSpec,
-) -> Result<Arc<model::Endpoint>, ApiError> {
+) -> Result<Arc<weft_model::Endpoint>, ApiError> {
     let former = daemon.former.of(spec.network, &spec.name);
     if let Some(former) = former.filter(|_| spec.ipv4.is_none() && spec.ipv6.is_none()) {
         let mut again = spec.clone();
@@ -170,7 +170,7 @@ pub(super) async fn create(
 /// Returns warnings about the ports of the service that was created with an endpoint.
 async fn warnings(
     daemon: &Daemon,
-    row: &model::Endpoint,
+    row: &weft_model::Endpoint,
     before: Option<PriorState>,
 ) -> Option<Vec<Warning>> {
     let before = before?;
@@ -226,7 +226,7 @@ pub(super) async fn detach(
 /// Waits until the kernel reflects the revision that created the endpoint.
 pub(crate) async fn programmed(
     daemon: &Daemon,
-    row: &Arc<model::Endpoint>,
+    row: &Arc<weft_model::Endpoint>,
 ) -> Result<(), ApiError> {
     let kernel = seen(daemon, row.revision).await?;
     if let Some(why) = kernel.failure(row) {
@@ -252,8 +252,8 @@ pub(crate) async fn programmed(
 /// that then removes another backend loses no request.
 pub(super) async fn taking_traffic(
     daemon: &Daemon,
-    row: Arc<model::Endpoint>,
-) -> Arc<model::Endpoint> {
+    row: Arc<weft_model::Endpoint>,
+) -> Arc<weft_model::Endpoint> {
     let Some(service) = row.service.filter(|_| !row.attachment.is_reserved()) else {
         return row;
     };
@@ -266,7 +266,7 @@ pub(super) async fn taking_traffic(
                 let service = view.services.get(&service);
                 (now, service.is_some_and(|service| service.health.is_none()))
             });
-            let starting = |row: &Arc<model::Endpoint>| {
+            let starting = |row: &Arc<weft_model::Endpoint>| {
                 row.backend == BackendState::Starting && row.hold.is_none()
             };
             if !waits || !now.as_ref().is_some_and(starting) {
@@ -282,7 +282,7 @@ pub(super) async fn taking_traffic(
 /// Waits briefly until the network's other nodes know the endpoint. Otherwise the first reply to it may need
 /// an ARP request that no node answers yet, and that is repeated only after a second (RFC 1122 section
 /// 2.3.2.1).
-pub(super) async fn wait_for_peers(daemon: &Daemon, row: &model::Endpoint) {
+pub(super) async fn wait_for_peers(daemon: &Daemon, row: &weft_model::Endpoint) {
     let mut others: BTreeSet<NodeId> = daemon
         .control
         .with_index(|_, index| index.nodes(row.network).collect());

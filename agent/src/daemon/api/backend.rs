@@ -3,28 +3,27 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use tokio::sync::broadcast;
+use weft_api::types::{
+    ApiError, Applied, AttachRequest, Ca, Diagnosis, Endpoint, EndpointUpdateRequest, InitRequest,
+    JoinRequest, Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest,
+    NetworkUpdateRequest, Node, NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer,
+    ServiceCreateRequest, ServiceUpdateRequest, Status, Token, UnlockKey, UnlockRequest,
+};
+use weft_api::{ApiBackend, ApiFuture, WaitFor, lookup};
+use weft_model::command::Command;
+use weft_model::{BackupFile, NodeId, NumbersOf, ServiceId, View};
 use weft_overlay::guard::Guard;
-use weft_raft::command::Command;
-use weft_raft::control::{BackupFile, NumbersOf, NumbersSource};
+use weft_raft::control::NumbersSource;
 use weft_raft::identity::UnlockKeyError;
-use weft_raft::model::{NodeId, ServiceId, View};
 
 use super::daemon::{ASK_LEADER, Daemon, PROPOSE_TIMEOUT};
 use super::{
     attach, diagnosis, endpoint_update, idle_services, member, nodes, services, source_filter,
     status, underlay, wait,
 };
-use crate::api::types::{
-    ApiError, Applied, AttachRequest, Ca, Diagnosis, Endpoint, EndpointUpdateRequest, InitRequest,
-    JoinRequest, Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest,
-    NetworkUpdateRequest, Node, NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer,
-    ServiceCreateRequest, ServiceUpdateRequest, Status, Token, UnlockKey, UnlockRequest,
-};
-use crate::api::{self, ApiBackend, ApiFuture, WaitFor, lookup};
 use crate::daemon::events;
 use crate::daemon::node::kernel_state::GuardDrops;
 use crate::daemon::node::reconcile::GUARD_TABLE;
@@ -325,7 +324,7 @@ impl ApiBackend for Daemon {
         Box::pin(wait::wait(self, what, timeout))
     }
 
-    fn events(&self) -> ApiFuture<'_, api::EventStream> {
+    fn events(&self) -> ApiFuture<'_, weft_api::EventStream> {
         let listener = self.events.listen();
         let control = self.control.clone();
         Box::pin(async move {
@@ -376,7 +375,7 @@ async fn guard_drops() -> Option<GuardDrops> {
 async fn detached<T: Send + 'static>(
     work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
 ) -> Result<T, ApiError> {
-    match crate::task::spawn(work).await {
+    match weft_base::task::spawn(work).await {
         Ok(result) => result,
         Err(error) => Err(ApiError::failed(format!(
             "internal error of the agent: {error}"

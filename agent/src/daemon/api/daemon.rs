@@ -7,13 +7,13 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::watch;
+use weft_api::types::{ApiError, Feature};
+use weft_model::command::{Command, Object};
+use weft_model::{Endpoint, Id, NodeId, NumbersOf, Service, ServiceId, View};
 use weft_overlay::IPV6;
-use weft_raft::command::{Command, Object};
-use weft_raft::control::{ControlPlane, Everything, NumbersOf};
-use weft_raft::model::{Endpoint, Id, NodeId, Service, ServiceId, View};
+use weft_raft::control::{ControlPlane, Everything};
 
 use super::former::FormerAddresses;
-use crate::api::types::{ApiError, Feature};
 use crate::config::Config;
 use crate::daemon::events::EventBroadcaster;
 use crate::daemon::health_reasons::Reasons;

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use weft_api::types::{Diagnosis, Disk, EspReport, MissingRoute, Protocol};
 use weft_encrypt::datapath::ESP_PORT;
 use weft_overlay::host;
 
 use super::daemon::Daemon;
 use super::underlay;
-use crate::api::types::{Diagnosis, Disk, EspReport, MissingRoute, Protocol};
 use crate::daemon::node::encryption::esp_test;
 use crate::daemon::node::host_ports::HostPorts;
 use crate::daemon::node::port_obstacles;

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use tracing::{debug, info};
-use weft_raft::command::Command;
-use weft_raft::model::{BackendState, Endpoint, Revision};
+use weft_api::WaitFor;
+use weft_api::types::ApiError;
+use weft_model::command::Command;
+use weft_model::{BackendState, Endpoint, Revision};
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::wait;
-use crate::api::WaitFor;
-use crate::api::types::ApiError;
 use crate::daemon::node::service_plane::server_flows;
 
 /// Maximum wait until all ready nodes have stopped sending new flows. A node that takes longer does not delay

@@ -6,14 +6,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use weft_api::lookup;
+use weft_api::types::{ApiError, AttachRequest, ErrorCode};
+use weft_model::command::EndpointSpec;
+use weft_model::{Attachment, EndpointId, EndpointKind, NetworkId, NodeId, ServiceId};
 use weft_overlay::gateway::layout::LEG;
-use weft_raft::command::EndpointSpec;
-use weft_raft::model::{self, Attachment, EndpointId, EndpointKind, NetworkId, NodeId, ServiceId};
 
 use super::daemon::Daemon;
 use super::services;
-use crate::api::lookup;
-use crate::api::types::{ApiError, AttachRequest, ErrorCode};
 use crate::container::{self, NetnsIdentity};
 use crate::daemon::node::this_host::host_netns;
 
@@ -156,8 +156,8 @@ fn host_attachment() -> Result<Attachment, ApiError> {
 }
 
 /// Refuses a network with IPv6 on a host without: its endpoints would have addresses that do not work.
-fn check_ipv6(network: &model::Network, host_has_ipv6: bool) -> Result<(), ApiError> {
-    if host_has_ipv6 || !network.has(model::IpFamily::V6) {
+fn check_ipv6(network: &weft_model::Network, host_has_ipv6: bool) -> Result<(), ApiError> {
+    if host_has_ipv6 || !network.has(weft_model::IpFamily::V6) {
         return Ok(());
     }
     Err(ApiError::new(
@@ -179,7 +179,7 @@ fn check_second(
     identity: &NetnsIdentity,
 ) -> Result<(), ApiError> {
     let there =
-        |row: &&Arc<model::Endpoint>| row.network == network && is_in_namespace(row, identity);
+        |row: &&Arc<weft_model::Endpoint>| row.network == network && is_in_namespace(row, identity);
     let first = daemon.control.with_index(|view, index| {
         let first = &index.endpoints_on(this).find(there)?.name;
         let node = &view.nodes.get(&this)?.name;
@@ -205,7 +205,7 @@ fn check_ifname(
     identity: &NetnsIdentity,
 ) -> Result<(), ApiError> {
     let has_it =
-        |row: &Arc<model::Endpoint>| row.ifname == ifname && is_in_namespace(row, identity);
+        |row: &Arc<weft_model::Endpoint>| row.ifname == ifname && is_in_namespace(row, identity);
     let exists = ifname == LEG || identity.interfaces.iter().any(|name| name == ifname);
     if !exists
         || daemon
@@ -224,7 +224,7 @@ fn check_ifname(
 }
 
 /// Whether an endpoint of this node is in this namespace.
-fn is_in_namespace(row: &model::Endpoint, identity: &NetnsIdentity) -> bool {
+fn is_in_namespace(row: &weft_model::Endpoint, identity: &NetnsIdentity) -> bool {
     let place = &row.attachment;
     (place.device, place.inode) == (identity.device, identity.inode)
         && place.boot_id == identity.boot_id
@@ -263,10 +263,10 @@ fn is_sandbox(netns_dir: &Path, identity: &NetnsIdentity) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use weft_raft::model::{Network, Subnet};
+    use weft_model::samples::network;
+    use weft_model::{Network, Subnet};
 
     use super::*;
-    use crate::translate::tests::network;
 
     #[test]
     fn ipv6_network_needs_host_ipv6() {

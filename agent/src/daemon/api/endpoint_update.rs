@@ -1,12 +1,12 @@
 //! Changes endpoints for the local API.
 
-use weft_raft::command::{Command, EndpointChange};
-use weft_raft::model::{self, EndpointId, View};
+use weft_api::lookup;
+use weft_api::types::{ApiError, Endpoint, EndpointUpdateRequest, ErrorCode};
+use weft_model::command::{Command, EndpointChange};
+use weft_model::{EndpointId, View};
 
 use super::daemon::Daemon;
 use super::{attach, drain};
-use crate::api::lookup;
-use crate::api::types::{ApiError, Endpoint, EndpointUpdateRequest, ErrorCode};
 
 /// Changes an endpoint on any node. A member that leaves its service is drained first, so no client loses a
 /// connection that ends in time.
@@ -46,7 +46,7 @@ pub(super) async fn update(
 }
 
 /// Ends the draining of an endpoint that could not leave its service after all.
-async fn rejoin(daemon: &Daemon, row: &model::Endpoint, error: &ApiError) {
+async fn rejoin(daemon: &Daemon, row: &weft_model::Endpoint, error: &ApiError) {
     // Otherwise the change may still take effect.
     let refused = [
         ErrorCode::Invalid,
@@ -103,8 +103,10 @@ pub(super) fn change(
 
 #[cfg(test)]
 mod tests {
+    use weft_model::samples::service;
+
     use super::*;
-    use crate::translate::services::testing::{IndexedView, service};
+    use crate::translate::services::testing::IndexedView;
 
     #[test]
     fn service_is_named_or_left() {

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use weft_raft::model::{self, NodeId, NodeStatus, View};
+use weft_api::lookup;
+use weft_api::types::{ApiError, Endpoint, EndpointState, ErrorCode};
+use weft_model::{NodeId, NodeStatus, View};
 
 use super::daemon::{ASK_LEADER, Daemon};
 use super::wait;
-use crate::api::lookup;
-use crate::api::types::ErrorCode;
-use crate::api::types::{ApiError, Endpoint, EndpointState};
 use crate::daemon::node::kernel_state::KernelState;
 use crate::daemon::node::liveness::is_running;
 
@@ -17,7 +16,7 @@ impl Daemon {
     pub(super) async fn endpoint_called(
         &self,
         wanted: &str,
-    ) -> Result<Arc<model::Endpoint>, ApiError> {
+    ) -> Result<Arc<weft_model::Endpoint>, ApiError> {
         // Full ids and `NAME.NETWORK` are unique, so a match in the local view is sufficient.
         let known = |view: &View| match wanted.contains('.') {
             true => lookup::endpoint(view, wanted).ok().cloned(),
@@ -81,7 +80,7 @@ impl Daemon {
     /// Converts an endpoint's row to its API representation.
     pub(super) fn describe(
         &self,
-        row: &model::Endpoint,
+        row: &weft_model::Endpoint,
         applied: Option<&wait::AppliedMap>,
     ) -> Endpoint {
         let kernel = self.kernel.borrow().clone();
@@ -103,7 +102,7 @@ impl Daemon {
 /// Returns the state of an endpoint, and the reason if it has failed. `applied` is the leader's response, if
 /// there was one.
 fn endpoint_state(
-    row: &model::Endpoint,
+    row: &weft_model::Endpoint,
     view: &View,
     this: NodeId,
     kernel: &KernelState,

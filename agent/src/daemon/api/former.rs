@@ -2,21 +2,20 @@
 //! A file keeps them over a reboot of the host, before which its containers end and their endpoints are removed.
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use std::{fs, io};
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
+use weft_base::files::replace_file;
+use weft_model::{Change, Endpoint, NetworkId, NodeId, Revision, WatchItem};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{Change, Endpoint, NetworkId, NodeId, Revision};
-use weft_raft::watch::WatchItem;
-
-use crate::private::replace_file;
 
 /// Maximum number of names. Beyond it, the least recently changed endpoint is dropped.
 const NAMES_MAX: usize = 4096;

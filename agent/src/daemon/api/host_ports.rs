@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, MutexGuard};
-use weft_raft::command::EndpointSpec;
-use weft_raft::model::{Endpoint, HostPort};
-use weft_raft::state::{ENDPOINT_PORTS, check_host_ports};
+use weft_api::types::{ApiError, ErrorCode, Port};
+use weft_model::command::EndpointSpec;
+use weft_model::protocol::ENDPOINT_PORTS;
+use weft_model::state::check_host_ports;
+use weft_model::{Endpoint, HostPort};
 
 use super::attach::{has_ended, remove_now};
 use super::daemon::Daemon;
 use super::idle_services;
-use crate::api::types::{ApiError, ErrorCode, Port};
 use crate::daemon::node::host_ports::HostPorts;
 use crate::daemon::node::this_host::own_addresses;
 

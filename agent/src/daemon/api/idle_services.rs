@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
-use weft_raft::command::Command;
-use weft_raft::model::{LABEL_PORTS, Network, Service, ServiceId, View};
-use weft_raft::state::REPLICAS;
+use weft_api::types::{ApiError, Port};
+use weft_base::ages::Ages;
+use weft_model::command::Command;
+use weft_model::protocol::REPLICAS;
+use weft_model::{LABEL_PORTS, Network, Service, ServiceId, View};
 
 use super::daemon::Daemon;
-use crate::ages::Ages;
-use crate::api::types::{ApiError, Port};
 
 /// Time for which a service waits for its containers.
 const GRACE: Duration = Duration::from_secs(30);
@@ -27,7 +27,7 @@ pub(crate) async fn keep(daemon: Daemon, stop: CancellationToken) {
     let mut ages = Ages::default();
     let expire = async {
         loop {
-            crate::tick::sleep(INTERVAL).await;
+            weft_base::tick::sleep(INTERVAL).await;
             let leads = daemon
                 .this()
                 .is_ok_and(|this| daemon.control.status().leader == Some(this));

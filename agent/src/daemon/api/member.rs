@@ -4,12 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
+use weft_api::types::{ApiError, InitRequest, JoinRequest, Joined, RestoreQuery};
 use weft_overlay::host::{self, HostFacts};
 use weft_raft::control::{self, Member, NodeFacts, Recovered, RecoveryAddresses};
 use weft_raft::identity::JoinToken;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
-use crate::api::types::{ApiError, InitRequest, JoinRequest, Joined, RestoreQuery};
 use crate::daemon::node::host_info::other_overlay::{self, DATA_PATH_PORT};
 use crate::daemon::node::host_info::{moved, surroundings};
 use crate::daemon::node::this_host::host_name;

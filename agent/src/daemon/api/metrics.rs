@@ -6,23 +6,21 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
 
+use MetricKind::{Counter, Gauge};
+use weft_api::types::BackendState;
 use weft_lb::ingress::{Ingress, IngressReport};
+use weft_model::{BackendNumbers, Endpoint, NodeStatus, NumbersOf, View};
 use weft_netns::Netns;
 use weft_overlay::guard::{Guard, GuardReport};
-use weft_raft::control::{BackendNumbers, ControlStatus, NumbersOf, ViewExtent};
-use weft_raft::model::{Endpoint, NodeStatus, View};
+use weft_raft::control::{ControlStatus, ViewExtent};
 
 use super::daemon::Daemon;
-use super::source_filter;
-use super::status;
-use crate::api::types::BackendState;
+use super::{source_filter, status};
 use crate::daemon::node::kernel_state::KernelState;
 use crate::daemon::node::names::NamesReport;
 use crate::daemon::node::reconcile::GUARD_TABLE;
 use crate::daemon::node::service_plane::INGRESS_TABLE;
 use crate::metrics::{MetricKind, MetricsPage};
-
-use MetricKind::{Counter, Gauge};
 
 /// Drop counters of the kernel, as far as available.
 #[derive(Default)]

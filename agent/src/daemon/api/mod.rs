@@ -9,7 +9,6 @@ mod drain;
 mod endpoint_spec;
 pub(crate) mod endpoint_update;
 mod endpoints;
-mod errors;
 pub(super) mod former;
 mod host_ports;
 pub(crate) mod idle_services;

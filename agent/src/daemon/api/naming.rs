@@ -3,22 +3,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use weft_api::name::{self, Spelling, similar_names, with_suffix};
+use weft_api::types::{ApiError, ErrorCode};
 use weft_lb::dns::pod_name;
-use weft_raft::command::{EndpointChange, EndpointSpec};
-use weft_raft::model::name::is_alias;
-use weft_raft::model::{
-    Endpoint, EndpointId, EndpointIndex, EndpointKind, Labels, NetworkId, NodeId, POD_NAMESPACE,
-    REPLICA_SET, Role, ServiceId, View,
+use weft_model::command::{EndpointChange, EndpointSpec};
+use weft_model::name::is_alias;
+use weft_model::protocol::WRITTEN_NAMES;
+use weft_model::{
+    CONTAINER, Endpoint, EndpointId, EndpointIndex, EndpointKind, Labels, NetworkId, NodeId,
+    POD_NAMESPACE, REPLICA_SET, Role, ServiceId, View,
 };
-use weft_raft::state::WRITTEN_NAMES;
 
 use super::attach::{create, remove_predecessor};
 use super::daemon::Daemon;
 use super::endpoint_update::command;
-use crate::api::types::{ApiError, ErrorCode};
 use crate::container;
-use crate::name::{self, Spelling, similar_names, with_suffix};
-use crate::runtime::CONTAINER;
 
 /// Label of an endpoint: the container's name from which its own name derives. Until the container is renamed, the
 /// endpoint keeps its name, even one that an operator chose.
@@ -336,8 +335,9 @@ fn has(names: &[String], wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use weft_model::samples::{endpoint, view};
+
     use super::*;
-    use crate::translate::tests::{endpoint, view};
 
     fn change(protocol: u16, row: &Endpoint, name: &str, aliases: &[&str]) -> EndpointChange {
         let mut view = view();

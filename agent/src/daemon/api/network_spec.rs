@@ -4,10 +4,9 @@ use std::fmt::Display;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_raft::command::{NetworkChange, NetworkSpec, SubnetSpec};
-use weft_raft::model::{Driver, NetworkId, Vni};
-
-use crate::api::types::{ApiError, NetworkCreateRequest, NetworkUpdateRequest};
+use weft_api::types::{ApiError, NetworkCreateRequest, NetworkUpdateRequest};
+use weft_model::command::{NetworkChange, NetworkSpec, SubnetSpec};
+use weft_model::{Driver, NetworkId, Vni};
 
 /// Converts a request to create a network.
 pub(super) fn spec(id: NetworkId, request: NetworkCreateRequest) -> Result<NetworkSpec, ApiError> {

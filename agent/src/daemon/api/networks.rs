@@ -3,16 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use weft_api::lookup;
+use weft_api::types::{ApiError, EventAction, Network, NetworkCreateRequest, NetworkUpdateRequest};
+use weft_model::command::{Command, Object};
+use weft_model::{Driver, NetworkId, NodeId, Revision, View};
 use weft_overlay::segment;
-use weft_raft::command::{Command, Object};
-use weft_raft::model::{self, Driver, NetworkId, NodeId, Revision, View};
 
 use super::daemon::Daemon;
 use super::{network_spec, own_ports};
-use crate::api::lookup;
-use crate::api::types::{
-    ApiError, EventAction, Network, NetworkCreateRequest, NetworkUpdateRequest,
-};
 use crate::daemon::node::encryption::Protection;
 use crate::translate::{self, EndpointIndex};
 
@@ -71,7 +69,7 @@ impl Daemon {
         &self,
         view: &View,
         index: &EndpointIndex,
-        row: &model::Network,
+        row: &weft_model::Network,
         this: Option<NodeId>,
     ) -> Network {
         let error = self
@@ -97,7 +95,12 @@ impl Daemon {
 
     /// Peers that this node cannot exchange traffic with on an encrypted network, one line each with the
     /// reason.
-    fn blocked(&self, view: &View, index: &EndpointIndex, row: &model::Network) -> Vec<String> {
+    fn blocked(
+        &self,
+        view: &View,
+        index: &EndpointIndex,
+        row: &weft_model::Network,
+    ) -> Vec<String> {
         if !row.settings.encrypted {
             return Vec::new();
         }
@@ -144,7 +147,10 @@ impl Daemon {
         });
     }
 
-    pub(super) async fn describe_network(&self, row: &model::Network) -> Result<Network, ApiError> {
+    pub(super) async fn describe_network(
+        &self,
+        row: &weft_model::Network,
+    ) -> Result<Network, ApiError> {
         let this = self.control.membership().map(|member| member.node);
         let all = self.everything().await?;
         Ok(all.with_view(|view| self.network_of(view, &EndpointIndex::of(view), row, this)))

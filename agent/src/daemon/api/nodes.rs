@@ -4,13 +4,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tracing::info;
-use weft_raft::command::{Command, NodeChange};
-use weft_raft::model::{self, NodeId};
+use weft_api::lookup;
+use weft_api::types::{ApiError, Node, NodeUpdateRequest};
+use weft_model::NodeId;
+use weft_model::command::{Command, NodeChange};
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::member;
-use crate::api::lookup;
-use crate::api::types::{ApiError, Node, NodeUpdateRequest};
 
 pub(super) async fn update(
     daemon: Daemon,
@@ -55,7 +55,7 @@ pub(super) async fn update(
 /// Returns a node's new control address and, if both are the same, its new VTEP.
 async fn advertised(
     daemon: &Daemon,
-    row: &model::Node,
+    row: &weft_model::Node,
     wanted: String,
 ) -> Result<(Option<SocketAddr>, Option<IpAddr>), ApiError> {
     let ip = if daemon.this()? == row.id {
@@ -74,7 +74,7 @@ async fn advertised(
 /// the address, which also reconnects managers that have lost each other.
 async fn verify_address(
     daemon: &Daemon,
-    row: &model::Node,
+    row: &weft_model::Node,
     wanted: String,
 ) -> Result<IpAddr, ApiError> {
     for found in member::resolve(std::slice::from_ref(&wanted)).await? {
@@ -90,7 +90,7 @@ async fn verify_address(
     )))
 }
 
-async fn set_role(daemon: &Daemon, id: NodeId, role: model::Role) -> Result<(), ApiError> {
+async fn set_role(daemon: &Daemon, id: NodeId, role: weft_model::Role) -> Result<(), ApiError> {
     let settled = daemon.control.set_role(id, role, PROPOSE_TIMEOUT).await?;
     if !settled {
         info!(node = %id, %role, "role recorded; Raft membership not updated yet");
@@ -103,15 +103,16 @@ pub(super) async fn remove(daemon: Daemon, wanted: String, force: bool) -> Resul
     let row = find(&daemon, &wanted)?;
     let id = row.id;
     let was = describe(&daemon, &id.to_string())?;
-    if force && row.role == model::Role::Manager && row.status == model::NodeStatus::Ready {
+    if force && row.role == weft_model::Role::Manager && row.status == weft_model::NodeStatus::Ready
+    {
         // The other managers take over before it is disconnected.
-        set_role(&daemon, id, model::Role::Worker).await?;
+        set_role(&daemon, id, weft_model::Role::Worker).await?;
     }
     daemon.propose(Command::DismissNode { id, force }).await?;
     Ok(was)
 }
 
-fn find(daemon: &Daemon, wanted: &str) -> Result<Arc<model::Node>, ApiError> {
+fn find(daemon: &Daemon, wanted: &str) -> Result<Arc<weft_model::Node>, ApiError> {
     let this = daemon.this()?;
     let look = |view: &_| lookup::node(view, Some(this), wanted).cloned();
     daemon.control.with_view(look)

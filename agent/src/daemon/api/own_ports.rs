@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
+use weft_api::types::{ApiError, ErrorCode, Port, Protocol};
 use weft_encrypt::datapath::ESP_PORT;
-use weft_raft::model::{PublishedPort, View};
-use weft_raft::state::reserved_port;
+use weft_model::state::reserved_port;
+use weft_model::{PublishedPort, View};
 
-use crate::api::types::{ApiError, ErrorCode, Port, Protocol};
 use crate::translate;
 
 /// Rejects publishing a port that the cluster needs. From protocol 9 on, the managers check this themselves.
@@ -57,11 +57,10 @@ fn is_vtep(view: &View, ip: Option<IpAddr>) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use weft_raft::model::{Change, PublishMode, Service, SourceMode};
+    use weft_model::samples::{service, view};
+    use weft_model::{Change, PublishMode, Service, SourceMode};
 
     use super::*;
-    use crate::translate::services::testing::service;
-    use crate::translate::tests::view;
 
     fn port(published: u16, ip: Option<&str>) -> PublishedPort {
         PublishedPort {

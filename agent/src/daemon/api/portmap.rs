@@ -9,18 +9,17 @@ use ipnet::IpNet;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
+use weft_model::command::EndpointChange;
+use weft_model::protocol::ENDPOINT_PORTS;
+use weft_model::{CONTAINER, Endpoint, HostPort, LABEL_HOST_PORTS, Protocol};
 use weft_netns::Family;
 use weft_overlay::gateway::{SUBNET6, observed_subnet};
 use weft_overlay::host;
 use weft_overlay::host::portmap::{Mapping, PortmapChain};
-use weft_raft::command::EndpointChange;
-use weft_raft::model::{Endpoint, HostPort, LABEL_HOST_PORTS, Protocol};
-use weft_raft::state::ENDPOINT_PORTS;
 
 use super::attach::programmed;
 use super::daemon::Daemon;
 use super::naming::{is_refusal, new_labels};
-use crate::runtime::CONTAINER;
 
 /// Longest pause between attempts.
 const RETRY: Duration = Duration::from_secs(10);

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{info, warn};
-use weft_raft::command::{Command, EndpointChange};
-use weft_raft::model::{self, EndpointId, EndpointKind};
+use weft_api::types::{ApiError, AttachRequest, ErrorCode};
+use weft_base::ages::Ages;
+use weft_model::command::{Command, EndpointChange};
+use weft_model::{EndpointId, EndpointKind};
 
 use super::daemon::Daemon;
 use super::endpoint_spec::{identify, reserved};
 use super::{attach, endpoint_update};
-use crate::ages::Ages;
-use crate::api::types::{ApiError, AttachRequest, ErrorCode};
 
 /// Default interface name of reserved endpoints; the next one in a container is `weft1`. Runtimes name the
 /// interface `eth0` or similar, and this becomes its alternative name.
@@ -29,7 +29,7 @@ pub(crate) async fn reserve(
     daemon: &Daemon,
     mut request: AttachRequest,
     kind: EndpointKind,
-) -> Result<Arc<model::Endpoint>, ApiError> {
+) -> Result<Arc<weft_model::Endpoint>, ApiError> {
     let this = daemon.this()?;
     request.ifname.get_or_insert_with(|| IFNAME.to_owned());
     attach::create(daemon, reserved(daemon, this, request, kind)?).await

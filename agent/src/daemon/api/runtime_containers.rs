@@ -6,19 +6,18 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
-use weft_raft::command::EndpointChange;
-use weft_raft::model::{
-    Endpoint, EndpointId, EndpointIndex, POD_NAMESPACE, REPLICA_SET, pod_replicas,
+use weft_api::lookup;
+use weft_api::name::{name_of_container, to_alias};
+use weft_api::types::{ApiError, AttachRequest, RuntimeContainer};
+use weft_model::command::EndpointChange;
+use weft_model::{
+    CONTAINER, Endpoint, EndpointId, EndpointIndex, POD_NAMESPACE, REPLICA_SET, WatchItem,
+    pod_replicas,
 };
-use weft_raft::watch::WatchItem;
 
 use super::attach::remove_now;
 use super::daemon::Daemon;
 use super::naming::{ContainerNames, RefusedName, new_labels};
-use crate::api::lookup;
-use crate::api::types::{ApiError, AttachRequest, RuntimeContainer};
-use crate::name::{name_of_container, to_alias};
-use crate::runtime::CONTAINER;
 
 /// Label of an endpoint: names of its container that the cluster has refused so far, separated by spaces.
 pub(super) const MISSING_NAMES: &str = "weft.missing-names";

@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
-use weft_raft::command::ServiceChange;
-use weft_raft::model::{self, NetworkId, PublishedPort, View};
+use weft_api::lookup;
+use weft_api::types::{ApiError, HealthCheck, Port, PortKey, ServiceUpdateRequest};
+use weft_model::command::ServiceChange;
+use weft_model::{NetworkId, PublishedPort, View};
 
 use super::daemon::Daemon;
 use super::own_ports;
-use crate::api::lookup;
-use crate::api::types::{ApiError, HealthCheck, Port, PortKey, ServiceUpdateRequest};
 use crate::daemon::node::this_host::own_addresses;
 
 /// Maximum number of addresses listed in an error message.
@@ -27,7 +27,7 @@ pub(super) fn networks(daemon: &Daemon, wanted: &[String]) -> Result<Vec<Network
 /// Converts a request to update the service `row`.
 pub(super) fn change(
     daemon: &Daemon,
-    row: &model::Service,
+    row: &weft_model::Service,
     request: ServiceUpdateRequest,
 ) -> Result<ServiceChange, ApiError> {
     let ports = match request.ports_add.is_empty() && request.ports_rm.is_empty() {
@@ -74,7 +74,7 @@ pub(super) fn change(
 
 /// Returns the ports of a service after removals and additions.
 fn ports(
-    row: &model::Service,
+    row: &weft_model::Service,
     add: Vec<Port>,
     remove: &[PortKey],
 ) -> Result<Vec<PublishedPort>, ApiError> {
@@ -111,7 +111,7 @@ fn check_address(view: &View, here: &[IpAddr], port: &Port) -> Result<(), ApiErr
     let Some(ip) = port.ip else {
         return Ok(());
     };
-    if here.contains(&ip) || lookup::is_of_a_node(view, ip) {
+    if here.contains(&ip) || weft_model::is_of_a_node(view, ip) {
         return Ok(());
     }
     let mut known: Vec<String> = Vec::new();

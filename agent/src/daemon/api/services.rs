@@ -5,19 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_raft::command::{Command, Object, RefusalKind, ServiceSpec};
-use weft_raft::control::{BackendNumbers, NumbersOf, ProposeError};
-use weft_raft::model::{self, NetworkId, NodeId, PublishedPort, ServiceId, View};
+use weft_api::types::{
+    ApiError, ErrorCode, Port, PublishRequest, Service, ServiceAnswer, ServiceCreateRequest,
+    ServiceUpdateRequest, Warning, host_wide,
+};
+use weft_api::{WaitFor, lookup};
+use weft_model::command::{Command, Object, RefusalKind, ServiceSpec};
+use weft_model::{BackendNumbers, NetworkId, NodeId, NumbersOf, PublishedPort, ServiceId, View};
+use weft_raft::control::ProposeError;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT, service_of};
 use super::service_spec::{change, check_ports, networks};
 use super::{idle_services, wait};
-use crate::api::types::host_wide;
-use crate::api::types::{
-    ApiError, ErrorCode, Port, PublishRequest, Service, ServiceAnswer, ServiceCreateRequest,
-    ServiceUpdateRequest, Warning,
-};
-use crate::api::{WaitFor, lookup};
 use crate::daemon::node::host_ports::{self, HostPorts};
 
 /// Default time for connection draining.
@@ -37,7 +36,7 @@ pub(super) async fn list(daemon: &Daemon) -> Result<Vec<Service>, ApiError> {
     let numbers = daemon.own_numbers(None).await;
     let all = daemon.everything().await?;
     let mut services: Vec<Service> = all.with_view(|view| {
-        let mut members: BTreeMap<ServiceId, Vec<&Arc<model::Endpoint>>> = BTreeMap::new();
+        let mut members: BTreeMap<ServiceId, Vec<&Arc<weft_model::Endpoint>>> = BTreeMap::new();
         for endpoint in view.endpoints.values() {
             if let Some(service) = endpoint.service {
                 members.entry(service).or_default().push(endpoint);
@@ -83,7 +82,7 @@ pub(super) async fn create(
         affinity: request.affinity.into(),
         drain_timeout_ms: request.drain_timeout_ms.unwrap_or(DRAIN_TIMEOUT_MS),
         idle_timeout_s: request.idle_timeout_s.filter(|seconds| *seconds > 0),
-        health: request.health.map(model::HealthCheck::from),
+        health: request.health.map(weft_model::HealthCheck::from),
         labels: request.labels,
         ends_with_endpoints: false,
     };
@@ -124,13 +123,13 @@ pub(crate) fn with_endpoint(
         name,
         networks: on,
         ports: request.ports.into_iter().map(PublishedPort::from).collect(),
-        mode: model::EndpointMode::Vip,
-        scheduler: model::Scheduler::RoundRobin,
+        mode: weft_model::EndpointMode::Vip,
+        scheduler: weft_model::Scheduler::RoundRobin,
         affinity: None,
         drain_timeout_ms: DRAIN_TIMEOUT_MS,
         idle_timeout_s: None,
         health: None,
-        labels: model::Labels::new(),
+        labels: weft_model::Labels::new(),
         ends_with_endpoints: true,
     })
 }
@@ -190,7 +189,7 @@ pub(super) async fn remove(daemon: Daemon, wanted: String) -> Result<Service, Ap
     Ok(was)
 }
 
-fn found(daemon: &Daemon, wanted: &str) -> Result<Arc<model::Service>, ApiError> {
+fn found(daemon: &Daemon, wanted: &str) -> Result<Arc<weft_model::Service>, ApiError> {
     daemon
         .control
         .with_view(|view| lookup::service(view, wanted).cloned())
@@ -198,14 +197,14 @@ fn found(daemon: &Daemon, wanted: &str) -> Result<Arc<model::Service>, ApiError>
 
 async fn describe(
     daemon: &Daemon,
-    row: &model::Service,
+    row: &weft_model::Service,
     numbers: &NumbersOf,
 ) -> Result<Service, ApiError> {
     let this = daemon.control.membership().map(|member| member.node);
     let all = daemon.everything().await?;
     Ok(all.with_view(|view| {
         let members = lookup::members(view, row.id);
-        let numbers = |member: &model::Endpoint| match this {
+        let numbers = |member: &weft_model::Endpoint| match this {
             Some(this) => known(numbers, member, this),
             None => Err("this node is no longer in a cluster".to_owned()),
         };
@@ -216,7 +215,7 @@ async fn describe(
 /// Returns the statistics of an endpoint, or why there are none.
 fn known(
     numbers: &NumbersOf,
-    member: &model::Endpoint,
+    member: &weft_model::Endpoint,
     this: NodeId,
 ) -> Result<BackendNumbers, String> {
     let found = numbers.get(&member.id).cloned();
@@ -269,7 +268,7 @@ async fn answer(
 /// Returns the warnings of all nodes about the ports that a change added.
 pub(super) async fn new_warnings(
     daemon: &Daemon,
-    row: &model::Service,
+    row: &weft_model::Service,
     before: &PriorState,
 ) -> Result<Vec<Warning>, ApiError> {
     let new = row.ports.iter().filter(|port| !before.ports.contains(port));

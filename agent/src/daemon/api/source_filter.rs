@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use weft_model::{NodeId, View};
 use weft_overlay::gateway::layout;
 use weft_overlay::plan::names;
 use weft_overlay::sources::{self, ForgedFrames};
-use weft_raft::model::{NodeId, View};
 
 use super::daemon::Daemon;
 use crate::metrics::{MetricKind, MetricsPage};

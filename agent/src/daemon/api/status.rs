@@ -6,20 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use weft_encrypt::InboundCounters;
-use weft_encrypt::datapath::PeerState;
-use weft_encrypt::forwarding::DropCounters;
-use weft_overlay::Features;
-use weft_raft::control::{ControlStatus, Quorum};
-use weft_raft::identity;
-use weft_raft::model::{Node, NodeId, View};
-
-use self::problems::problems;
-use super::wait::AppliedMap;
-use crate::api::types::{
+use weft_api::types::{
     ApiError, Ca, CaHolder, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, Feature,
     Managers, Peer, ProtectedPeer, ProtectionState, Status, host_wide,
 };
+use weft_encrypt::InboundCounters;
+use weft_encrypt::datapath::PeerState;
+use weft_encrypt::forwarding::DropCounters;
+use weft_model::{Node, NodeId, View};
+use weft_overlay::Features;
+use weft_raft::control::{ControlStatus, Quorum};
+use weft_raft::identity;
+
+use self::problems::problems;
+use super::wait::AppliedMap;
 use crate::daemon::node::dataplane::DataplaneReport;
 use crate::daemon::node::encryption::{EncryptionReport, PeerReport, Protection};
 use crate::daemon::node::kernel_state::KernelState;
@@ -340,7 +340,7 @@ pub(super) fn ca(view: &View) -> Result<Ca, ApiError> {
         status: row.status,
     });
     Ok(Ca {
-        digest: identity::CaDigest::of(&cluster.ca_cert).to_string(),
+        digest: weft_model::CaDigest::of(&cluster.ca_cert).to_string(),
         certificate: pem::encode(&pem::Pem::new("CERTIFICATE", &cluster.ca_cert[..])),
         not_after: seconds(not_after),
         nodes: u32::try_from(view.nodes.len()).unwrap_or(u32::MAX),

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use weft_api::types::{ApiError, ErrorCode, JoinRequest, Joined, Problem, SmallMtu, Status};
+use weft_model::{NodeStatus, View};
 use weft_overlay::host;
-use weft_raft::model::{NodeStatus, View};
 
 use super::daemon::Daemon;
 use super::member;
-use crate::api::types::{ApiError, ErrorCode, JoinRequest, Joined, Problem, SmallMtu, Status};
 use crate::daemon::node::small_mtu;
 
 /// Returns the problems that can be found without sending packets.

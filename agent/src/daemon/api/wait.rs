@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_raft::model::{self, NodeId, Revision, View};
+use weft_api::types::{ApiError, ErrorCode};
+use weft_api::{WaitFor, lookup};
+use weft_model::{NodeId, Revision, View};
 
 use super::daemon::Daemon;
-use crate::api::types::{ApiError, ErrorCode};
-use crate::api::{WaitFor, lookup};
 
 /// Applied revision of each ready node.
 pub(super) type AppliedMap = BTreeMap<NodeId, Revision>;
@@ -73,7 +73,7 @@ pub(super) async fn wait(
 struct WaitCondition {
     revision: Revision,
     /// Endpoints that must be ready as well.
-    endpoints: Vec<Arc<model::Endpoint>>,
+    endpoints: Vec<Arc<weft_model::Endpoint>>,
 }
 
 impl WaitCondition {

@@ -1,8 +1,8 @@
 use std::time::Duration;
 
+use weft_model::{View, WatchItem};
 use weft_raft::control::{ControlPlane, Everything};
-use weft_raft::model::View;
-use weft_raft::watch::{Subscription, WatchItem};
+use weft_raft::watch::Subscription;
 
 use super::EventBroadcaster;
 use crate::translate::EndpointIndex;
@@ -58,7 +58,7 @@ impl EventBroadcaster {
                 control,
                 source,
             };
-            crate::task::spawn(crate::task::essential("events", publisher.run()));
+            weft_base::task::spawn(weft_base::task::essential("events", publisher.run()));
         }
     }
 }

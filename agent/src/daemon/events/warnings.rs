@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use weft_raft::model::{Change, Node, NodeId, Revision, View};
+use weft_api::types::{Event, EventAction, EventObject, EventType, Warning, unassigned_address};
+use weft_model::{Change, Node, NodeId, Revision, View};
 
-use crate::api::lookup;
-use crate::api::types::{Event, EventAction, EventObject, EventType, Warning, unassigned_address};
 use crate::translate;
 
 pub(super) fn of_change(before: &View, revision: Revision, change: &Change) -> Vec<Event> {
@@ -78,10 +77,10 @@ fn addresses(
     now: Option<&Node>,
     revision: Revision,
 ) -> Vec<Event> {
-    let has = |row: Option<&Node>, ip| row.is_some_and(|row| lookup::has_address(row, ip));
+    let has = |row: Option<&Node>, ip| row.is_some_and(|row| weft_model::has_address(row, ip));
     let others = |ip: IpAddr| {
         let mut others = view.nodes.values().filter(|node| node.id != id);
-        ip.is_loopback() || others.any(|node| lookup::has_address(node, ip))
+        ip.is_loopback() || others.any(|node| weft_model::has_address(node, ip))
     };
     let mut events = Vec::new();
     for service in view.services.values() {

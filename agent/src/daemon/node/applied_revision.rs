@@ -2,9 +2,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use tracing::warn;
-use weft_raft::model::{ClusterId, Revision};
-
-use crate::private::replace_file;
+use weft_base::files::replace_file;
+use weft_model::{ClusterId, Revision};
 
 /// Name of the file in the run directory.
 pub(in crate::daemon) const FILE: &str = "applied";

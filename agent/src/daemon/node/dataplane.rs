@@ -86,7 +86,7 @@ impl Dataplane {
         let (wanted, follow) = watch::channel(DataplaneConfig::default());
         let (sender, report) = watch::channel(Arc::default());
         let supervisor = DataplaneSupervisor::new(config, follow, sender);
-        let task = crate::task::spawn_endless("data-plane supervisor", supervisor.run());
+        let task = weft_base::task::spawn_endless("data-plane supervisor", supervisor.run());
         Self {
             wanted,
             report,

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
+use weft_model::{Endpoint, EndpointId, NetworkId, View};
 use weft_netns::Sysctls;
 use weft_overlay::NetnsRef;
 use weft_overlay::drift::{DriftLocation, DriftMonitor, HOST_PROTOCOLS};
 use weft_overlay::gateway::{self, ForwardingWatch};
-use weft_raft::model::{Endpoint, EndpointId, NetworkId, View};
 
 use crate::translate;
 use crate::translate::services::published::MESH_IF;
@@ -77,7 +77,7 @@ impl Drift {
             tokio::select! {
                 places = self.monitor.next() => break places,
                 () = sleep_until(self.next_switches) => {
-                    self.next_switches = crate::tick::next(SYSCTL_CHECK_INTERVAL);
+                    self.next_switches = weft_base::tick::next(SYSCTL_CHECK_INTERVAL);
                     if self.switches != switches(&mut self.sysctls) || self.forwarding.has_news() {
                         break [DriftLocation::Host].into();
                     }

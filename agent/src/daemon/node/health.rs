@@ -10,10 +10,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info};
-use weft_raft::command::Command;
+use weft_model::command::Command;
+use weft_model::{Endpoint, EndpointId, NodeId, Revision, View, limits};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{Endpoint, EndpointId, NodeId, Revision, View};
-use weft_raft::state::limits;
 
 use crate::daemon::health_reasons::{HealthResults, Reasons};
 use crate::health::{HealthChange, ProbeCounters, ProbeTarget, Prober};
@@ -57,7 +56,7 @@ impl Health {
             seen: None,
             reasons: Reasons(reasons),
             counters,
-            task: crate::task::spawn_endless("health checks", checks.run(follow)),
+            task: weft_base::task::spawn_endless("health checks", checks.run(follow)),
         }
     }
 

@@ -11,12 +11,11 @@ use std::time::Duration;
 use ipnet::{IpNet, Ipv4Net};
 use tokio::time::Instant;
 use tracing::{debug, warn};
+use weft_model::command::{Command, NodeChange};
+use weft_model::protocol::ADDRESS_RANGES;
+use weft_model::{Node, NodeId, View, codec};
 use weft_overlay::host::{self, HostFacts};
-use weft_raft::codec;
-use weft_raft::command::{Command, NodeChange};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{Node, NodeId, View};
-use weft_raft::state::ADDRESS_RANGES;
 
 use self::addresses::{HostAddresses, reported, usable};
 use self::moved::AddressTracker;
@@ -120,7 +119,7 @@ impl FactsKeeper {
         self.reported_at = Some(now);
         self.schedule_check(now);
         let control = self.control.clone();
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             let command = Command::UpdateNode {
                 id: node,
                 change: Box::new(change),

@@ -9,9 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use weft_api::types::{Port, Protocol, SourceMode};
 use weft_netns::{Sysctls, listeners};
-
-use crate::api::types::{Port, Protocol, SourceMode};
 
 pub(crate) use report::{keep_reporting, programs, report};
 

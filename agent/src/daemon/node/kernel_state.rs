@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_api::types::Protocol;
+use weft_model::{Endpoint, EndpointId, NetworkId, Revision};
 use weft_overlay::guard::GuardReport;
-use weft_raft::model::{Endpoint, EndpointId, NetworkId, Revision};
-
-use crate::api::types::Protocol;
 
 /// Observed state of this node's kernel, and failures.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

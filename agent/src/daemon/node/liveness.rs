@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::debug;
+use weft_model::{Endpoint, EndpointId};
 use weft_overlay::{NetnsRef, diff};
-use weft_raft::model::{Endpoint, EndpointId};
 
 use crate::translate;
 
@@ -42,7 +42,7 @@ impl Liveness {
         Self {
             watched,
             gone,
-            task: crate::task::spawn_endless(
+            task: weft_base::task::spawn_endless(
                 "container liveness",
                 watch_namespaces(interval, follow, tell),
             ),
@@ -100,7 +100,7 @@ async fn watch_namespaces(
         {
             return;
         }
-        crate::tick::sleep(interval).await;
+        weft_base::tick::sleep(interval).await;
         // The endpoints may have changed during the pause.
         let watched = follow.borrow().clone();
         // Blocking: the path may be on a file system that does not respond.

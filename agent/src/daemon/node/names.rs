@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, warn};
-use weft_raft::model::{Change, EndpointId, View};
+use weft_model::{Change, EndpointId, View};
 
 use super::dataplane::{Dataplane, DataplaneReport, ProcessNeed};
 use crate::config::Config;
@@ -89,7 +89,7 @@ impl Names {
         Self {
             wanted,
             report,
-            task: crate::task::spawn_endless("DNS configuration", updater.run()),
+            task: weft_base::task::spawn_endless("DNS configuration", updater.run()),
             resolv_conf: PathBuf::from(RESOLV_CONF),
             dns: ContainerDns::default(),
             expected: watch::channel(ExpectedEndpoints::new()),
@@ -273,7 +273,7 @@ impl DnsConfigTask {
 
     async fn reconcile_once(&mut self) {
         let DnsRequest { number, spec } = self.wanted.borrow_and_update().clone();
-        self.next_check = crate::tick::next(CHECK_INTERVAL);
+        self.next_check = weft_base::tick::next(CHECK_INTERVAL);
         if number == 0 {
             return;
         }

@@ -11,13 +11,11 @@ use ring::rand::{SecureRandom, SystemRandom};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
+use weft_base::tick;
+use weft_model::command::{Command, NodeChange};
+use weft_model::{Change, EndpointIndex, Node, NodeId, View, WatchItem};
 use weft_overlay::host::{EchoSocket, PathSearch, SearchTurns, mtus_to};
-use weft_raft::command::{Command, NodeChange};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{Change, EndpointIndex, Node, NodeId, View};
-use weft_raft::watch::WatchItem;
-
-use crate::tick;
 
 /// Minimum interval between searches for relevant nodes.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -273,7 +271,7 @@ impl PathMtuTask {
                 ..NodeChange::default()
             }),
         };
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             if let Err(error) = control.propose(command, UPDATE_TIMEOUT).await {
                 debug!(%error, "cannot report path MTUs to the cluster");
             }

@@ -14,21 +14,19 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
-use weft_overlay::host;
-use weft_raft::command::Command;
-use weft_raft::control::ControlPlane;
-use weft_raft::model::{
-    Change, Driver, Node, NodeId, Notice, PublishMode, Service, ServiceId, View,
+use weft_api::lookup;
+use weft_api::types::{Port, Protocol};
+use weft_model::command::Command;
+use weft_model::{
+    Change, Driver, Node, NodeId, Notice, PublishMode, Service, ServiceId, View, WatchItem, limits,
 };
-use weft_raft::state::limits;
-use weft_raft::watch::WatchItem;
+use weft_overlay::host;
+use weft_raft::control::ControlPlane;
 
 use self::backends::BackendChecks;
 use self::permit::Progress;
 use super::host_ports::{self, HostPorts};
 use super::kernel_state::KernelState;
-use crate::api::lookup;
-use crate::api::types::{Port, Protocol};
 use crate::translate;
 
 /// Interval between full checks.
@@ -100,7 +98,7 @@ async fn run_task(
         }
         let now = Instant::now();
         if now >= ask {
-            ask = crate::tick::next(POLL_INTERVAL);
+            ask = weft_base::tick::next(POLL_INTERVAL);
             if checks.check_backends().await {
                 look = now;
             }
@@ -203,7 +201,7 @@ impl PortObstacleTask {
         for notice in &notices {
             info!("obstacle to services: {}", notice.message);
         }
-        let change = weft_raft::command::NodeChange {
+        let change = weft_model::command::NodeChange {
             notices: Some(notices),
             ..Default::default()
         };
@@ -274,7 +272,7 @@ fn notices(
 
 /// Returns the ports of a service at which the node answers.
 fn served(view: &View, row: &Node, service: &Service) -> Vec<Port> {
-    let is_here = |ip| lookup::has_address(row, ip);
+    let is_here = |ip| weft_model::has_address(row, ip);
     let mut ports = service.ports.clone();
     ports.retain(|port| port.ip.is_none_or(|ip| ip.is_loopback() || is_here(ip)));
     if ports.iter().any(|port| port.mode == PublishMode::Host) {

@@ -23,18 +23,16 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
+use weft_model::{EndpointId, NetworkId, NodeId, View, WatchItem};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::Forwarding;
 use weft_overlay::host::{HostError, HostMonitor};
 use weft_overlay::segment::{SegmentReconciler, SegmentsSpec};
 use weft_overlay::{NetnsRef, NetworkPart, Overlay, ReconcileScope, SandboxSpec, Spec, Tunnel};
 use weft_raft::control::{ControlPlane, ViewCheck};
-use weft_raft::model::{EndpointId, NetworkId, NodeId, View};
-use weft_raft::watch::{Subscription, WatchItem};
+use weft_raft::watch::Subscription;
 
-pub(crate) use self::guard::GUARD_TABLE;
 use self::guard::GuardKeeper;
-pub(crate) use self::parts::{GATEWAY_HUB, ReconcilerParts};
 use super::applied_revision::Marker;
 use super::drift::Drift;
 use super::encryption::Encryptor;
@@ -50,6 +48,9 @@ use crate::daemon::events::EventBroadcaster;
 use crate::runtime::records::{Records, Written};
 use crate::translate::services::LocalNode;
 use crate::translate::{self, Dirty, EndpointIndex, NodeEncryption};
+
+pub(crate) use self::guard::GUARD_TABLE;
+pub(crate) use self::parts::{GATEWAY_HUB, ReconcilerParts};
 
 /// Minimum interval between full reconciliations triggered by external changes.
 const HOST_PAUSE: Duration = Duration::from_secs(1);

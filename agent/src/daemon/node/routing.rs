@@ -2,8 +2,8 @@
 //! [`weft_overlay::router`].
 
 use tracing::warn;
+use weft_model::{NodeId, View};
 use weft_overlay::router::{Router, RouterSpec};
-use weft_raft::model::{NodeId, View};
 
 use super::kernel_state::KernelState;
 use crate::translate::{EndpointIndex, hosts};

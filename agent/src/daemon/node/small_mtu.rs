@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
+use weft_api::types::SmallMtu;
 use weft_overlay::host::{self, EchoSocket, HostFacts, HostLink, PathSearch, is_own_link};
 
 use super::host_info::moved::source_towards;
 use super::pmtu;
-use crate::api::types::SmallMtu;
 
 /// Maximum number of paths that are examined.
 const PATHS_MAX: usize = 8;

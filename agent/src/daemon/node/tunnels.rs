@@ -12,14 +12,13 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
+use weft_api::types::{TestPackets, TunnelReport};
+use weft_model::{Change, NodeId, View, WatchItem};
 use weft_overlay::Vtep;
 use weft_overlay::reach::{self, TEST_VNI, TunnelTest};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{Change, NodeId, View};
-use weft_raft::watch::WatchItem;
 
 use self::one_way::{Arrivals, Directions};
-use crate::api::types::{TestPackets, TunnelReport};
 
 /// Interval between reconciliations of the test device without any change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -109,7 +108,7 @@ impl Tunnels {
             let state = lock(&self.state);
             look = match state.error {
                 Some(_) => Instant::now() + RETRY,
-                None => crate::tick::next(CHECK_INTERVAL),
+                None => weft_base::tick::next(CHECK_INTERVAL),
             };
             listener = listener.filter(|(number, _)| *number == state.opened);
             if let (None, Some(test)) = (&listener, &state.test) {

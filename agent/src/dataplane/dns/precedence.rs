@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use tokio::task::{AbortHandle, block_in_place};
 use tokio::time::sleep;
 use tracing::{debug, info};
+use weft_base::mutex::lock;
 use weft_lb::dns::DnsPrecedence;
 use weft_netns::Netns;
 use weft_netns::nft::notifications::Ipv4TableMonitor;
 
 use super::server::DnsServer;
-use crate::mutex::lock;
 
 /// Minimum pause between checks, because changes come in bursts.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -90,7 +90,9 @@ impl PrecedenceWatch {
             redirection: Redirection::None,
         }));
         let task = match Ipv4TableMonitor::open(netns) {
-            Ok(monitor) => Some(crate::task::spawn(follow(monitor, state.clone())).abort_handle()),
+            Ok(monitor) => {
+                Some(weft_base::task::spawn(follow(monitor, state.clone())).abort_handle())
+            }
             Err(error) => {
                 debug!(%error, "cannot watch the packet filter of a container");
                 None

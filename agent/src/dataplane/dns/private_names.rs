@@ -13,12 +13,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 use tracing::debug;
+use weft_base::mutex::lock;
 use weft_lb::dns::{ContainerZones, OWN_ADDRESS, PORT, UDP_MAX, barrier, probe, probed};
 use weft_netns::Family;
 
 use super::other_server::OtherServer;
 use super::private_links::{ContainerLinks, HostChanges};
-use crate::mutex::lock;
 
 /// Maximum number of cached names per container.
 const NAMES_MAX: usize = 1024;
@@ -132,7 +132,7 @@ impl PrivateNames {
         let queries: Vec<Vec<u8>> = queries.collect();
         let (result, addresses) = watch::channel(None);
         let (other, probes) = (self.other.clone(), self.probes.clone());
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             let _permit = probes.acquire().await;
             if let Ok(Err(error)) = timeout(PROBE_LIMIT, ask(&other, &queries, &result)).await {
                 debug!(%error, "a container's own DNS server does not respond");

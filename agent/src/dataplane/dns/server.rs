@@ -162,8 +162,8 @@ impl DnsServer {
 
     /// Answers queries on these sockets.
     pub(super) fn listen(self: &Arc<Self>, sockets: Sockets) -> Listening {
-        let datagrams = crate::task::spawn(self.clone().datagrams(sockets.udp.clone()));
-        let streams = crate::task::spawn(self.clone().streams(sockets.tcp.clone()));
+        let datagrams = weft_base::task::spawn(self.clone().datagrams(sockets.udp.clone()));
+        let streams = weft_base::task::spawn(self.clone().streams(sockets.tcp.clone()));
         let tasks = [datagrams.abort_handle(), streams.abort_handle()];
         Listening { sockets, tasks }
     }
@@ -269,7 +269,7 @@ impl DnsServer {
             return add(&self.shared.counter.limited);
         };
         let (server, socket, packet) = (self.clone(), socket.clone(), packet.to_vec());
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             name.decided().await;
             let site = name.zones(&server.site());
             if let Some(answer) = server.answer_one(&site, &packet, (&socket, from), Vec::new()) {
@@ -290,7 +290,7 @@ impl DnsServer {
             return Some(query.refused());
         };
         let (server, socket) = (self.clone(), socket.clone());
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             let answer = server.forward(query).await;
             drop(socket.send_to(&answer, from).await);
             drop(admitted);
@@ -311,7 +311,7 @@ impl DnsServer {
             // The connection is closed at once if there are too many.
             if let Ok(place) = self.connections.clone().try_acquire_owned() {
                 let server = self.clone();
-                crate::task::spawn(async move {
+                weft_base::task::spawn(async move {
                     if let Err(error) = server.stream(stream).await {
                         debug!(%error, "connection closed");
                     }
@@ -352,7 +352,7 @@ impl DnsServer {
                     None => query.refused(),
                     Some(admitted) => {
                         let (server, writer) = (self.clone(), writer.clone());
-                        crate::task::spawn(async move {
+                        weft_base::task::spawn(async move {
                             let answer = server.forward(query).await;
                             drop(reply(&writer, &answer).await);
                             drop(admitted);

@@ -1,9 +1,8 @@
-use weft_raft::model::Change;
+use weft_model::Change;
+use weft_model::samples::{member, network, service, view};
 
 use super::*;
 use crate::docker::identity::tests::labels;
-use crate::translate::services::testing::{member, service};
-use crate::translate::tests::{network, view};
 
 /// A service on network 1 that labels made.
 fn made(number: u8, name: &str, set: Option<&str>, record: &str) -> Service {

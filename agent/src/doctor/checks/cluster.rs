@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use weft_api::types::{Feature, Node, Problem, ProtectionState, Status, Warning};
 use weft_encrypt::datapath::ESP_PORT;
 use weft_overlay::IPV6;
 use weft_raft::control::ControlProblem;
 
-use crate::api::types::{Feature, Node, Problem, ProtectionState, Status, Warning};
 use crate::doctor::Facts;
 use crate::doctor::checks::{SYNCHRONISE, underlay};
 use crate::doctor::finding::{Finding, Severity};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use ipnet::IpNet;
+use weft_api::types::Network;
+use weft_model::state::overlap;
 use weft_overlay::host::is_own_link;
-use weft_raft::state::overlap;
 
-use crate::api::types::Network;
 use crate::doctor::Facts;
 use crate::doctor::conntrack::ConntrackUsage;
 use crate::doctor::finding::{Finding, Severity};

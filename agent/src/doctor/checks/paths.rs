@@ -4,7 +4,8 @@ mod connectivity;
 #[cfg(test)]
 mod tests;
 
-use crate::api::types::{Node, Status, TunnelReport};
+use weft_api::types::{Node, Status, TunnelReport};
+
 use crate::doctor::Facts;
 use crate::doctor::checks::SYNCHRONISE;
 use crate::doctor::finding::{Finding, Severity};

@@ -1,18 +1,19 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::*;
-use crate::api::fake::{a_network, a_node, a_service, a_status};
-use crate::api::types::{
+use weft_api::types::samples::{a_network, a_node, a_service, a_status};
+use weft_api::types::{
     Certificate, Diagnosis, Disk, DnsStatus, Managers, Node, NodeStatus, Problem, Service, Status,
     TunnelReport, Warning,
 };
+use weft_overlay::host::{HostAddress, HostFacts};
+
+use super::*;
 use crate::doctor::conntrack::ConntrackUsage;
 use crate::doctor::finding::Severity;
 use crate::doctor::installation::{Installation, Silence};
 use crate::doctor::neighbours::FullTable;
 use crate::doctor::saved::SavedTables;
-use weft_overlay::host::{HostAddress, HostFacts};
 
 fn address(ifname: &str, address: &str) -> HostAddress {
     HostAddress {

@@ -1,7 +1,8 @@
 //! Reports MTUs that are too small for the agents and routes that are missing behind NAT, and corrects the findings
 //! that they cause.
 
-use crate::api::types::{Problem, SmallMtu, Status};
+use weft_api::types::{Problem, SmallMtu, Status};
+
 use crate::doctor::Facts;
 use crate::doctor::finding::{Finding, Severity};
 

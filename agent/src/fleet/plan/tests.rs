@@ -1,7 +1,7 @@
 use clap::Parser;
+use weft_api::types::samples::{a_node, a_status};
 
 use super::*;
-use crate::api::fake::{a_node, a_status};
 use crate::cli::args::{Cli, Verb};
 
 /// Report of a suitable host without weft.

@@ -7,8 +7,8 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
+use weft_api::types::{Node, Role, Token};
 
-use crate::api::types::{Node, Role, Token};
 use crate::doctor::{Finding, HostReport, Survey};
 use crate::fleet::plan::tests::{member, report};
 use crate::fleet::problems::problem;

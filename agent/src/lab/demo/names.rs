@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use weft_api::types::{self, Endpoint};
+
 use super::page::listed;
 use super::service;
 use super::steps::{Checked, check, first, read};
-use crate::api::types::{self, Endpoint};
 use crate::lab::Host;
 
 /// Command that a user would type to resolve names.

@@ -1,12 +1,13 @@
 //! The demo's published service.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Instant};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Instant;
+
+use weft_api::types::{BackendState, Service};
 
 use super::steps::{Checked, MATRIX_MAX, NETWORK, POLL, RETURN_LIMIT, check, failed, first, read};
-use crate::{
-    api::types::{BackendState, Service},
-    lab::{FetchSpec, Host, Lab, LabError, ServeSpec, WebAnswer},
-};
+use crate::lab::{FetchSpec, Host, Lab, LabError, ServeSpec, WebAnswer};
 
 /// Command that creates the published service.
 pub(super) const CREATE: &str =

@@ -4,12 +4,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
+use weft_api::types::{Endpoint, Network, Node, NodeStatus, Status};
 
-use super::{super::cluster, DemoOutput, names, service, wire};
-use crate::{
-    api::types::{Endpoint, Network, Node, NodeStatus, Status},
-    lab::{Host, Lab, LabError, PingReport, PingSpec},
-};
+use super::super::cluster;
+use super::{DemoOutput, names, service, wire};
+use crate::lab::{Host, Lab, LabError, PingReport, PingSpec};
 
 /// Result of a step and its output; the first line is the headline.
 pub(super) type Checked<T> = Result<(T, String), LabError>;
@@ -384,7 +383,7 @@ fn list<T: DeserializeOwned>(host: &Host, what: &str) -> Result<T, LabError> {
 
 pub(super) fn read<T: DeserializeOwned>(host: &Host, args: &[&str]) -> Result<T, LabError> {
     let text = host.weft(args)?;
-    crate::json::parse(&text).map_err(|error| {
+    weft_base::json::parse(&text).map_err(|error| {
         failed(format!(
             "unexpected output of `weft {}`: {error}",
             args.join(" ")

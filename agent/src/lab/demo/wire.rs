@@ -1,17 +1,14 @@
 //! The demo's encryption steps.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use weft_api::types::{Endpoint, ProtectedPeer, ProtectionState, Status};
 
 use super::page::listed;
 use super::steps::{Checked, POLL, RETURN_LIMIT, check, check_unharmed, endless, failed, ip, read};
-use crate::{
-    api::types::{Endpoint, ProtectedPeer, ProtectionState, Status},
-    lab::{Host, LabError, PingSpec, PullSpec},
-};
+use crate::lab::{Host, LabError, PingSpec, PullSpec};
 
 /// Rekey interval of the demo, short enough to observe.
 pub(super) const REKEY: &str = "1s";

@@ -88,7 +88,7 @@ async fn start(spec: LabSpec) -> anyhow::Result<(LabSupervisor, mpsc::Receiver<C
     let listener =
         UnixListener::bind(supervisor.spec.dir.control()).context("cannot serve requests")?;
     let (queue, calls) = mpsc::channel(QUEUE);
-    crate::task::spawn(serve::accept(listener, queue));
+    weft_base::task::spawn(serve::accept(listener, queue));
     let mut out = std::io::stdout();
     out.write_all(READY.as_bytes())?;
     out.flush()?;

@@ -34,7 +34,7 @@ pub(super) async fn accept(listener: UnixListener, calls: mpsc::Sender<Call>) {
             continue;
         };
         let calls = calls.clone();
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             // A broken connection affects its caller only.
             let _ = serve(stream, calls).await;
             drop(permit);
@@ -51,7 +51,7 @@ async fn serve(stream: UnixStream, calls: mpsc::Sender<Call>) -> anyhow::Result<
         if !line.ends_with('\n') {
             return Ok(());
         }
-        let response = match crate::json::parse(&line) {
+        let response = match weft_base::json::parse(&line) {
             Err(error) => LabResponse::Refused(format!("invalid request: {error}")),
             Ok(request) => {
                 let (answer, answered) = oneshot::channel();

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_lb::dns::{Records, Zone};
+use weft_model::{Change, Endpoint, EndpointId, NetworkId, Service, ServiceId, View};
 use weft_netns::NamespaceIdentity;
-use weft_raft::model::{Change, Endpoint, EndpointId, NetworkId, Service, ServiceId, View};
 
 use super::records::{ChangedRows, IndexedZone, ZoneSource};
 use super::{affected_networks, places};
@@ -200,10 +200,11 @@ pub(crate) fn container_key(place: NamespaceIdentity) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use weft_raft::model::{Attachment, BackendState, EndpointMode};
+    use weft_model::samples::{PORT, client, service};
+    use weft_model::{Attachment, BackendState, EndpointMode};
 
     use super::*;
-    use crate::translate::services::testing::{HERE, IndexedView, PORT, client, service};
+    use crate::translate::services::testing::{HERE, IndexedView};
 
     /// Returns a change of an endpoint or, from kind 12, of a service.
     fn change(number: u8, kind: u8) -> Change {

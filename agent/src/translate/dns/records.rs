@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_lb::dns::Zone;
+use weft_model::{Endpoint, EndpointId, Network, NodeId, Service, ServiceId, View};
 use weft_netns::fnv1a;
-use weft_raft::model::{Endpoint, EndpointId, Network, NodeId, Service, ServiceId, View};
 
 use super::{is_listed, names_of, service, set_name, zone};
 use crate::translate::EndpointIndex;

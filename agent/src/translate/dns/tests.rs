@@ -1,11 +1,11 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use weft_raft::model::*;
+use weft_model::samples::{PORT, client, member, network, node, on, service};
+use weft_model::*;
 
 use super::*;
-use crate::translate::services::testing::{HERE, IndexedView, PORT, client, member, on, service};
-use crate::translate::tests::{network, node};
+use crate::translate::services::testing::{HERE, IndexedView};
 
 fn names(known: &IndexedView, network: u8) -> Zone {
     let index = EndpointIndex::of(&known.view);

@@ -1,11 +1,11 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use weft_raft::model::{Change, Network, Node, NodeStatus, Service};
+use weft_model::samples::{PORT, endpoint, network, node, service, view};
+use weft_model::{Change, Network, Node, NodeStatus, Service};
 
 use super::*;
-use crate::translate::services::testing::{PORT, service};
-use crate::translate::tests::{encrypted_settings, endpoint, network, node, view};
+use crate::translate::tests::encrypted_settings;
 
 fn id(number: u8) -> NodeId {
     NodeId::new([number; 10])

@@ -6,10 +6,10 @@ use std::num::NonZeroU16;
 
 use weft_lb::spec as lb;
 use weft_lb::stats::{NamespaceTotals, StatsSpec, TrafficCounts};
+use weft_model::{Endpoint, EndpointId, EndpointIndex, NodeId, Protocol, ServiceId, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
 use weft_overlay::gateway::layout::{LEG, MARK_LEG};
-use weft_raft::model::{Endpoint, EndpointId, EndpointIndex, NodeId, Protocol, ServiceId, View};
 
 use super::index::identity;
 use crate::translate::netns;
@@ -157,12 +157,11 @@ fn target(protocol: Protocol, port: u16) -> Option<TargetPort> {
 
 #[cfg(test)]
 mod tests {
-    use weft_raft::model::PublishedPort;
+    use weft_model::PublishedPort;
+    use weft_model::samples::{PORT, client, member, service};
 
     use super::*;
-    use crate::translate::services::testing::{
-        HERE, IndexedView, PORT, client, member, place, service,
-    };
+    use crate::translate::services::testing::{HERE, IndexedView, place};
 
     fn published(target: u16) -> PublishedPort {
         PublishedPort {

@@ -2,11 +2,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use weft_netns::NamespaceIdentity;
-use weft_raft::model::{
+use weft_model::{
     Attachment, Availability, BackendState, Change, Endpoint, EndpointId, NetworkId, Node, NodeId,
     NodeStatus, Scheduler, Service, ServiceId, View,
 };
+use weft_netns::NamespaceIdentity;
 
 /// A virtual IP address and its network.
 pub(crate) type Vip = (NetworkId, IpAddr);

@@ -9,16 +9,16 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_lb::spec::{self as lb, Address, Backend, MaglevSize, ServiceKey, ServicePorts, Spec};
-use weft_netns::NamespaceIdentity;
-use weft_overlay::NetnsRef;
-use weft_raft::model::{
+use weft_model::{
     Availability, Endpoint, EndpointId, NetworkId, NodeId, NodeStatus, Scheduler, Service, View,
 };
-
-use index::address_behind;
-pub(crate) use index::{ContainerKey, ServiceIndex, ServicesDirty, Vip, container_of};
+use weft_netns::NamespaceIdentity;
+use weft_overlay::NetnsRef;
 
 use super::netns;
+use index::address_behind;
+
+pub(crate) use index::{ContainerKey, ServiceIndex, ServicesDirty, Vip, container_of};
 
 /// Identity of this node and its current boot.
 #[derive(Clone, Copy, Debug)]

@@ -13,14 +13,14 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use weft_lb::ingress::IngressSpec;
 use weft_lb::relay::RelaySpec;
 use weft_lb::spec::{self as lb, Family, ServiceKey, Spec};
+use weft_model::{
+    Endpoint, EndpointKind, HostPort, MacAddr, Network, Node, NodeId, Protocol, PublishMode,
+    SourceMode, View, Vni,
+};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 use weft_overlay::gateway::{LegAddresses, MeshEntry, MeshSpec, NODE_MAX, SUBNET6, host_addresses};
 use weft_overlay::{LocalEndpoint, NetnsRef, Remote, SandboxSpec, Tunnel};
-use weft_raft::model::{
-    Endpoint, EndpointKind, HostPort, MacAddr, Network, Node, NodeId, Protocol, PublishMode,
-    SourceMode, View, Vni,
-};
 
 use self::backends::Backends;
 use super::index::identity;

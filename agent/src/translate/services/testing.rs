@@ -1,14 +1,13 @@
 //! Views with services, for tests.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_raft::model::*;
+use weft_model::samples::{BOOT, address, network, node};
+use weft_model::*;
 
 use super::*;
-use crate::translate::tests::{endpoint, network, node};
 
-const BOOT: &str = "this boot";
 pub(crate) const HERE: LocalNode<'static> = LocalNode {
     node: NodeId::new([1; 10]),
     boot_id: BOOT,
@@ -18,66 +17,10 @@ pub(crate) const HERE: LocalNode<'static> = LocalNode {
     },
     ipv6: true,
 };
-pub(crate) const PORT: PublishedPort = PublishedPort {
-    published: 8080,
-    target: 80,
-    protocol: Protocol::Tcp,
-    mode: PublishMode::Ingress,
-    ip: None,
-    source: SourceMode::Preserve,
-    allow_from: Vec::new(),
-    force: false,
-};
-
-/// A service on the given networks, with address `.200` on each.
-pub(crate) fn service(number: u8, networks: &[u8]) -> Service {
-    Service {
-        id: ServiceId::new([number; 10]),
-        name: format!("s{number}"),
-        networks: networks.iter().map(|n| on(*n, number)).collect(),
-        ports: Vec::new(),
-        mode: EndpointMode::Vip,
-        scheduler: Scheduler::RoundRobin,
-        affinity: None,
-        drain_timeout_ms: 0,
-        idle_timeout_s: None,
-        health: None,
-        labels: Labels::new(),
-        revision: 1,
-        ends_with_endpoints: false,
-    }
-}
-
-pub(crate) fn on(network: u8, service: u8) -> ServiceNetwork {
-    ServiceNetwork {
-        network: NetworkId::new([network; 10]),
-        vip: Some(address(network, service)),
-        vip6: None,
-    }
-}
 
 pub(crate) fn vip(network: u8, service: u8) -> Vip {
     let address = address(network, service).into();
     (NetworkId::new([network; 10]), address)
-}
-
-fn address(network: u8, service: u8) -> Ipv4Addr {
-    Ipv4Addr::new(10, 0, network, 200 + service)
-}
-
-/// An endpoint of a container whose namespace has the same number.
-pub(crate) fn client(number: u8, network: u8, on: u8) -> Endpoint {
-    let mut row = endpoint(number, network, on);
-    row.attachment.boot_id = BOOT.to_owned();
-    row
-}
-
-pub(crate) fn member(number: u8, network: u8, on: u8, service: u8) -> Endpoint {
-    Endpoint {
-        service: Some(ServiceId::new([service; 10])),
-        backend: BackendState::Ready,
-        ..client(number, network, on)
-    }
 }
 
 pub(crate) fn place(number: u8) -> NamespaceIdentity {

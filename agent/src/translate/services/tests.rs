@@ -1,11 +1,11 @@
 use std::net::Ipv6Addr;
 use std::sync::Arc;
 
-use weft_raft::model::*;
+use weft_model::samples::{client, member, node, service};
+use weft_model::*;
 
-use super::testing::{HERE, IndexedView, client, dirty, member, place, service, vip};
+use super::testing::{HERE, IndexedView, dirty, place, vip};
 use super::*;
-use crate::translate::tests::node;
 
 #[test]
 fn container_balances_services_of_its_networks() {
@@ -165,7 +165,7 @@ fn schedulers_are_passed_on() {
 
 #[test]
 fn affinity_timeout_fits_the_table() {
-    let longest = *weft_raft::state::limits::AFFINITY_TIMEOUTS_S.end();
+    let longest = *limits::AFFINITY_TIMEOUTS_S.end();
     for timeout_s in [300, longest] {
         let mut service = service(1, &[1]);
         service.affinity = Some(Affinity { timeout_s });

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_model::codec::{self, CodecError};
+use weft_model::{Change, NodeId, Revision, View};
+
 use super::WatchTarget;
-use crate::codec::{self, CodecError};
-use crate::consensus::history::Position;
 use crate::control::running::{ActiveMembership, lock};
-use crate::model::{Change, NodeId, Revision, View};
 use crate::transport::{FrameReceiver, StreamError};
-use crate::wire::{Failure, Leader, ManagerFrame};
+use crate::wire::{Failure, Leader, ManagerFrame, Position};
 
 pub(super) const ENDED: &str = "closed by the manager";
 const BEHIND: &str = "the manager's revision is behind this node's";

@@ -6,15 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::command::{
+use weft_model::command::{
     Command, EndpointChange, EndpointSpec, NetworkChange, NetworkSpec, NodeChange, ServiceChange,
     ServiceSpec, SubnetSpec,
 };
-use crate::model::{
+use weft_model::protocol::HISTORIES;
+use weft_model::state::overlap;
+use weft_model::{
     Endpoint, EndpointKind, Id, IpFamily, Network, NetworkId, NetworkSettingsChange, NodeId,
     Service, ServiceId, Subnet, View,
 };
-use crate::state::{HISTORIES, overlap};
 
 /// One command of a registration.
 #[derive(Clone, Debug, PartialEq, Eq)]

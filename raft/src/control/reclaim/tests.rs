@@ -1,10 +1,11 @@
-use super::plan;
-use crate::command::{
+use weft_model::command::{
     Command, EndpointChange, EndpointSpec, NetworkSpec, NodeChange, Proposal, ServiceSpec,
 };
-use crate::model::{Driver, Endpoint, Role, Route, Service, View};
-use crate::state::State;
-use crate::state::testing::*;
+use weft_model::state::State;
+use weft_model::state::testing::*;
+use weft_model::{Driver, Endpoint, Role, Route, Service, View};
+
+use super::plan;
 
 /// A history of a cluster with manager 1 and the workers 2 and 3.
 #[derive(Clone)]

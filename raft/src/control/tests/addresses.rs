@@ -1,10 +1,11 @@
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 
+use weft_model::command::{Object, RefusalKind};
+use weft_model::state::testing::subnet;
+
 use super::cluster::{leader_of, shut, three_managers};
 use super::*;
-use crate::command::{Object, RefusalKind};
-use crate::state::testing::subnet;
 
 /// Number of times that an address is released and allocated again.
 const ROUNDS: usize = 500;

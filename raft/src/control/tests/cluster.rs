@@ -1,5 +1,6 @@
+use weft_model::command::Object;
+
 use super::*;
-use crate::command::Object;
 
 pub(super) async fn three_managers() -> [TestAgent; 3] {
     let first = TestAgent::first().await;

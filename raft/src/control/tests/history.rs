@@ -1,7 +1,8 @@
+use weft_model::WatchItem;
+
 use super::cluster::{shut, voters};
 use super::*;
 use crate::transport::{Transport, TransportLimits};
-use crate::watch::WatchItem;
 use crate::wire::{Blob, JoinAsk};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -40,7 +41,7 @@ async fn catch_up(host: &TestAgent, worker: &TestAgent, count: usize) -> Vec<&'s
         let (plane, node) = (host.plane.clone(), host.id());
         tasks.spawn(async move {
             for number in 0..count / 8 {
-                let change = crate::command::NodeChange {
+                let change = weft_model::command::NodeChange {
                     // A new value, so that every command is a change.
                     underlay_mtu: Some(task * 1000 + u32::try_from(number).unwrap()),
                     ..Default::default()

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use weft_model::command::Object;
+
 use super::cluster::{leading, shut, three_managers};
 use super::*;
-use crate::command::Object;
 use crate::control::saved_view::SavedView;
 
 /// A copy of a data directory.

@@ -19,11 +19,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::*;
-use crate::command::{EndpointSpec, NetworkSpec};
-use crate::model::{
+use weft_model::command::{EndpointSpec, NetworkSpec};
+use weft_model::{
     Attachment, Availability, Driver, EndpointId, EndpointKind, Labels, NetworkId, NodeStatus,
 };
+
+use super::*;
 
 /// Timeout for all operations, generous for busy machines.
 const LONG: Duration = Duration::from_secs(30);

@@ -1,9 +1,9 @@
 use futures_util::future::BoxFuture;
+use weft_model::command::{Object, ServiceSpec};
+use weft_model::{BackendNumbers, ServiceId};
 
 use super::cluster::shut;
 use super::*;
-use crate::command::{Object, ServiceSpec};
-use crate::model::ServiceId;
 
 /// Source that returns fixed statistics.
 struct FixedStatistics(NumbersOf);
@@ -39,7 +39,7 @@ async fn statistics_reach_every_node() {
     let spec = ServiceSpec {
         id: service,
         networks: vec![network.id],
-        ..crate::state::testing::service_spec(1, &[1], "shop")
+        ..weft_model::state::testing::service_spec(1, &[1], "shop")
     };
     let create = Command::CreateService(Box::new(spec));
     first.plane.propose(create, LONG).await.unwrap();

@@ -1,8 +1,9 @@
 use std::collections::BTreeSet;
 
+use weft_model::WatchItem;
+
 use super::cluster::{leader_of, shut, three_managers};
 use super::*;
-use crate::watch::WatchItem;
 
 async fn endpoint(host: &TestAgent, name: &str, network: NetworkId) -> Revision {
     let command = create_endpoint(name, network, host.id());
@@ -17,7 +18,7 @@ async fn network(host: &TestAgent, name: &str) -> NetworkId {
 async fn large_network(host: &TestAgent) -> NetworkId {
     let mut command = create_network("large");
     if let Command::CreateNetwork(spec) = &mut command {
-        spec.subnets = vec![crate::command::SubnetSpec {
+        spec.subnets = vec![weft_model::command::SubnetSpec {
             cidr: "172.16.0.0/16".parse().unwrap(),
             gateway: None,
             range: None,
@@ -28,7 +29,7 @@ async fn large_network(host: &TestAgent) -> NetworkId {
 
 fn id_of(made: CommandResult) -> NetworkId {
     match made.object {
-        crate::command::Object::Network(row) => row.id,
+        weft_model::command::Object::Network(row) => row.id,
         other => panic!("{other:?}"),
     }
 }
@@ -140,7 +141,7 @@ async fn slow_worker_loses_its_session() {
                     unreachable!()
                 };
                 spec.kind = EndpointKind::Run {
-                    command: vec!["x".repeat(crate::state::limits::COMMAND_BYTES)],
+                    command: vec!["x".repeat(weft_model::limits::COMMAND_BYTES)],
                     detached: true,
                 };
                 plane.propose(command, LONG).await.unwrap();

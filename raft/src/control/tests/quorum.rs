@@ -1,6 +1,7 @@
+use weft_model::command::NodeSpec;
+
 use super::cluster::{leading, shut, three_managers, voters};
 use super::*;
-use crate::command::NodeSpec;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn manager_removal_waits_for_a_quorum() {

@@ -19,7 +19,7 @@ async fn survivor_recovers_the_cluster() {
     let [first, second, third] = three_managers().await;
     let worker = TestAgent::joined(&first, Role::Worker).await;
     let made = first.network("web").await.unwrap();
-    let crate::command::Object::Network(network) = made.object else {
+    let weft_model::command::Object::Network(network) = made.object else {
         panic!("no network")
     };
     let endpoint = create_endpoint("a", network.id, worker.id());

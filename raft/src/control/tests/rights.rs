@@ -66,7 +66,7 @@ async fn removed_manager_gets_no_secrets() {
         .group()
         .unwrap()
         .metrics();
-    let vote = crate::consensus::VoteRequest::new(metrics.vote, metrics.last_applied);
+    let vote = crate::log::VoteRequest::new(metrics.vote, metrics.last_applied);
     for to in [leader, other] {
         let answer = raw(&third, to, &Request::Vote(vote.clone().into())).await;
         assert!(
@@ -91,7 +91,7 @@ async fn demoted_manager_cannot_vote() {
     let vote = || {
         let running = former.plane.inner.running().unwrap();
         let metrics = running.group().unwrap().metrics();
-        let vote = crate::consensus::VoteRequest::new(metrics.vote, metrics.last_applied);
+        let vote = crate::log::VoteRequest::new(metrics.vote, metrics.last_applied);
         Request::PreVote(vote.into())
     };
     // Keep the demoted manager from becoming a worker by itself.

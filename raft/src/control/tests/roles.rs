@@ -1,6 +1,7 @@
+use weft_model::command::Object;
+
 use super::cluster::{leading, shut, three_managers, voters};
 use super::*;
-use crate::command::Object;
 
 fn role(host: &TestAgent) -> Option<Role> {
     host.plane.membership().map(|member| member.role)

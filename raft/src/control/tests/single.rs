@@ -1,7 +1,8 @@
+use weft_model::command::{Refusal, RefusalKind};
+use weft_model::state::testing::proposal;
+
 use super::*;
-use crate::command::{Refusal, RefusalKind};
 use crate::consensus::WriteError;
-use crate::state::testing::proposal;
 use crate::store::Store;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -186,7 +187,7 @@ async fn last_manager_leaves_only_by_force() {
     // Existing subscribers see the new cluster.
     let seen = async {
         while let Some(item) = items.next().await {
-            if let crate::watch::WatchItem::Snapshot(view) = item
+            if let weft_model::WatchItem::Snapshot(view) = item
                 && view
                     .cluster
                     .as_ref()

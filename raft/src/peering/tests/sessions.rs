@@ -1,5 +1,6 @@
+use weft_model::codec;
+
 use super::*;
-use crate::codec;
 use crate::transport::{PeerClose, PeerDialError};
 use crate::wire::PeerGreeting;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use openraft::RaftLogReader;
+use weft_model::Role;
+use weft_model::state::State;
 
 use super::*;
-use crate::model::Role;
-use crate::state::State;
 
 /// Ids and networks of the samples' clusters.
 const PROTOCOL_8: (&str, &[&str]) = (

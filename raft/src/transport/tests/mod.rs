@@ -16,10 +16,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quinn::Connection;
 use tokio::sync::{Notify, mpsc};
+use weft_model::{ClusterId, Role};
 
 use super::*;
 use crate::identity::Authority;
-use crate::model::{ClusterId, Role};
 
 pub(super) const SOON: Duration = Duration::from_secs(30);
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);

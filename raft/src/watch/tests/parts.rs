@@ -1,6 +1,7 @@
+use weft_model::state::testing::node_id;
+use weft_model::{Endpoint, NodeId};
+
 use super::*;
-use crate::model::{Endpoint, NodeId};
-use crate::state::testing::node_id;
 
 /// A node with a partial view.
 struct FilteredWorker {
@@ -84,7 +85,7 @@ fn endpoint(source: &mut TestPublisher, number: u32, node: u8, network: u8) {
 
 fn two_networks() -> TestPublisher {
     let mut source = TestPublisher::with_network(WIDE);
-    let node = crate::state::testing::node_spec(2, Role::Worker);
+    let node = weft_model::state::testing::node_spec(2, Role::Worker);
     source.apply(&proposal(3, Command::AddNode(Box::new(node))));
     let second = NetworkSpec {
         subnets: vec![subnet("172.17.0.0/16")],

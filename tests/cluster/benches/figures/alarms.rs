@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use futures_util::StreamExt;
-use weft_agent::api::types::{EventObject, EventType, NodeStatus};
+use weft_api::types::{EventObject, EventType, NodeStatus};
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 

@@ -2,7 +2,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use weft_agent::api::types::{AttachRequest, NetworkCreateRequest};
+use weft_api::types::{AttachRequest, NetworkCreateRequest};
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::echo::now_ns;

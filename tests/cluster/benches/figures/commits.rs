@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use weft_raft::command::{Command, NodeChange};
+use weft_model::command::{Command, NodeChange};
+use weft_model::{Availability, Role};
 use weft_raft::control::{ControlConfig, ControlPlane, InitRequest, JoinRequest, NodeFacts};
-use weft_raft::model::{Availability, Role};
 
 use crate::state::State;
 use crate::table::Table;

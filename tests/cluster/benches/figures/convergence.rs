@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use weft_agent::api::types::{AttachRequest, Endpoint};
+use weft_api::types::{AttachRequest, Endpoint};
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::echo::now_ns;

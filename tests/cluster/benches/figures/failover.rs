@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use nix::sys::signal::Signal;
-use weft_agent::api::types::{NodeStatus, NodeUpdateRequest, Role};
+use weft_api::types::{NodeStatus, NodeUpdateRequest, Role};
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, eventually};

@@ -1,12 +1,11 @@
 //! Metrics of encrypted networks.
 
-use weft_raft::model::{View, Vni};
+use MetricKind::{Counter, Gauge};
+use weft_model::{View, Vni};
 
 use crate::daemon::api::status;
 use crate::daemon::node::encryption::{EncryptionReport, PeerReport, Protection};
 use crate::metrics::{MetricKind, MetricsPage};
-
-use MetricKind::{Counter, Gauge};
 
 /// Adds the encrypted networks, by peer.
 pub(super) fn page(page: &mut MetricsPage, report: &EncryptionReport, view: &View) {

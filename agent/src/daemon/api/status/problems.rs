@@ -1,10 +1,10 @@
 //! Lists the problems of this node.
 
+use weft_api::types::Problem;
+use weft_model::{View, Vni};
 use weft_raft::control::ControlStatus;
-use weft_raft::model::{View, Vni};
 
 use super::LocalState;
-use crate::api::types::Problem;
 use crate::daemon::api::runtime_containers::MISSING_NAMES;
 
 /// Returns the problems of control plane, kernel and data plane, and the objects that failed.

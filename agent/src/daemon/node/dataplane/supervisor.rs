@@ -9,9 +9,10 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
+use weft_base::log::LogFormat;
 
 use super::{DataplaneConfig, DataplaneReport};
-use crate::config::{Config, LogFormat};
+use crate::config::Config;
 use crate::dataplane::client::DataplaneClient;
 use crate::dataplane::wire::RelaySnapshot;
 use crate::dataplane::{DataplanePaths, build};
@@ -69,7 +70,7 @@ impl DataplaneSupervisor {
 
     pub(super) async fn run(mut self) {
         loop {
-            let look = crate::tick::next(CHECK_INTERVAL);
+            let look = weft_base::tick::next(CHECK_INTERVAL);
             let next = self.retry_at.map_or(look, |at| at.min(look));
             tokio::select! {
                 changed = self.wanted.changed() => if changed.is_err() {

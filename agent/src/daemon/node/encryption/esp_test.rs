@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use weft_api::types::EspReport;
 use weft_encrypt::datapath::ESP_PORT;
-use weft_raft::model::{NodeId, View};
+use weft_model::{NodeId, View};
 
 use self::tally::Tally;
-use crate::api::types::EspReport;
 use crate::dataplane::wire::EspCounts;
 
 /// First protocol version whose nodes take part in tests.

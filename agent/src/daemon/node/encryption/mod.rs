@@ -31,16 +31,17 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use weft_encrypt::datapath::PathSpec;
+use weft_model::NodeId;
 use weft_raft::control::ControlPlane;
-use weft_raft::model::NodeId;
 
 use super::dataplane::Dataplane;
 use crate::config::Config;
 use crate::translate::NodeEncryption;
 use choice::DatapathSelector;
-pub(super) use choice::SelectedDatapath;
 use esp_test::EspTester;
 use reconciler::{EncryptionTask, TaskChannels};
+
+pub(super) use choice::SelectedDatapath;
 pub(crate) use report::{EncryptionReport, PeerReport, Protection};
 
 /// Maximum wait for the host configuration.
@@ -109,7 +110,7 @@ impl Encryptor {
             steps,
         };
         let reconciler = EncryptionTask::new(config, control, dataplane, ends);
-        let task = crate::task::spawn_endless("encryption", reconciler.run());
+        let task = weft_base::task::spawn_endless("encryption", reconciler.run());
         Self {
             wanted,
             opened: 0,

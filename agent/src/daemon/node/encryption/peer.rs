@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use weft_encrypt::datapath::{PathState, SaName};
 use weft_encrypt::keys::{self, Epoch, KeyContext, NetworkClass, Party, SaKey, SessionSecret};
 use weft_encrypt::rotation::{KeyId, Rotation, RotationTiming, SessionId};
-use weft_raft::model::NodeId;
+use weft_model::NodeId;
 use weft_raft::peering::PeerSession;
 
 use super::report::{PeerReport, Protection};

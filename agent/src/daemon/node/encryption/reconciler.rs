@@ -19,8 +19,8 @@ use weft_encrypt::datapath::{PathSpec, PathState, PortState};
 use weft_encrypt::host::{HostReconciler, HostReport, HostSpec, Mode};
 use weft_encrypt::mtu;
 use weft_encrypt::rotation::{Moment, RotationTiming};
+use weft_model::NodeId;
 use weft_raft::control::ControlPlane;
-use weft_raft::model::NodeId;
 use weft_raft::peering::{PeerEvent, Peering};
 
 use self::sweeps::Sweeps;

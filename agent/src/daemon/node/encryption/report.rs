@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use weft_encrypt::InboundCounters;
 use weft_encrypt::datapath::{PathState, PortState};
-use weft_raft::model::NodeId;
+use weft_model::NodeId;
 
 use super::{CleartextSelector, SelectedDatapath};
 

@@ -3,8 +3,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_model::limits;
 use weft_overlay::host::{self, HostFacts};
-use weft_raft::state::limits;
 
 /// How long an address must be absent before the cluster is notified, so that a flapping address does not
 /// cause a command each time.

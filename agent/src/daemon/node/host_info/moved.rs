@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tokio::time::Instant;
+use weft_model::command::NodeChange;
+use weft_model::{Node, View};
 use weft_overlay::host::{self, HostFacts};
-use weft_raft::command::NodeChange;
-use weft_raft::model::{Node, View};
 
 /// How long an interface may lack an address, for example while a DHCP server does not respond, or be missing
 /// before another kind of address or another interface replaces it.
@@ -134,11 +134,11 @@ pub(super) fn interfaces(
 mod tests {
     use std::sync::Arc;
 
+    use weft_model::Change;
+    use weft_model::samples::node;
     use weft_overlay::host::{HostAddress, HostLink};
-    use weft_raft::model::Change;
 
     use super::*;
-    use crate::translate::tests::node;
 
     /// Each `ifname address/length`, or an interface without address.
     fn host(texts: &[&str]) -> (HostFacts, BTreeSet<IpAddr>) {

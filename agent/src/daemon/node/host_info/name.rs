@@ -1,7 +1,6 @@
-use weft_raft::model::{Node, View};
-use weft_raft::state::HOST_PORTS;
-
-use crate::name;
+use weft_api::name;
+use weft_model::protocol::HOST_PORTS;
+use weft_model::{Node, View};
 
 /// Default names of hosts without a configured name.
 const NAMELESS: [&str; 2] = ["localhost", "localhost.localdomain"];
@@ -30,11 +29,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::translate::tests;
 
     #[test]
     fn node_name_follows_hostname() {
-        let mut view = tests::view();
+        let mut view = weft_model::samples::view();
         if let Some(cluster) = &mut view.cluster {
             cluster.protocol = HOST_PORTS;
         }

@@ -3,11 +3,10 @@
 
 use std::net::IpAddr;
 
+use weft_api::types::ApiError;
+use weft_model::Vni;
 use weft_overlay::host::taken_vni;
 use weft_raft::control::ControlPlane;
-use weft_raft::model::Vni;
-
-use crate::api::types::ApiError;
 
 /// UDP port of VXLAN (RFC 7348 section 5).
 pub(crate) const DATA_PATH_PORT: u16 = 4789;

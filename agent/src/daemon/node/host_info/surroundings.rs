@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use weft_lb::dns::ResolvConf;
+use weft_model::limits;
 use weft_overlay::host::{self, HostFacts};
-use weft_raft::state::limits;
 
 /// Files that list the host's name servers: first the usual one, then those of servers behind a local cache
 /// (systemd-resolved, `NetworkManager` or resolvconf with dnsmasq).

@@ -9,13 +9,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use tracing::debug;
-use weft_raft::command::{Command, NodeChange};
+use weft_api::types::Protocol;
+use weft_model::command::{Command, NodeChange};
+use weft_model::protocol::HOST_PORTS;
+use weft_model::state::reserved_port;
+use weft_model::{HostPort, Listener, PublishMode, SourceMode, View, limits};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{HostPort, Listener, PublishMode, SourceMode, View};
-use weft_raft::state::{HOST_PORTS, limits, reserved_port};
 
 use super::HostPorts;
-use crate::api::types::Protocol;
 use crate::daemon::node::this_host::own_addresses;
 
 /// Interval between checks.
@@ -44,7 +45,7 @@ pub(crate) async fn keep_reporting(control: ControlPlane) {
     let mut spent = 0_u32;
     let mut seen = ListenerSightings::new();
     loop {
-        crate::tick::sleep(CHECK_INTERVAL).await;
+        weft_base::tick::sleep(CHECK_INTERVAL).await;
         spent = spent.saturating_sub(1);
         if spent < BURST * PAUSE && compare(&control, &mut seen).await {
             spent += PAUSE;

@@ -1,5 +1,6 @@
+use weft_api::publish;
+
 use super::*;
-use crate::publish;
 
 /// Format of a little-endian host.
 const TCP: &str = "\

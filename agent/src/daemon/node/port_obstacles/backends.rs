@@ -5,10 +5,10 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use weft_netns::listeners::{IPPROTO_TCP, IPPROTO_UDP, listeners};
-use weft_raft::model::{
+use weft_model::{
     BackendState, Endpoint, EndpointId, Hold, NodeId, Notice, Protocol, Revision, Service, View,
 };
+use weft_netns::listeners::{IPPROTO_TCP, IPPROTO_UDP, listeners};
 
 use self::verdict::Sockets;
 use crate::daemon::node::service_plane::namespace;
@@ -133,8 +133,10 @@ pub(super) fn sockets(row: &Endpoint, service: &Service) -> Option<Sockets> {
 
 #[cfg(test)]
 mod tests {
+    use weft_model::samples::{PORT, member, service};
+
     use super::*;
-    use crate::translate::services::testing::{HERE, IndexedView, PORT, member, service};
+    use crate::translate::services::testing::{HERE, IndexedView};
 
     fn checks(members: &[Endpoint]) -> BackendChecks {
         let mut service = service(1, &[1]);

@@ -3,6 +3,7 @@
 use tracing::debug;
 use weft_encrypt::datapath::ESP_PORT;
 use weft_encrypt::host::TAP;
+use weft_model::Node;
 use weft_netns::Family;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 use weft_overlay::host::firewall::{
@@ -10,7 +11,6 @@ use weft_overlay::host::firewall::{
 };
 use weft_overlay::host::{HostFacts, is_own_link};
 use weft_overlay::router::DEVICE_PREFIX;
-use weft_raft::model::Node;
 
 use crate::translate::services::published::MESH_IF;
 

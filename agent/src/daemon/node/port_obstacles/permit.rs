@@ -133,7 +133,7 @@ struct Triggers {
 impl Triggers {
     /// Waits for the next check.
     async fn next(&mut self, membership_changed: impl Fn() -> bool) {
-        let poll = crate::tick::next(POLL);
+        let poll = weft_base::tick::next(POLL);
         loop {
             let rules = async {
                 self.rules.as_ref()?.changed().await;

@@ -1,9 +1,10 @@
 use std::net::TcpListener;
 
-use weft_raft::model::{Endpoint, Protocol, PublishedPort, SourceMode};
+use weft_model::samples::{member, service};
+use weft_model::{Endpoint, Protocol, PublishedPort, SourceMode};
 
 use super::*;
-use crate::translate::services::testing::{HERE, IndexedView, member, service};
+use crate::translate::services::testing::{HERE, IndexedView};
 
 fn port(published: u16, mode: PublishMode, ip: Option<&str>) -> PublishedPort {
     PublishedPort {

@@ -2,8 +2,8 @@
 
 use tracing::{debug, warn};
 use weft_encrypt::datapath::{DeviceForm, PathSpec};
+use weft_model::{NetworkId, NodeId};
 use weft_overlay::{NetworkPart, Tunnel};
-use weft_raft::model::{NetworkId, NodeId};
 
 use super::Reconciler;
 use crate::daemon::node::encryption::{EncryptionSpec, SelectedDatapath};

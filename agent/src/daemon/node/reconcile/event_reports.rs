@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use tracing::info;
-use weft_raft::model::EndpointId;
+use weft_api::types::EventAction;
+use weft_model::EndpointId;
 
 use super::Reconciler;
-use crate::api::types::EventAction;
 use crate::daemon::node::kernel_state::KernelState;
 
 impl Reconciler {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use tracing::{debug, warn};
+use weft_model::{Cluster, NetworkId, NodeId, View, Vni};
 use weft_overlay::TunnelPorts;
 use weft_overlay::guard::{Guard, GuardError, GuardReport, GuardSpec};
 use weft_overlay::reach::TEST_VNI;
-use weft_raft::model::{Cluster, NetworkId, NodeId, View, Vni};
 
 use crate::daemon::node::kernel_state::KernelState;
 use crate::translate;

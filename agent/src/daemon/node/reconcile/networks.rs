@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
+use weft_model::command::Command;
+use weft_model::{EndpointId, NetworkId, NodeId};
 use weft_overlay::segment::SegmentsSpec;
 use weft_overlay::{ReconcileReport, ReconcileScope, SandboxSpec, Spec, Tunnel};
-use weft_raft::command::Command;
-use weft_raft::model::{EndpointId, NetworkId, NodeId};
 
 use super::{Reconciler, here, note_ops};
 use crate::daemon::node::kernel_state::KernelState;
@@ -219,7 +219,7 @@ impl Reconciler {
         self.removing.insert(id, now);
         info!(endpoint = %id, "its container has ended or left; removing the endpoint");
         let control = self.control.clone();
-        crate::task::spawn(async move {
+        weft_base::task::spawn(async move {
             if let Err(error) = control
                 .propose(Command::RemoveEndpoint { id }, REMOVE_TIMEOUT)
                 .await

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_model::{EndpointId, NetworkId};
 use weft_overlay::NetworkPart;
-use weft_raft::model::{EndpointId, NetworkId};
 
 use super::Reconciler;
 use crate::config::DEFAULT_RESYNC;

@@ -8,12 +8,12 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use weft_model::View;
 use weft_overlay::gateway::Forwarding;
 use weft_overlay::host::HostMonitor;
 use weft_overlay::segment::SegmentReconciler;
 use weft_overlay::{IPV6, NetnsRef, Overlay};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::View;
 
 use super::guard::GuardKeeper;
 use super::outcome::RETRY;

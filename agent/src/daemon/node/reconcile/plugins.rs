@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
-use weft_raft::model::{Change, NodeId};
-use weft_raft::watch::WatchItem;
+use weft_model::{Change, NodeId, WatchItem};
 
 use super::Reconciler;
 

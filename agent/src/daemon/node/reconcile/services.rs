@@ -1,6 +1,6 @@
 //! Programs services after the networks that they need.
 
-use weft_raft::model::{Endpoint, NodeId};
+use weft_model::{Endpoint, NodeId};
 
 use super::{Reconciler, here, note_ops};
 use crate::daemon::node::kernel_state::KernelState;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_model::NodeId;
 use weft_netns::NamespaceIdentity;
-use weft_raft::model::NodeId;
 
 use crate::translate::services::{ServiceIndex, ServicesDirty, Vip};
 
@@ -86,12 +86,11 @@ impl Backlog {
 
 #[cfg(test)]
 mod tests {
-    use weft_raft::model::{BackendState, Endpoint};
+    use weft_model::samples::{client, member, service};
+    use weft_model::{BackendState, Endpoint};
 
     use super::*;
-    use crate::translate::services::testing::{
-        HERE, IndexedView, client, member, place, service, vip,
-    };
+    use crate::translate::services::testing::{HERE, IndexedView, place, vip};
 
     fn left(backlog: &mut Backlog) -> Vec<(u64, usize)> {
         let next = std::iter::from_fn(|| backlog.pop());

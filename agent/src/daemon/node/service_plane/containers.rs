@@ -118,7 +118,7 @@ impl Containers {
                 let work = plan(wanted, &known, PlanScope::Part(place, &vips));
                 for (place, (work, netns)) in work {
                     let job = self.job(place, work, netns);
-                    self.started.push(crate::task::spawn(run(job)));
+                    self.started.push(weft_base::task::spawn(run(job)));
                 }
             }
             match self.started.next().await {

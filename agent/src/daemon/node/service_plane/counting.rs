@@ -1,12 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use tracing::{debug, warn};
 use weft_lb::stats::{Stats, StatsError, StatsSpec};
+use weft_model::{Change, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
-use weft_raft::model::{Change, View};
 
 use super::namespace::{NamespaceUnavailable, open};
 use super::plan::TableInputs;

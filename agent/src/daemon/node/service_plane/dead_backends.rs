@@ -69,7 +69,7 @@ impl DeadBackendTask {
         let (suspects, follow) = watch::channel(Arc::default());
         Self {
             suspects,
-            task: crate::task::spawn_endless("backend probes", probe_suspects(follow)),
+            task: weft_base::task::spawn_endless("backend probes", probe_suspects(follow)),
         }
     }
 

@@ -66,7 +66,7 @@ impl Loads {
             counted,
             found,
             known: Arc::default(),
-            task: crate::task::spawn_endless(
+            task: weft_base::task::spawn_endless(
                 "backend loads",
                 count_flows(follow, tell, changed.clone()),
             ),

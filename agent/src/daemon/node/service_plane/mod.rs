@@ -29,12 +29,9 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use weft_model::{Change, Endpoint, EndpointId, NodeId, View};
 use weft_overlay::gateway::Family;
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{Change, Endpoint, EndpointId, NodeId, View};
-
-pub(crate) use self::port_tables::RULES_TABLE as INGRESS_TABLE;
-pub(crate) use self::statistics::numbers;
 
 use self::containers::Containers;
 use self::counting::Counting;
@@ -46,6 +43,9 @@ use self::ready::Readiness;
 use super::dataplane::Dataplane;
 use super::kernel_state::KernelState;
 use crate::translate::services::{self, LocalNode, ServiceIndex, ServicesDirty};
+
+pub(crate) use self::port_tables::RULES_TABLE as INGRESS_TABLE;
+pub(crate) use self::statistics::numbers;
 
 /// Services in this node's kernel.
 pub(super) struct ServicePlane {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_lb::spec::{Changes, Spec};
+use weft_model::{NetworkId, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
-use weft_raft::model::{NetworkId, View};
 
 use super::loads::{self, BalancingNamespace, ByPlace};
 use super::table::TableChange;
@@ -204,12 +204,11 @@ impl ContainerPlanner<'_> {
 
 #[cfg(test)]
 mod tests {
-    use weft_raft::model::{BackendState, Change, Endpoint, EndpointId, ServiceId};
+    use weft_model::samples::{client, member, service};
+    use weft_model::{BackendState, Change, Endpoint, EndpointId, ServiceId};
 
     use super::*;
-    use crate::translate::services::testing::{
-        HERE, IndexedView, client, member, place, service, vip,
-    };
+    use crate::translate::services::testing::{HERE, IndexedView, place, vip};
 
     /// Containers 2 and 3 are on this node, on one network each; the backends are on another node.
     fn known() -> IndexedView {

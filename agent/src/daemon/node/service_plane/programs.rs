@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tokio::time::Instant;
+use weft_api::types::Protocol;
 use weft_lb::ingress::IngressSpec;
 use weft_lb::spec::{
     self as lb, Address, Backend, Family, Scheduler, ServiceKey, ServicePorts, Spec,
 };
 
-use crate::api::types::Protocol;
 use crate::daemon::node::host_ports::HostPorts;
 use crate::translate::services::published::Published;
 
@@ -214,11 +214,12 @@ fn pass(
 mod tests {
     use std::num::NonZeroU16;
 
-    use weft_raft::model::{Endpoint, PublishMode, PublishedPort, Service, SourceMode};
+    use weft_model::samples::{member, service};
+    use weft_model::{Endpoint, PublishMode, PublishedPort, Service, SourceMode};
 
     use super::*;
     use crate::translate::services::published::published;
-    use crate::translate::services::testing::{HERE, IndexedView, member, service};
+    use crate::translate::services::testing::{HERE, IndexedView};
 
     const PORT: NonZeroU16 = NonZeroU16::new(5432).unwrap();
 

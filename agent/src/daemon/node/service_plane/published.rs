@@ -10,17 +10,17 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use tokio::time::Instant;
 use tracing::warn;
+use weft_api::types::Protocol;
 use weft_lb::ingress::IngressSpec;
 use weft_lb::relay::RelaySpec;
 use weft_lb::spec::{Scheduler, ServiceKey, Spec};
+use weft_model::View;
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::{Family, Gateway, GatewaySpec, LegAddresses, SourceRoutes};
-use weft_raft::model::View;
 
 use super::loads::{self, BackendLoad};
 use super::plan::TableInputs;
 use super::port_tables::{PortTables, make_tables, open_tables, remove_tables};
-use crate::api::types::Protocol;
 use crate::daemon::node::dataplane::Dataplane;
 use crate::daemon::node::host_ports::HostPorts;
 use crate::translate::hosts;
@@ -206,7 +206,7 @@ impl PublishedPorts {
         if self.next_program_check.is_none_or(|at| now < at) {
             return false;
         }
-        self.next_program_check = Some(crate::tick::next(CHECK_INTERVAL));
+        self.next_program_check = Some(weft_base::tick::next(CHECK_INTERVAL));
         let tables = self.tables.as_ref();
         tables.is_some_and(|tables| tables.programs.have_changed(&HostPorts::read()))
     }

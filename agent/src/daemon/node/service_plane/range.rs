@@ -1,10 +1,10 @@
 //! Selects the subnet of `weft-gw`.
 
 use ipnet::{IpNet, Ipv4Net};
+use weft_model::View;
+use weft_model::state::overlap;
 use weft_overlay::gateway::{choose_subnet, observed_subnet};
 use weft_overlay::host;
-use weft_raft::model::View;
-use weft_raft::state::overlap;
 
 use crate::daemon::node::host_info::surroundings;
 

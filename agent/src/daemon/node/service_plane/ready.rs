@@ -3,9 +3,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::debug;
-use weft_raft::command::Command;
+use weft_model::command::Command;
+use weft_model::{BackendState, EndpointId};
 use weft_raft::control::ControlPlane;
-use weft_raft::model::{BackendState, EndpointId};
 
 /// Timeout for updating the cluster state, before another attempt.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ impl Readiness {
             let ready = batch.iter().map(|id| (*id, BackendState::Ready));
             let command = Command::SetBackends(ready.collect());
             let control = self.control.clone();
-            crate::task::spawn(async move {
+            weft_base::task::spawn(async move {
                 if let Err(error) = control.propose(command, UPDATE_TIMEOUT).await {
                     debug!(%error, "cannot report ready backends to the cluster yet");
                 }

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use weft_model::{Endpoint, EndpointId, EndpointIndex, NodeId, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
-use weft_raft::model::{Endpoint, EndpointId, EndpointIndex, NodeId, View};
 
 use super::flows;
 use crate::translate;

@@ -7,9 +7,9 @@ use std::num::NonZeroU16;
 
 use weft_lb::spec::Protocol;
 use weft_lb::stats::{Stats, TrafficCounts};
+use weft_model::{BackendNumbers, EndpointId, NumbersOf, ServiceId, View};
 use weft_netns::conntrack::Flow;
-use weft_raft::control::{BackendNumbers, ControlPlane, NumbersOf};
-use weft_raft::model::{EndpointId, ServiceId, View};
+use weft_raft::control::ControlPlane;
 
 use super::counting::TABLE;
 use super::flows::each_begun_by_others;

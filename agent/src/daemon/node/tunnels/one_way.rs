@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
+use weft_model::NodeId;
 use weft_overlay::reach;
 use weft_raft::control::ControlPlane;
-use weft_raft::model::NodeId;
 
 /// Age up to which a received test packet counts; a test takes less.
 const RECENT: Duration = Duration::from_secs(5);

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use weft_api::types::{EspReport, Node, NodeStatus, Status, TestPackets, TunnelReport};
+
 use super::report;
-use crate::api::types::{EspReport, Node, NodeStatus, Status, TestPackets, TunnelReport};
 use crate::doctor::Facts;
 use crate::doctor::finding::{Finding, Severity};
 

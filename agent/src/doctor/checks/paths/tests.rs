@@ -1,7 +1,6 @@
-use crate::api::fake::a_status;
-use crate::api::types::{
-    EspReport, MissingRoute, NodeStatus, Problem, ProtectionState, TestPackets,
-};
+use weft_api::types::samples::a_status;
+use weft_api::types::{EspReport, MissingRoute, NodeStatus, Problem, ProtectionState, TestPackets};
+
 use crate::doctor::Facts;
 use crate::doctor::checks::examine;
 use crate::doctor::checks::tests::healthy;

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU16;
 
 use weft_lb::spec::{self as lb, Address, Backend, Family, ServiceKey, ServicePorts};
+use weft_model::{Endpoint, NodeId, PublishMode, PublishedPort, Scheduler, Service, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::LegAddresses;
-use weft_raft::model::{Endpoint, NodeId, PublishMode, PublishedPort, Scheduler, Service, View};
 
 use super::{addresses, on_mesh, own, protocol};
 use crate::translate::services::index::{container_of, identity};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
 use weft_lb::spec::{Address, Family, Scheduler, ServiceKey, Spec, VirtualService};
+use weft_model::{HostPort, PublishedPort};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::LegAddresses;
-use weft_raft::model::{HostPort, PublishedPort};
 
 use super::backends::{by_leg, port_key};
 use crate::translate::services::index::identity;

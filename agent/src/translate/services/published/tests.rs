@@ -1,11 +1,11 @@
 use std::sync::Arc;
 
 use weft_lb::spec::{Address, Backend, ServicePorts};
-use weft_raft::model::*;
+use weft_model::samples::{client, member, network, node, on, service, view};
+use weft_model::*;
 
 use super::*;
-use crate::translate::services::testing::{HERE, IndexedView, client, member, on, place, service};
-use crate::translate::tests::{network, node, view};
+use crate::translate::services::testing::{HERE, IndexedView, place};
 
 const WEB: NonZeroU16 = NonZeroU16::new(8080).unwrap();
 const TARGET: NonZeroU16 = NonZeroU16::new(80).unwrap();

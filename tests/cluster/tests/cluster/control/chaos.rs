@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use weft_agent::api::types::Role;
+use weft_api::types::Role;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::random::Random;

@@ -427,8 +427,8 @@ fn churn(socket: &std::path::Path, rounds: usize) -> Result<()> {
 }
 
 fn churn_lane(socket: &std::path::Path, lane: usize, rounds: usize) -> Result<()> {
-    use weft_agent::api::client::Client;
-    use weft_agent::api::types::NetworkCreateRequest;
+    use weft_api::client::Client;
+    use weft_api::types::NetworkCreateRequest;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

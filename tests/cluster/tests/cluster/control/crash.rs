@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::api::types::AttachRequest;
-use weft_agent::exit::CliError;
 use weft_agent::lab::PingSpec;
+use weft_api::exit::CliError;
+use weft_api::types::AttachRequest;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::random::{Random, SEED_VARIABLE};

@@ -1,8 +1,9 @@
 //! Derives the lost test packets from the counters at both ends of a tunnel.
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
+use weft_api::types::TestPackets;
+
 use super::TestEnd;
-use crate::api::types::TestPackets;
 use crate::dataplane::wire::EspCounts;
 
 /// Test packets between this node and one peer.

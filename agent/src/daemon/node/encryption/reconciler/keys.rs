@@ -9,8 +9,7 @@ use tracing::{debug, info, warn};
 use weft_encrypt::datapath::{PathState, SaName};
 use weft_encrypt::esp::Spi;
 use weft_encrypt::rotation::{KeyId, Moment, RotationAction, RotationStatus};
-use weft_raft::codec;
-use weft_raft::model::NodeId;
+use weft_model::{NodeId, codec};
 use weft_raft::peering::PeerEvent;
 
 use super::{EncryptionTask, test_steps};

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use weft_raft::codec;
-use weft_raft::model::NodeId;
+use weft_model::{NodeId, codec};
 
 use super::EncryptionTask;
 use crate::daemon::node::encryption::esp_test::{BURST, TestEnd, TestStep};

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use weft_model::{Endpoint, Protocol, Service};
 use weft_netns::listeners::ListeningSocket;
-use weft_raft::model::{Endpoint, Protocol, Service};
 
 use crate::daemon::node::host_ports::port_list;
 
@@ -75,8 +75,9 @@ fn fault(row: &Endpoint, port: u16, sockets: &[ListeningSocket]) -> Option<PortF
 
 #[cfg(test)]
 mod tests {
+    use weft_model::samples::{PORT, member, service};
+
     use super::*;
-    use crate::translate::services::testing::{PORT, member, service};
 
     /// Returns the faults of a backend for 80/tcp. Sockets whose text ends with `!` accept only IPv6.
     fn found(protocol: Protocol, sockets: &[&str]) -> String {

@@ -11,10 +11,8 @@ use std::num::NonZeroU16;
 
 use weft_lb::relay::{RelayBackend, RelayListener, Scheduler as RelayScheduler};
 use weft_lb::spec::{Address, Backend, Family};
+use weft_model::{Protocol, PublishMode, PublishedPort, Scheduler, Service, SourceMode, View};
 use weft_overlay::gateway::LegAddresses;
-use weft_raft::model::{
-    Protocol, PublishMode, PublishedPort, Scheduler, Service, SourceMode, View,
-};
 
 use super::Backends;
 use crate::translate::services::published::mesh_mtu;

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use weft_agent::api::types::{
+use weft_api::exit::CliError;
+use weft_api::types::{
     AttachRequest, Endpoint, ErrorCode, Network, NetworkCreateRequest, Service,
     ServiceCreateRequest,
 };
-use weft_agent::exit::CliError;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::random::Random;

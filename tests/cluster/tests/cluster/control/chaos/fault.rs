@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use weft_agent::api::types::{NodeUpdateRequest, Role};
+use weft_api::types::{NodeUpdateRequest, Role};
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::partition::{self, Cuts};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::api::types::Endpoint;
+use weft_api::types::Endpoint;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::random::Random;
 use weft_cluster_tests::{disk, eventually, power};

@@ -1,7 +1,7 @@
 //! The current roles of the hosts, which faults change.
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::api::types::{Node, Role};
+use weft_api::types::{Node, Role};
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;

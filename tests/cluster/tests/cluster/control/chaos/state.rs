@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use weft_agent::api::types::{NodeStatus, Role};
+use weft_api::types::{NodeStatus, Role};
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, conform, eventually};

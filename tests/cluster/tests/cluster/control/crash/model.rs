@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
-use weft_agent::api::types::ErrorCode;
-use weft_agent::exit::CliError;
+use weft_api::exit::CliError;
+use weft_api::types::ErrorCode;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::random::Random;
 

@@ -1,0 +1,125 @@
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use weft_model::BackupFile;
+
+use crate::types::{
+    ApiError, Applied, AttachRequest, Ca, Diagnosis, Endpoint, EndpointUpdateRequest, Event,
+    InitRequest, JoinRequest, Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest,
+    NetworkUpdateRequest, Node, NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer,
+    ServiceCreateRequest, ServiceUpdateRequest, Status, Token, UnlockKey, UnlockRequest,
+};
+
+/// Result of an [`ApiBackend`] method.
+pub type ApiFuture<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
+
+/// Stream of changes.
+pub type EventStream = BoxStream<'static, Event>;
+
+/// Condition of a wait request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WaitFor {
+    /// Every ready node's kernel reflects this log index.
+    Revision(u64),
+    /// Every ready node's kernel reflects this endpoint.
+    Endpoint(String),
+    /// Every ready node's kernel reflects this service and its endpoints.
+    Service(String),
+}
+
+/// The operations of the local API, one method each.
+///
+/// Objects are identified by id, by a unique id prefix of at least 4 characters, or by name; endpoints also
+/// by
+/// `NAME.NETWORK`. See [`crate::lookup`].
+///
+/// Requests arrive parsed but not validated: the implementation checks names, ports and subnets and returns
+/// one-line errors. A method's future may be dropped before completion, after a disconnect or a timeout, so
+/// work that must finish runs in a separate task.
+pub trait ApiBackend: Send + Sync + 'static {
+    /// Waits until this node knows all changes that other nodes have made so far. Returns whether it does.
+    fn catch_up(&self) -> BoxFuture<'_, bool>;
+    /// Returns this agent's local status; never waits for another node.
+    fn status(&self) -> ApiFuture<'_, Status>;
+    /// Tests the paths to the other nodes, and runs other slow checks.
+    fn diagnosis(&self) -> ApiFuture<'_, Diagnosis>;
+    /// Starts a cluster.
+    fn init(&self, request: InitRequest) -> ApiFuture<'_, Joined>;
+    /// Returns a backup of the whole cluster state.
+    fn backup(&self) -> ApiFuture<'_, BackupFile>;
+    /// Restores a cluster from a backup.
+    fn restore(&self, file: Bytes, query: RestoreQuery) -> ApiFuture<'_, Joined>;
+    /// Joins a cluster.
+    fn join(&self, request: JoinRequest) -> ApiFuture<'_, Joined>;
+    /// Leaves the cluster.
+    fn leave(&self, request: LeaveRequest) -> ApiFuture<'_, ()>;
+    /// Rebuilds this manager's damaged copy of the cluster's state from the other managers.
+    fn rejoin(&self) -> ApiFuture<'_, ()>;
+    /// Returns the join token for a role. With `rotate`, replaces it first.
+    fn token(&self, role: Role, rotate: bool) -> ApiFuture<'_, Token>;
+    /// Returns the cluster's certificate authority. With `rotate`, replaces it first; the nodes then migrate
+    /// to the new one.
+    fn ca(&self, rotate: bool) -> ApiFuture<'_, Ca>;
+    /// Unlocks this manager after the start of its agent.
+    fn unlock(&self, request: UnlockRequest) -> ApiFuture<'_, ()>;
+    /// Applies a change to the unlock key of managers and returns the key.
+    fn unlock_key(&self, change: KeyChange) -> ApiFuture<'_, UnlockKey>;
+    /// Returns all nodes, sorted by name.
+    fn nodes(&self) -> ApiFuture<'_, Vec<Node>>;
+    /// Returns one node; `self` is this node.
+    fn node(&self, node: String) -> ApiFuture<'_, Node>;
+    /// Changes a node.
+    fn node_update(&self, node: String, request: NodeUpdateRequest) -> ApiFuture<'_, Node>;
+    /// Removes a node and its endpoints, with `force` even if it is up. Returns its last state.
+    fn node_remove(&self, node: String, force: bool) -> ApiFuture<'_, Node>;
+    /// Returns all networks, sorted by name.
+    fn networks(&self) -> ApiFuture<'_, Vec<Network>>;
+    /// Returns one network.
+    fn network(&self, network: String) -> ApiFuture<'_, Network>;
+    /// Creates a network.
+    fn network_create(&self, request: NetworkCreateRequest) -> ApiFuture<'_, Network>;
+    /// Changes a network.
+    fn network_update(
+        &self,
+        network: String,
+        request: NetworkUpdateRequest,
+    ) -> ApiFuture<'_, Network>;
+    /// Removes a network without endpoints. Returns its last state.
+    fn network_remove(&self, network: String) -> ApiFuture<'_, Network>;
+    /// Returns all endpoints, sorted by network and name.
+    fn endpoints(&self) -> ApiFuture<'_, Vec<Endpoint>>;
+    /// Returns one endpoint.
+    fn endpoint(&self, endpoint: String) -> ApiFuture<'_, Endpoint>;
+    /// Attaches a namespace of this node; responds when this node's kernel has the endpoint.
+    fn attach(&self, request: AttachRequest) -> ApiFuture<'_, Endpoint>;
+    /// Changes an endpoint on any node.
+    fn endpoint_update(
+        &self,
+        endpoint: String,
+        request: EndpointUpdateRequest,
+    ) -> ApiFuture<'_, Endpoint>;
+    /// Removes an endpoint. Returns its last state.
+    fn detach(&self, endpoint: String, force: bool) -> ApiFuture<'_, Endpoint>;
+    /// Returns all services, sorted by name.
+    fn services(&self) -> ApiFuture<'_, Vec<Service>>;
+    /// Returns one service.
+    fn service(&self, service: String) -> ApiFuture<'_, Service>;
+    /// Creates a service.
+    fn service_create(&self, request: ServiceCreateRequest) -> ApiFuture<'_, ServiceAnswer>;
+    /// Changes a service.
+    fn service_update(
+        &self,
+        service: String,
+        request: ServiceUpdateRequest,
+    ) -> ApiFuture<'_, ServiceAnswer>;
+    /// Removes a service, but not its endpoints. Returns its last state.
+    fn service_remove(&self, service: String) -> ApiFuture<'_, Service>;
+    /// Waits until every ready node's kernel reflects a change. Returns the log index.
+    fn wait(&self, what: WaitFor, timeout: Duration) -> ApiFuture<'_, u64>;
+    /// Streams changes from now on, until the agent stops.
+    fn events(&self) -> ApiFuture<'_, EventStream>;
+    /// Returns the revision that each ready node's kernel reflects.
+    fn applied(&self) -> ApiFuture<'_, Vec<Applied>>;
+}

@@ -1,0 +1,278 @@
+//! Serves an [`ApiBackend`] on an [`ApiSocket`].
+
+mod answer;
+#[cfg(any(test, feature = "testing"))]
+pub mod fake;
+mod limits;
+mod nodes;
+mod recovery;
+mod routes;
+mod services;
+mod unlock;
+
+use std::future::Future;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::http::{self, StatusCode};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
+use futures_util::FutureExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use crate::socket::ApiSocket;
+use crate::types::{ApiError, ErrorCode};
+use crate::{ApiBackend, MAX_BACKUP_BYTES, REQUEST_TIMEOUT};
+use answer::ErrorResponse;
+
+pub use routes::{document, router};
+
+/// Maximum size of a request body; enough for the longest command line of `run`.
+const MAX_BODY_BYTES: usize = 256 << 10;
+/// Timeout for the request line and headers, which arrive immediately on a local socket.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a request body. A backup file may have [`MAX_BACKUP_BYTES`] and gets more time.
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of connections, including idle ones.
+const MAX_CONNECTIONS: usize = 512;
+/// Maximum number of concurrent requests, except waits and event streams.
+const MAX_REQUESTS: usize = 128;
+/// Maximum number of concurrent waits, detaches and event streams.
+const MAX_WAITERS: usize = 256;
+/// Time for open requests to finish when the agent stops.
+const STOP_GRACE: Duration = Duration::from_secs(2);
+/// Pause after running out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Client process according to the kernel (SO_PEERCRED, unix(7)).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientProcess {
+    /// User ID.
+    pub uid: u32,
+    /// Group ID.
+    pub gid: u32,
+    /// Process ID in the agent's PID namespace, if it has one.
+    pub pid: Option<i32>,
+}
+
+/// State shared by all handlers.
+#[derive(Clone)]
+pub struct Api {
+    backend: Arc<dyn ApiBackend>,
+    requests: Arc<Semaphore>,
+    waiters: Arc<Semaphore>,
+    /// Allows one backup file at a time in memory.
+    restores: Arc<Semaphore>,
+    stop: CancellationToken,
+}
+
+/// Serves requests until `shutdown` completes, then gives open requests a short time to finish. Removes the
+/// socket file at the end.
+pub async fn serve(
+    mut socket: ApiSocket,
+    backend: Arc<dyn ApiBackend>,
+    shutdown: impl Future<Output = ()>,
+) -> io::Result<()> {
+    let listener = socket
+        .take_listener()
+        .ok_or_else(|| io::Error::other("the socket is already in use"))?;
+    let listener = UnixListener::from_std(listener)?;
+    let api = Api::new(backend);
+    let router = limited(&api);
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let mut tasks = JoinSet::new();
+    let mut shutdown = pin!(shutdown);
+    info!(socket = %socket.path().display(), "local API ready");
+    loop {
+        tokio::select! {
+            () = &mut shutdown => break,
+            Some(_) = tasks.join_next() => {}
+            stream = accept(&listener, &connections) => {
+                let (stream, permit) = stream;
+                let (router, stop) = (router.clone(), api.stop.clone());
+                let serving = async move {
+                    connection(stream, router, stop).await;
+                    drop(permit);
+                };
+                tasks.spawn(serving.boxed());
+            }
+        }
+    }
+    drop((listener, socket));
+    api.stop.cancel();
+    let _ = timeout(STOP_GRACE, async {
+        while tasks.join_next().await.is_some() {}
+    })
+    .await;
+    Ok(())
+}
+
+impl Api {
+    fn new(backend: Arc<dyn ApiBackend>) -> Self {
+        Self {
+            backend,
+            requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
+            waiters: Arc::new(Semaphore::new(MAX_WAITERS)),
+            restores: Arc::new(Semaphore::new(1)),
+            stop: CancellationToken::new(),
+        }
+    }
+}
+
+impl Api {
+    /// Reads the complete body of a request.
+    async fn receive(
+        &self,
+        path: &str,
+        request: Request,
+    ) -> Result<(http::Request<Bytes>, Option<SemaphorePermit<'_>>), ErrorResponse> {
+        if path != recovery::RESTORE {
+            let request = answer::received(request, MAX_BODY_BYTES, BODY_TIMEOUT).await?;
+            return Ok((request, None));
+        }
+        let restoring = self
+            .restores
+            .try_acquire()
+            .map_err(|_| too_many_requests())?;
+        let request = answer::received(request, MAX_BACKUP_BYTES, BACKUP_TIMEOUT).await?;
+        Ok((request, Some(restoring)))
+    }
+}
+
+fn limited(api: &Api) -> Router {
+    router(api.clone())
+        .layer(middleware::from_fn_with_state(api.clone(), gate))
+        // `gate` has its own limits.
+        .layer(DefaultBodyLimit::disable())
+}
+
+/// Accepts a connection only if there is capacity; excess connections wait in the kernel's queue.
+async fn accept(
+    listener: &UnixListener,
+    connections: &Arc<Semaphore>,
+) -> (UnixStream, tokio::sync::OwnedSemaphorePermit) {
+    loop {
+        let Ok(permit) = connections.clone().acquire_owned().await else {
+            // The semaphore is never closed.
+            std::future::pending::<()>().await;
+            continue;
+        };
+        match listener.accept().await {
+            Ok((stream, _)) => return (stream, permit),
+            Err(error) => {
+                warn!(%error, "cannot accept connections to the local API");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn connection(stream: UnixStream, router: Router, stop: CancellationToken) {
+    let caller = match stream.peer_cred() {
+        Ok(cred) => ClientProcess {
+            uid: cred.uid(),
+            gid: cred.gid(),
+            pid: cred.pid(),
+        },
+        Err(error) => {
+            warn!(%error, "local API connection rejected: no peer credentials");
+            return;
+        }
+    };
+    // The router is shared. A layer for each connection would copy all routes.
+    let api = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(caller);
+        api.call(request)
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .serve_connection(TokioIo::new(stream), service);
+    let mut connection = pin!(connection);
+    let ended = tokio::select! {
+        ended = connection.as_mut() => ended,
+        () = stop.cancelled() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = ended {
+        debug!(%error, "local API connection failed");
+    }
+}
+
+/// Limits the number and duration of requests, and logs changes with their caller. A request counts only
+/// once its body has arrived, so unfinished requests do not delay others.
+async fn gate(
+    State(api): State<Api>,
+    Extension(caller): Extension<ClientProcess>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
+    let response = match api.receive(&path, request).await {
+        Err(refused) => refused.into_response(),
+        Ok((request, _restoring)) if routes::is_long(&method, &path) => {
+            handle(&api, request, next).await
+        }
+        Ok((request, _restoring)) => {
+            let Ok(_permit) = api.requests.try_acquire() else {
+                return too_many_requests().into_response();
+            };
+            timeout(REQUEST_TIMEOUT, handle(&api, request, next))
+                .await
+                .unwrap_or_else(|_| ErrorResponse(timeout_error(REQUEST_TIMEOUT)).into_response())
+        }
+    };
+    if !method.is_safe() {
+        let status = response.status().as_u16();
+        info!(%method, path, status, uid = caller.uid, pid = caller.pid, "local API request");
+    }
+    response
+}
+
+/// Handles a request whose body has arrived. Repeats it if it names an unknown object, which another node may
+/// have created just before.
+async fn handle(api: &Api, request: http::Request<Bytes>, next: Next) -> Response {
+    let first = request.clone().map(Body::from);
+    let response = next.clone().run(first).await;
+    if response.status() != StatusCode::NOT_FOUND || !api.backend.catch_up().await {
+        return response;
+    }
+    next.run(request.map(Body::from)).await
+}
+
+fn too_many_requests() -> ErrorResponse {
+    ErrorResponse(ApiError::busy())
+}
+
+fn timeout_error(limit: Duration) -> ApiError {
+    ApiError::new(
+        ErrorCode::TimedOut,
+        format!(
+            "the request did not finish within {} s; it may still take effect",
+            limit.as_secs()
+        ),
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,67 @@
+//! Endpoints for backup and recovery of a cluster.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::Api;
+use super::answer::{ApiResult, ErrorResponse, QueryString};
+use crate::types::{ApiError, Joined, RestoreQuery};
+use crate::{BACKUP_COMPLETE, BACKUP_REVISION};
+
+/// The only operation with a file as its request body.
+pub(super) const RESTORE: &str = "/v1/restore";
+
+pub(super) fn documented() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(rejoin))
+        .routes(routes!(backup))
+        .routes(routes!(restore))
+}
+
+/// Rebuild this manager's damaged copy of the cluster state from the other managers; returns null
+#[utoipa::path(post, path = "/v1/rejoin", tag = "cluster", responses(
+    (status = 200, description = "null"),
+    (status = "default", description = "refused", body = ApiError)
+))]
+async fn rejoin(State(api): State<Api>) -> ApiResult<()> {
+    Ok(Json(api.backend.rejoin().await?))
+}
+
+/// Back up the complete cluster state, including keys; managers only
+#[utoipa::path(get, path = "/v1/backup", tag = "cluster", responses(
+    (status = 200, description = "success", body = Vec<u8>, content_type = "application/octet-stream", headers(
+        ("weft-revision" = u64, description = "Revision of the backup"),
+        ("weft-complete" = bool, description = "Whether the leader confirmed that this revision is the latest")
+    )),
+    (status = "default", description = "refused", body = ApiError)
+))]
+async fn backup(State(api): State<Api>) -> Result<Response, ErrorResponse> {
+    let backup = api.backend.backup().await?;
+    let headers = [
+        (header::CONTENT_TYPE.as_str(), "application/octet-stream"),
+        (BACKUP_REVISION, &backup.revision.to_string()),
+        (BACKUP_COMPLETE, &backup.complete.to_string()),
+    ];
+    Ok((headers, backup.bytes).into_response())
+}
+
+/// Restore a cluster from a backup, with this node as its only manager
+#[utoipa::path(post, path = "/v1/restore", tag = "cluster", params(RestoreQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(
+        (status = 200, description = "success", body = Joined),
+        (status = "default", description = "refused", body = ApiError)
+    )
+)]
+async fn restore(
+    State(api): State<Api>,
+    QueryString(query): QueryString<RestoreQuery>,
+    file: Bytes,
+) -> ApiResult<Joined> {
+    Ok(Json(api.backend.restore(file, query).await?))
+}

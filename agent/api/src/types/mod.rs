@@ -1,0 +1,55 @@
+//! Data types of the local API and of `--format json`. Field names are stable, because programs rely on them.
+//! The OpenAPI document is generated from these declarations.
+//!
+//! Objects are identified by their ids (16 characters of a-z and 2-7) and, for people, also by their names.
+//! Requests with unknown fields are rejected, so that a misspelt option never goes unnoticed.
+
+mod diagnosis;
+mod endpoint;
+mod event;
+pub(crate) mod flattened;
+mod health;
+mod network;
+mod node;
+mod node_request;
+mod port;
+mod request;
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
+mod service;
+mod service_request;
+mod status;
+pub(crate) mod text;
+
+pub use diagnosis::{
+    Diagnosis, Disk, EspReport, MissingRoute, SmallMtu, TestPackets, TunnelReport,
+};
+pub use endpoint::{Endpoint, EndpointState, Kind};
+pub use event::{Event, EventAction, EventObject, EventType};
+pub use health::{HealthCheck, HealthUpdate, Probe};
+pub use network::{Network, Route, Subnet};
+pub use node::host_wide;
+pub use node::{Listener, Node, Warning};
+pub use node_request::{NodeRemoveQuery, NodeUpdateRequest};
+pub use port::{Port, PortKey};
+pub use request::{
+    AttachRequest, DetachQuery, EndpointUpdateRequest, EndpointsQuery, InitRequest, JoinRequest,
+    KeyChange, LeaveRequest, NetworkCreateRequest, NetworkUpdateRequest, RestoreQuery,
+    RuntimeContainer, UnlockRequest, WaitRequest,
+};
+pub use service::unassigned_address;
+pub use service::{Affinity, BackendState, Service, ServiceEndpoint, ServiceNetwork, Totals};
+pub use service_request::{
+    PublishRequest, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest,
+};
+pub use status::{
+    Applied, Ca, CaHolder, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, Feature,
+    Joined, Managers, Peer, Problem, ProtectedPeer, ProtectionState, Status, Token, UnlockKey,
+};
+pub use weft_model::error::{ApiError, ErrorCode};
+pub use weft_model::{
+    Availability, EndpointMode, NodeStatus, Protocol, PublishMode, Role, Scheduler, SourceMode,
+};
+
+#[cfg(test)]
+mod tests;

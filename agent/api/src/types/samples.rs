@@ -1,0 +1,320 @@
+//! Answers for tests.
+#![allow(missing_docs, clippy::unwrap_used, reason = "test fixtures")]
+
+use weft_model::samples::PORT;
+
+use super::*;
+
+pub fn a_node() -> Node {
+    Node {
+        id: "aaaaaaaaaaaaaaaa".into(),
+        name: "h1".into(),
+        is_self: true,
+        role: Role::Manager,
+        leader: true,
+        status: NodeStatus::Ready,
+        availability: Availability::Active,
+        addr: "192.0.2.1:2377".parse().unwrap(),
+        data_path_addr: "192.0.2.1".parse().unwrap(),
+        underlay_mtu: 1500,
+        narrow_paths: [("9f2c".to_owned(), 1400)].into(),
+        version: "0.1.0".into(),
+        protocol: 9,
+        labels: [("rack".to_owned(), "1".to_owned())].into(),
+        revision: 7,
+        addresses: vec!["192.0.2.1".parse().unwrap()],
+        warnings: vec!["a firewall".into()],
+        certificate_not_after: Some(1_800_000_000),
+        listeners: vec![Listener {
+            port: 22,
+            protocol: Protocol::Tcp,
+            ip: None,
+            program: "sshd".into(),
+        }],
+    }
+}
+
+pub fn a_network() -> Network {
+    Network {
+        id: "bbbbbbbbbbbbbbbb".into(),
+        name: "web".into(),
+        driver: "overlay".into(),
+        options: [].into(),
+        vni: Some(4097),
+        subnets: vec![Subnet {
+            cidr: "10.0.1.0/24".parse().unwrap(),
+            gateway: "10.0.1.1".parse().unwrap(),
+            ip_range: None,
+            used: 1,
+            free: 252,
+        }],
+        routes: vec![Route {
+            destination: "172.16.0.0/12".parse().unwrap(),
+            via: "10.0.1.9".parse().unwrap(),
+        }],
+        aux_addresses: Default::default(),
+        mtu: 1450,
+        settings: Default::default(),
+        ingress: false,
+        allow_overlap: false,
+        labels: [].into(),
+        error: None,
+        warnings: vec!["MTU 1450 does not fit".into()],
+        revision: 8,
+    }
+}
+
+pub fn an_endpoint() -> Endpoint {
+    Endpoint {
+        id: "cccccccccccccccc".into(),
+        name: "api".into(),
+        network: "web".into(),
+        network_id: "bbbbbbbbbbbbbbbb".into(),
+        node: "h1".into(),
+        node_id: "aaaaaaaaaaaaaaaa".into(),
+        ipv4: Some("10.0.1.2".parse().unwrap()),
+        ipv6: None,
+        mac: Some("02:42:0a:00:01:02".into()),
+        ifname: "eth0".into(),
+        service: Some("front".into()),
+        weight: 1,
+        backend: Some(BackendState::Ready),
+        backend_error: None,
+        state: EndpointState::Ready,
+        error: None,
+        notice: None,
+        aliases: vec!["backend".into()],
+        labels: [].into(),
+        kind: Kind::Run {
+            command: vec!["sleep".into(), "9".into()],
+            detached: true,
+        },
+        netns: "/proc/7/ns/net".into(),
+        revision: 9,
+        warnings: Vec::new(),
+    }
+}
+
+pub fn a_service() -> Service {
+    Service {
+        id: "ffffffffffffffff".into(),
+        name: "front".into(),
+        networks: vec![ServiceNetwork {
+            name: "web".into(),
+            id: "bbbbbbbbbbbbbbbb".into(),
+            vip: Some("10.0.1.3".parse().unwrap()),
+            vip6: None,
+        }],
+        ports: vec![Port {
+            allow_from: vec!["192.0.2.0/24".parse().unwrap()],
+            ..Port::from(&PORT)
+        }],
+        mode: EndpointMode::Vip,
+        scheduler: Scheduler::LeastConnections,
+        affinity: Affinity::ClientIp { timeout_s: 600 },
+        drain_timeout_ms: 10_000,
+        idle_timeout_s: None,
+        health: Some(HealthCheck {
+            probe: Probe::Http {
+                port: 80,
+                path: "/healthz".into(),
+            },
+            interval_ms: 1000,
+            timeout_ms: 1000,
+            retries: 3,
+        }),
+        endpoints: vec![ServiceEndpoint {
+            id: "cccccccccccccccc".into(),
+            name: "api".into(),
+            network: "web".into(),
+            node: "h1".into(),
+            ipv4: Some("10.0.1.2".parse().unwrap()),
+            ipv6: None,
+            weight: 1,
+            state: BackendState::Ready,
+            connections: Some(7),
+            totals: Some(a_total()),
+            numbers_error: None,
+        }],
+        connections: Some(7),
+        totals: Some(a_total()),
+        labels: [].into(),
+        ends_with_endpoints: false,
+        revision: 10,
+        warnings: vec![a_warning()],
+    }
+}
+
+fn a_warning() -> Warning {
+    Warning {
+        node: Some("h1".into()),
+        message: "port 8080 is in use".into(),
+    }
+}
+
+fn a_total() -> Totals {
+    Totals {
+        connections: 1200,
+        packets_in: 10_000,
+        bytes_in: 1 << 20,
+        packets_out: 11_000,
+        bytes_out: 5 << 40,
+    }
+}
+
+pub fn a_service_answer() -> ServiceAnswer {
+    ServiceAnswer {
+        service: a_service(),
+        warnings: vec![a_warning()],
+    }
+}
+
+pub fn a_status() -> Status {
+    Status {
+        data_path_port: Some(4789),
+        node: Some("aaaaaaaaaaaaaaaa".into()),
+        name: Some("h1".into()),
+        cluster: Some("dddddddddddddddd".into()),
+        locked: false,
+        removed_from: None,
+        role: Some(Role::Manager),
+        leader: Some("eeeeeeeeeeeeeeee".into()),
+        pid: 4711,
+        version: "0.1.0".into(),
+        revision: 42,
+        applied: 41,
+        managers: Managers {
+            total: 3,
+            reachable: 2,
+            needed: 2,
+        },
+        peers: vec![Peer {
+            node: "eeeeeeeeeeeeeeee".into(),
+            name: "h2".into(),
+            addr: "192.0.2.2:2377".parse().unwrap(),
+            role: Role::Manager,
+            reachable: Some(true),
+            rtt_us: Some(1234),
+            applied: None,
+        }],
+        features: vec![Feature {
+            name: "vxlan".into(),
+            present: false,
+            hint: Some("load the module: modprobe vxlan".into()),
+        }],
+        problems: vec![Problem {
+            object: "network web".into(),
+            message: "no vxlan".into(),
+        }],
+        warnings: vec!["a firewall".into()],
+        drops: [("control.malformed".to_owned(), 3)].into(),
+        certificate: Some(Certificate {
+            not_after: 2,
+            expires_in_s: 7_000_000,
+        }),
+        dns: Some(DnsStatus {
+            serving: 2,
+            failed: 1,
+            upstreams: vec!["192.0.2.53".into()],
+            error: None,
+            queries: [("answered".to_owned(), 7)].into(),
+        }),
+        dataplane: Some(DataplaneStatus {
+            pid: 4712,
+            version: "0.1.0".into(),
+            connections: 5,
+            refused: 1,
+            unreachable: 2,
+            lost: 3,
+        }),
+        encryption: Some(EncryptionStatus {
+            path: "userspace".into(),
+            form: Some("port".into()),
+            error: None,
+            peers: vec![ProtectedPeer {
+                node: "eeeeeeeeeeeeeeee".into(),
+                name: "h2".into(),
+                vtep: "192.0.2.2".parse().unwrap(),
+                remote: Some("192.0.2.2:4500".parse().unwrap()),
+                state: ProtectionState::Protected,
+                reason: None,
+                epoch_out: Some(3),
+                epoch_in: Some(4),
+                age_s: Some(600),
+                packets_out: 10,
+                bytes_out: 1000,
+                packets_in: 20,
+                bytes_in: 2000,
+                drops: [("replayed".to_owned(), Some(1))].into(),
+                last_received_ms: Some(15),
+            }],
+            strays: [("unknown_spi".to_owned(), 2)].into(),
+            clear_dropped_in: 4,
+            clear_dropped_out: 0,
+        }),
+    }
+}
+
+pub fn a_joined() -> Joined {
+    Joined {
+        discarded_managers: Vec::new(),
+        discarded_revisions: None,
+        node: "aaaaaaaaaaaaaaaa".into(),
+        name: "h1".into(),
+        cluster: "dddddddddddddddd".into(),
+        role: Role::Worker,
+        addr: "192.0.2.1:2377".parse().unwrap(),
+    }
+}
+
+pub fn a_ca(rotated: bool) -> Ca {
+    Ca {
+        digest: "abc".into(),
+        certificate: "-----BEGIN CERTIFICATE-----\n".into(),
+        not_after: 2_400_000_000,
+        nodes: 3,
+        waiting_for: rotated.then(|| {
+            vec![CaHolder {
+                name: "h3".into(),
+                status: NodeStatus::Down,
+            }]
+        }),
+    }
+}
+
+pub fn a_token(role: Role) -> Token {
+    Token {
+        role,
+        token: "WFTKN-1-abc-def".into(),
+        managers: vec!["192.0.2.1:2377".parse().unwrap()],
+    }
+}
+
+pub fn some_events() -> Vec<Event> {
+    vec![
+        Event {
+            revision: 9,
+            object_type: EventType::Endpoint,
+            action: EventAction::Created,
+            id: "cccccccccccccccc".into(),
+            name: Some("api".into()),
+            object: Some(EventObject::Endpoint(Box::new(an_endpoint()))),
+        },
+        Event {
+            revision: 10,
+            object_type: EventType::Network,
+            action: EventAction::Removed,
+            id: "bbbbbbbbbbbbbbbb".into(),
+            name: Some("web".into()),
+            object: None,
+        },
+        Event {
+            revision: 11,
+            object_type: EventType::Service,
+            action: EventAction::Created,
+            id: "ffffffffffffffff".into(),
+            name: Some("front".into()),
+            object: Some(EventObject::Service(Box::new(a_service()))),
+        },
+    ]
+}

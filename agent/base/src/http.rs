@@ -1,0 +1,84 @@
+//! HTTP/1.1 requests over Unix sockets, with one connection each.
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use tokio::net::UnixStream;
+
+/// Sends a request and returns the head of the response.
+pub async fn send(
+    stream: UnixStream,
+    request: Request<Full<Bytes>>,
+) -> hyper::Result<Response<Incoming>> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    crate::task::spawn(connection);
+    sender.send_request(request).await
+}
+
+/// Splits a streamed body into lines.
+pub struct Lines {
+    body: Incoming,
+    buffer: Vec<u8>,
+    ended: bool,
+    max: usize,
+}
+
+/// A line exceeds the limit.
+#[derive(Debug)]
+pub struct TooLong;
+
+impl Lines {
+    /// `max` is the maximum length of a line in bytes.
+    pub fn new(body: Incoming, max: usize) -> Self {
+        Self {
+            body,
+            buffer: Vec::new(),
+            ended: false,
+            max,
+        }
+    }
+
+    /// Returns the next complete line, or `None` at the end of the body. The stream ends after an error.
+    pub async fn next(&mut self) -> Option<Result<Vec<u8>, TooLong>> {
+        loop {
+            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                return Some(Ok(self.buffer.drain(..=end).collect()));
+            }
+            if self.ended {
+                return None;
+            }
+            match self.body.frame().await {
+                Some(Ok(frame)) => {
+                    if let Some(data) = frame.data_ref() {
+                        self.buffer.extend_from_slice(data);
+                    }
+                }
+                Some(Err(_)) | None => {
+                    self.ended = true;
+                    self.buffer.clear();
+                }
+            }
+            if self.buffer.len() > self.max && !self.buffer.contains(&b'\n') {
+                self.ended = true;
+                self.buffer.clear();
+                return Some(Err(TooLong));
+            }
+        }
+    }
+}
+
+/// Encodes a path segment or query value: percent-encodes all except RFC 3986's unreserved characters (section
+/// 2.1).
+pub fn segment(text: &str) -> String {
+    text.bytes()
+        .map(|byte| match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
+                char::from(byte).to_string()
+            }
+            _ => format!("%{byte:02X}"),
+        })
+        .collect()
+}

@@ -1,0 +1,781 @@
+//! Commands that change the replicated state, and their outcomes.
+//!
+//! A [`Proposal`] is the payload of a log entry. It carries the time and random bytes, because the
+//! state machine must be deterministic.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use ipnet::{IpNet, Ipv4Net};
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{self, OLDEST_VERSION, since};
+use crate::protocol::{ADDRESS_RANGES, HISTORIES, HOST_PORTS, REPLICAS, WRITTEN_NAMES};
+use crate::rows::name::{is_alias, is_name, is_plain};
+use crate::rows::{
+    Affinity, Attachment, Availability, BackendState, CaDigest, Cluster, Driver, Endpoint,
+    EndpointId, EndpointKind, EndpointMode, HealthCheck, Hold, Labels, Listener, MacAddr, Network,
+    NetworkId, NetworkSettings, NetworkSettingsChange, Node, NodeCertificate, NodeId, NodeStatus,
+    Notice, PublishedPort, Revision, Role, Route, Scheduler, Service, ServiceId, ServiceNetwork,
+    Vni,
+};
+
+/// Idempotent command. If `request` was applied before, the state machine returns the first outcome and
+/// changes nothing, so a client that lost the response can retry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal {
+    /// Worker that sent the request, authenticated by the leader; `None` for a manager. A worker's
+    /// permissions are checked against the state at the time the command is applied.
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub by: Option<NodeId>,
+    /// Random request ID, chosen once by the first proposer and kept across retries.
+    pub request: [u8; 16],
+    /// Proposer's clock, milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// Command to apply.
+    pub command: Command,
+}
+
+/// Change to the replicated state. Append new variants at the end only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Command {
+    /// Initialises a cluster: settings, secrets, first manager and ingress network.
+    Init(Box<InitCluster>),
+    /// Adds a node; the entry's index becomes a manager's Raft ID. An existing member keeps its row and
+    /// gets the new addresses: it joined before but lost the response.
+    AddNode(Box<NodeSpec>),
+    /// Updates properties that the node reports or an operator sets.
+    UpdateNode {
+        /// Node ID.
+        id: NodeId,
+        /// Fields to change; `None` keeps the current value.
+        change: Box<NodeChange>,
+    },
+    /// Removes a node and its endpoints, and services with `ends_with_endpoints` that have no endpoints
+    /// left.
+    RemoveNode {
+        /// Node ID.
+        id: NodeId,
+    },
+    /// Sets the status of several nodes, as observed by the leader.
+    SetNodeStatus(Vec<(NodeId, NodeStatus)>),
+    /// Replaces the join secret of one role; the old secret becomes invalid immediately.
+    RotateToken {
+        /// Role that the secret admits.
+        role: Role,
+        /// New secret.
+        secret: JoinSecret,
+    },
+    /// Creates a network and assigns the values that the specification omits.
+    CreateNetwork(Box<NetworkSpec>),
+    /// Removes a network without endpoints or services. The ingress network can be removed when no
+    /// service publishes a port in ingress mode; the nodes' addresses on it are removed too.
+    RemoveNetwork {
+        /// Network ID.
+        id: NetworkId,
+    },
+    /// Creates an endpoint and assigns its address; optionally creates a service with it.
+    CreateEndpoint(Box<EndpointSpec>),
+    /// Removes an endpoint and frees its address. Removing the last endpoint of a service with
+    /// `ends_with_endpoints` removes the service too.
+    RemoveEndpoint {
+        /// Endpoint ID.
+        id: EndpointId,
+    },
+    /// Creates a service and assigns its addresses and any unspecified published ports.
+    CreateService(Box<ServiceSpec>),
+    /// Changes a service.
+    UpdateService {
+        /// Service ID.
+        id: ServiceId,
+        /// Fields to change; `None` or empty keeps the current value.
+        change: Box<ServiceChange>,
+    },
+    /// Removes a service and frees its addresses and ports. Its endpoints remain, without a service.
+    RemoveService {
+        /// Service ID.
+        id: ServiceId,
+    },
+    /// Changes an endpoint. If its last endpoint leaves a service with `ends_with_endpoints`, the service is
+    /// removed.
+    UpdateEndpoint {
+        /// Endpoint ID.
+        id: EndpointId,
+        /// Fields to change; `None` or empty keeps the current value.
+        change: Box<EndpointChange>,
+    },
+    /// Sets the health of several service backends, as observed by nodes. Endpoints that were removed
+    /// or have left their service are skipped. [`BackendState::Draining`] is final.
+    SetBackends(Vec<(EndpointId, BackendState)>),
+    /// Changes a network.
+    UpdateNetwork {
+        /// Network ID.
+        id: NetworkId,
+        /// Fields to change; `None` or empty keeps the current value.
+        change: Box<NetworkChange>,
+    },
+    /// Changes a node's role. A new manager's Raft ID is the index of the entry. Refused if the
+    /// remaining managers would have no quorum.
+    SetRole {
+        /// Node ID.
+        id: NodeId,
+        /// New role.
+        role: Role,
+    },
+    /// Like [`Command::RemoveNode`], at an operator's request: refused while the node is up, unless
+    /// `force` is set, and if the remaining managers would have no quorum.
+    DismissNode {
+        /// Node ID.
+        id: NodeId,
+        /// Remove the node even if it is up.
+        force: bool,
+    },
+    /// Replaces the cluster's CA. The former CA stays trusted until every node has a certificate from
+    /// the new one.
+    RotateCa(Box<NewCa>),
+    /// Readmits a manager that lost its log, with the index of the entry as its new Raft ID. Refused if
+    /// the other managers would have no quorum.
+    RejoinManager {
+        /// Node ID.
+        id: NodeId,
+    },
+    /// Sets the key that unlocks managers after a restart; `None` disables locking.
+    SetUnlockKey(#[serde(serialize_with = "since::always::<8, _, _>")] Option<UnlockSecret>),
+    /// Removes a service with `ends_with_endpoints` that has no endpoints. Has no effect otherwise.
+    ExpireService(#[serde(serialize_with = "since::always::<12, _, _>")] ServiceId),
+    /// Like [`Command::CreateService`], with the virtual IPs that the service had before the cluster lost it.
+    RestoreService(
+        #[serde(serialize_with = "since::always::<12, _, _>")] Box<ServiceSpec>,
+        Vec<ServiceNetwork>,
+    ),
+    /// Creates the endpoint that a host had on a network before the cluster lost it. Has no effect if the host
+    /// has one there.
+    RestoreHost(#[serde(serialize_with = "since::always::<12, _, _>")] Box<EndpointSpec>),
+}
+
+impl Command {
+    /// Returns the protocol version that introduced the command, see [`Cluster::protocol`].
+    pub fn protocol(&self) -> u16 {
+        if self.has_written_names() {
+            return self.protocol_of_fields().max(WRITTEN_NAMES);
+        }
+        self.protocol_of_fields()
+    }
+
+    /// Whether the command assigns a name or alias that is invalid before [`WRITTEN_NAMES`].
+    fn has_written_names(&self) -> bool {
+        let name = |text: &String| is_name(text) && !is_plain(text);
+        let alias = |text: &String| is_alias(text) && !is_plain(text);
+        match self {
+            Self::CreateNetwork(spec) => name(&spec.name),
+            Self::CreateService(spec) => name(&spec.name),
+            Self::CreateEndpoint(spec) => {
+                name(&spec.name)
+                    || spec.aliases.iter().any(alias)
+                    || spec.new_service.iter().any(|service| name(&service.name))
+            }
+            Self::UpdateEndpoint { change, .. } => {
+                change.name.iter().any(name) || change.aliases_add.iter().any(alias)
+            }
+            _ => false,
+        }
+    }
+
+    fn protocol_of_fields(&self) -> u16 {
+        let forced = |ports: &[PublishedPort]| ports.iter().any(|port| port.force);
+        let needs_host_ports = match self {
+            Self::SetUnlockKey(_) => return 8,
+            Self::ExpireService(_) => return REPLICAS,
+            Self::RestoreService(..) | Self::RestoreHost(_) => return HISTORIES,
+            Self::CreateNetwork(spec) => return codec::required_version(&spec.settings),
+            Self::UpdateNetwork { change, .. } => return codec::required_version(change),
+            Self::UpdateNode { change, .. }
+                if change.surroundings.is_some() || change.interfaces.is_some() =>
+            {
+                return ADDRESS_RANGES;
+            }
+            Self::UpdateNode { change, .. } => change.listeners.is_some() || change.name.is_some(),
+            Self::CreateService(spec) => forced(&spec.ports),
+            Self::UpdateService { change, .. } => change.ports.as_deref().is_some_and(forced),
+            Self::UpdateEndpoint { change, .. } => return codec::required_version(change),
+            Self::CreateEndpoint(spec) if matches!(spec.kind, EndpointKind::Docker { .. }) => {
+                return codec::required_version(&spec.kind);
+            }
+            Self::CreateEndpoint(spec) => {
+                let made = spec.new_service.as_ref();
+                made.is_some_and(|service| forced(&service.ports))
+            }
+            _ => false,
+        };
+        match needs_host_ports {
+            true => HOST_PORTS,
+            false => OLDEST_VERSION,
+        }
+    }
+}
+
+/// Key that unlocks managers, see [`Secrets::unlock_key`]. `Debug` output is redacted.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnlockSecret(pub [u8; 32]);
+
+impl fmt::Debug for UnlockSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("UnlockSecret(..)")
+    }
+}
+
+/// Replacement CA for [`Command::RotateCa`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewCa {
+    /// Digest of the CA to replace. If the current CA differs, the command is refused as
+    /// [`RefusalKind::Outdated`].
+    pub replaces: CaDigest,
+    /// Root certificate, DER.
+    pub cert: Vec<u8>,
+    /// See [`FormerCa::successor`](crate::rows::FormerCa::successor).
+    pub successor: Vec<u8>,
+    /// Private key of the new CA, and new join secrets, because join tokens contain the CA's digest.
+    pub secrets: Secrets,
+}
+
+/// Initial state for [`Command::Init`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InitCluster {
+    /// Cluster settings.
+    pub cluster: Cluster,
+    /// Secrets that only managers hold.
+    pub secrets: Secrets,
+    /// The first manager; its Raft id is 1.
+    pub node: NodeSpec,
+    /// ID of the ingress network.
+    pub ingress: NetworkId,
+}
+
+/// Secret part of a join token, 128 random bits. `Debug` output is redacted.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinSecret(pub [u8; 16]);
+
+impl fmt::Debug for JoinSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JoinSecret(..)")
+    }
+}
+
+/// Secrets that only managers hold. `Debug` output is redacted.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Secrets {
+    /// The CA's private key, PKCS #8 DER.
+    pub ca_key: Vec<u8>,
+    /// Join secret for managers.
+    pub manager_token: [u8; 16],
+    /// Join secret for workers.
+    pub worker_token: [u8; 16],
+    /// Unlocks managers after a restart; `None` if locking is disabled.
+    #[serde(
+        serialize_with = "since::write::<8, _, _>",
+        deserialize_with = "since::read::<8, _, _>"
+    )]
+    pub unlock_key: Option<UnlockSecret>,
+}
+
+impl fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secrets(..)")
+    }
+}
+
+/// Node to add. If `name` is taken, `-2`, `-3` and so on is appended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSpec {
+    /// Derived from the node's public key.
+    pub id: NodeId,
+    /// Requested name.
+    pub name: String,
+    /// Role granted by the join token.
+    pub role: Role,
+    /// Control address.
+    pub addr: SocketAddr,
+    /// VTEP address.
+    pub data_path_addr: IpAddr,
+    /// Underlay MTU in bytes.
+    pub underlay_mtu: u32,
+    /// Prefixes in the host's routing table, except default routes.
+    pub host_routes: Vec<IpNet>,
+    /// Availability; active by default.
+    pub availability: Availability,
+    /// Agent version.
+    pub version: String,
+    /// See [`Node::protocol`].
+    pub protocol: u16,
+    /// See [`Node::surroundings`].
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub surroundings: Vec<Ipv4Net>,
+}
+
+/// Changes for [`Command::UpdateNode`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeChange {
+    /// New control address.
+    pub addr: Option<SocketAddr>,
+    /// New VTEP address.
+    pub data_path_addr: Option<IpAddr>,
+    /// New MTU in bytes.
+    pub underlay_mtu: Option<u32>,
+    /// New prefixes in the host's routing table.
+    pub host_routes: Option<Vec<IpNet>>,
+    /// New availability.
+    pub availability: Option<Availability>,
+    /// New agent version.
+    pub version: Option<String>,
+    /// Labels to set.
+    pub labels_add: Labels,
+    /// Labels to remove.
+    pub labels_remove: Vec<String>,
+    /// Replaces all addresses.
+    pub addresses: Option<Vec<IpAddr>>,
+    /// Replaces all notices.
+    pub notices: Option<Vec<Notice>>,
+    /// Replaces all paths with a reduced MTU.
+    pub paths: Option<BTreeMap<NodeId, u32>>,
+    /// New certificate.
+    pub certificate: Option<NodeCertificate>,
+    /// See [`Node::protocol`].
+    pub protocol: Option<u16>,
+    /// Replaces all listeners.
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub listeners: Option<Vec<Listener>>,
+    /// Replaces all surroundings, see [`Node::surroundings`].
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub surroundings: Option<Vec<Ipv4Net>>,
+    /// See [`Node::interfaces`].
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub interfaces: Option<BTreeMap<IpAddr, String>>,
+    /// Requested name; a number is appended if another node has it.
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub name: Option<String>,
+}
+
+/// Network to create.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkSpec {
+    /// Random ID.
+    pub id: NetworkId,
+    /// Requested name; must be unused.
+    pub name: String,
+    /// Driver that connects the endpoints.
+    pub driver: Driver,
+    /// Subnets. Without an IPv4 subnet, one is assigned from the cluster's pools, unless all given
+    /// subnets are IPv6 and `ipv6` is not set.
+    pub subnets: Vec<SubnetSpec>,
+    /// Gives endpoints addresses of both families. Without an IPv6 subnet, one is assigned from
+    /// [`Cluster::ula_prefix`].
+    pub ipv6: bool,
+    /// See [`Network::aux_addresses`].
+    pub aux_addresses: BTreeMap<String, IpAddr>,
+    /// VNI, only for drivers with tunnels. `None` assigns the lowest free one from [`Vni::FIRST`], or
+    /// [`Vni::INGRESS`] to the ingress network.
+    pub vni: Option<Vni>,
+    /// See [`Network::routes`].
+    pub routes: Vec<Route>,
+    /// MTU of endpoints; `None` derives it.
+    pub mtu: Option<u32>,
+    /// See [`Network::settings`].
+    pub settings: NetworkSettings,
+    /// Allow subnets that overlap another network's.
+    pub allow_overlap: bool,
+    /// Annotations.
+    pub labels: Labels,
+    /// Create the ingress network, which carries published ports and gives every node an address.
+    /// Refused if there is one already.
+    pub ingress: bool,
+}
+
+/// Changes for [`Command::UpdateNetwork`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "EncodedNetworkChange", into = "EncodedNetworkChange")]
+pub struct NetworkChange {
+    /// Changes of [`Network::settings`].
+    pub settings: NetworkSettingsChange,
+    /// Routes to add.
+    pub routes_add: Vec<Route>,
+    /// Destinations of routes to remove; removals are applied before additions.
+    pub routes_remove: Vec<IpNet>,
+    /// New MTU in bytes; `Some(None)` derives it again.
+    pub mtu: Option<Option<u32>>,
+    /// Subnets to add, of an address family that the network already has.
+    pub subnets_add: Vec<SubnetSpec>,
+    /// Reserved addresses in the added subnets, never assigned to endpoints, keyed by names that are
+    /// new to the network.
+    pub aux_addresses: BTreeMap<String, IpAddr>,
+    /// Labels to set.
+    pub labels_add: Labels,
+    /// Labels to remove.
+    pub labels_remove: Vec<String>,
+}
+
+/// [`NetworkChange`] in the order of protocol 7, when its settings were separate fields.
+#[derive(Serialize, Deserialize)]
+struct EncodedNetworkChange {
+    encrypted: Option<bool>,
+    routes_add: Vec<Route>,
+    routes_remove: Vec<IpNet>,
+    multicast: Option<bool>,
+    mtu: Option<Option<u32>>,
+    subnets_add: Vec<SubnetSpec>,
+    aux_addresses: BTreeMap<String, IpAddr>,
+    labels_add: Labels,
+    labels_remove: Vec<String>,
+    /// All settings except those above.
+    #[serde(
+        serialize_with = "since::write::<10, _, _>",
+        deserialize_with = "since::read::<10, _, _>"
+    )]
+    later: NetworkSettingsChange,
+}
+
+impl From<NetworkChange> for EncodedNetworkChange {
+    fn from(mut change: NetworkChange) -> Self {
+        Self {
+            encrypted: change.settings.encrypted.take(),
+            routes_add: change.routes_add,
+            routes_remove: change.routes_remove,
+            multicast: change.settings.multicast.take(),
+            mtu: change.mtu,
+            subnets_add: change.subnets_add,
+            aux_addresses: change.aux_addresses,
+            labels_add: change.labels_add,
+            labels_remove: change.labels_remove,
+            later: change.settings,
+        }
+    }
+}
+
+impl From<EncodedNetworkChange> for NetworkChange {
+    fn from(encoded: EncodedNetworkChange) -> Self {
+        Self {
+            settings: NetworkSettingsChange {
+                encrypted: encoded.encrypted,
+                multicast: encoded.multicast,
+                ..encoded.later
+            },
+            routes_add: encoded.routes_add,
+            routes_remove: encoded.routes_remove,
+            mtu: encoded.mtu,
+            subnets_add: encoded.subnets_add,
+            aux_addresses: encoded.aux_addresses,
+            labels_add: encoded.labels_add,
+            labels_remove: encoded.labels_remove,
+        }
+    }
+}
+
+/// Subnet chosen by the operator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubnetSpec {
+    /// Host bits must be zero.
+    pub cidr: IpNet,
+    /// Gateway address; `None` selects the first address.
+    pub gateway: Option<IpAddr>,
+    /// See [`Subnet::range`](crate::rows::Subnet::range).
+    pub range: Option<IpNet>,
+}
+
+/// Endpoint to create.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndpointSpec {
+    /// Random ID.
+    pub id: EndpointId,
+    /// Requested name; must be unused in the network.
+    pub name: String,
+    /// Network to attach to.
+    pub network: NetworkId,
+    /// Node that hosts the endpoint.
+    pub node: NodeId,
+    /// IPv4 address. `None` assigns a never used address in order, or else the one that has been free
+    /// for longest.
+    pub ipv4: Option<Ipv4Addr>,
+    /// IPv6 address, assigned like `ipv4`.
+    pub ipv6: Option<Ipv6Addr>,
+    /// MAC address; `None` derives it from the IP address, see [`MacAddr::from_ipv4`] and
+    /// [`MacAddr::from_ipv6`].
+    pub mac: Option<MacAddr>,
+    /// Interface name; `None` selects the first of `eth0`, `eth1`, .. that no endpoint with the same
+    /// attachment uses.
+    pub ifname: Option<String>,
+    /// Additional DNS names.
+    pub aliases: Vec<String>,
+    /// Annotations.
+    pub labels: Labels,
+    /// Network namespace to attach.
+    pub attachment: Attachment,
+    /// Component that manages the endpoint.
+    pub kind: EndpointKind,
+    /// Service to join, which must be on `network`.
+    pub service: Option<ServiceId>,
+    /// Weight for the service's new flows; 0 receives none.
+    pub weight: u16,
+    /// Service to create with this endpoint as its first one. Its networks must include `network`, and
+    /// `service` must be `None`.
+    pub new_service: Option<Box<ServiceSpec>>,
+    /// The host's own network namespace, which also gets an endpoint on networks that include hosts.
+    pub host: Option<Attachment>,
+}
+
+/// Changes for [`Command::UpdateEndpoint`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndpointChange {
+    /// New weight.
+    pub weight: Option<u16>,
+    /// New name; must be unused in the network.
+    #[serde(
+        serialize_with = "since::write::<11, _, _>",
+        deserialize_with = "since::read::<11, _, _>"
+    )]
+    pub name: Option<String>,
+    /// Additional DNS names to add.
+    #[serde(
+        serialize_with = "since::write::<11, _, _>",
+        deserialize_with = "since::read::<11, _, _>"
+    )]
+    pub aliases_add: Vec<String>,
+    /// Additional DNS names to remove; removals are applied before additions.
+    #[serde(
+        serialize_with = "since::write::<11, _, _>",
+        deserialize_with = "since::read::<11, _, _>"
+    )]
+    pub aliases_remove: Vec<String>,
+    /// Labels to set.
+    #[serde(
+        serialize_with = "since::write::<11, _, _>",
+        deserialize_with = "since::read::<11, _, _>"
+    )]
+    pub labels_add: Labels,
+    /// Labels to remove.
+    #[serde(
+        serialize_with = "since::write::<11, _, _>",
+        deserialize_with = "since::read::<11, _, _>"
+    )]
+    pub labels_remove: Vec<String>,
+    /// Service to join, which must be on the endpoint's network; `Some(None)` leaves the current one. Naming
+    /// the current one ends its draining.
+    #[serde(
+        serialize_with = "since::write::<11, _, _>",
+        deserialize_with = "since::read::<11, _, _>"
+    )]
+    pub service: Option<Option<ServiceId>>,
+    /// Network namespace of a reserved endpoint. If the endpoint's interface name is taken there, it gets the
+    /// next free number.
+    #[serde(
+        serialize_with = "since::write::<11, _, _>",
+        deserialize_with = "since::read::<11, _, _>"
+    )]
+    pub attachment: Option<Attachment>,
+    /// Only check whether the change is possible.
+    #[serde(
+        serialize_with = "since::write::<11, _, _>",
+        deserialize_with = "since::read::<11, _, _>"
+    )]
+    pub check_only: bool,
+    /// New [`Endpoint::hold`].
+    #[serde(
+        serialize_with = "since::write::<12, _, _>",
+        deserialize_with = "since::read::<12, _, _>"
+    )]
+    pub hold: Option<Option<Hold>>,
+}
+
+/// Service to create.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceSpec {
+    /// Random ID.
+    pub id: ServiceId,
+    /// Requested name; must be unique among services.
+    pub name: String,
+    /// Networks of the service; at least one.
+    pub networks: Vec<NetworkId>,
+    /// Published ports; port 0 requests a free one.
+    pub ports: Vec<PublishedPort>,
+    /// See [`Service::mode`].
+    pub mode: EndpointMode,
+    /// See [`Service::scheduler`].
+    pub scheduler: Scheduler,
+    /// See [`Service::affinity`].
+    pub affinity: Option<Affinity>,
+    /// Connection draining timeout in milliseconds.
+    pub drain_timeout_ms: u32,
+    /// Idle timeout in seconds.
+    pub idle_timeout_s: Option<u32>,
+    /// See [`Service::health`].
+    pub health: Option<HealthCheck>,
+    /// Annotations.
+    pub labels: Labels,
+    /// See [`Service::ends_with_endpoints`].
+    pub ends_with_endpoints: bool,
+}
+
+/// Changes for [`Command::UpdateService`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceChange {
+    /// Revision of the service that the change is based on. If the service has changed since, the
+    /// command is refused as [`RefusalKind::Outdated`]. `None` skips the check.
+    pub base: Option<Revision>,
+    /// Replaces all ports. Published port 0 keeps the port already published for the same target and
+    /// protocol, if any.
+    pub ports: Option<Vec<PublishedPort>>,
+    /// New scheduler.
+    pub scheduler: Option<Scheduler>,
+    /// New session affinity; `Some(None)` disables it.
+    pub affinity: Option<Option<Affinity>>,
+    /// New connection draining timeout in milliseconds.
+    pub drain_timeout_ms: Option<u32>,
+    /// New idle timeout in seconds; `Some(None)` removes it.
+    pub idle_timeout_s: Option<Option<u32>>,
+    /// New health check; `Some(None)` removes it.
+    pub health: Option<Option<HealthCheck>>,
+    /// Networks to join.
+    pub networks_add: Vec<NetworkId>,
+    /// Networks to leave; the service must have no endpoints there.
+    pub networks_remove: Vec<NetworkId>,
+    /// Labels to set.
+    pub labels_add: Labels,
+    /// Labels to remove.
+    pub labels_remove: Vec<String>,
+    /// New endpoint mode; virtual IPs are released, or assigned on each of the service's networks.
+    pub mode: Option<EndpointMode>,
+}
+
+/// Result of applying a proposal.
+pub type Outcome = Result<CommandResult, Refusal>;
+
+/// Result of a successful command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandResult {
+    /// Revision of the state that includes the change.
+    pub revision: Revision,
+    /// Created or changed object.
+    pub object: Object,
+}
+
+/// Object created or changed by a command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Object {
+    /// No object with a row in the state.
+    None,
+    /// A node.
+    Node(Arc<Node>),
+    /// A network.
+    Network(Arc<Network>),
+    /// An endpoint.
+    Endpoint(Arc<Endpoint>),
+    /// A service.
+    Service(Arc<Service>),
+}
+
+/// Rejected command. The message states in one line the rejected value, the reason and the accepted
+/// form. The state is unchanged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct Refusal {
+    /// Machine-readable reason.
+    pub kind: RefusalKind,
+    /// Human-readable message.
+    pub message: String,
+}
+
+/// Reason for rejecting a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RefusalKind {
+    /// The request is invalid in any state.
+    Invalid,
+    /// A referenced object does not exist.
+    NotFound,
+    /// The request conflicts with an existing object.
+    Conflict,
+    /// The object to remove is in use.
+    InUse,
+    /// No free address, port or ID is left.
+    Exhausted,
+    /// The request is based on an outdated revision; read the state again and retry.
+    Outdated,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_debug_hides_secrets() {
+        // openraft prints log entries at its detailed log levels.
+        let rotate = Command::RotateToken {
+            role: Role::Worker,
+            secret: JoinSecret([203; 16]),
+        };
+        let shown = format!("{rotate:?}");
+        assert!(!shown.contains("203"), "{shown}");
+    }
+
+    #[test]
+    fn only_new_fields_need_newest_version() {
+        let version = |command: Command, by| {
+            let proposal = Proposal {
+                by,
+                request: [0; 16],
+                time_ms: 0,
+                command,
+            };
+            let bytes = codec::encode(&proposal).unwrap();
+            u16::from_be_bytes([bytes[0], bytes[1]])
+        };
+        let node = NodeId::new([1; 10]);
+        let remove = || Command::RemoveNode { id: node };
+        assert_eq!(version(remove(), None), OLDEST_VERSION);
+        assert_eq!(version(remove(), Some(node)), 9);
+        let report = |listeners| Command::UpdateNode {
+            id: node,
+            change: Box::new(NodeChange {
+                listeners,
+                ..NodeChange::default()
+            }),
+        };
+        for listeners in [None, Some(Vec::new())] {
+            let needed = report(listeners.clone()).protocol();
+            assert_eq!(version(report(listeners), None), needed);
+        }
+        let update = |change| Command::UpdateEndpoint {
+            id: EndpointId::new([1; 10]),
+            change: Box::new(change),
+        };
+        let weight = EndpointChange {
+            weight: Some(0),
+            ..EndpointChange::default()
+        };
+        let leave = EndpointChange {
+            service: Some(None),
+            ..weight.clone()
+        };
+        for (change, needed) in [(weight, OLDEST_VERSION), (leave, 11)] {
+            assert_eq!(update(change.clone()).protocol(), needed);
+            assert_eq!(version(update(change), None), needed);
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! weft's cluster model: rows, [commands](command), the replicated [state machine](state) and their [encoding](codec).
+//!
+//! This crate uses no clock, random numbers or sockets: such inputs are part of a [`command::Proposal`].
+#![forbid(unsafe_code)]
+#![deny(clippy::disallowed_methods, reason = "replicas must agree")]
+
+pub mod base32;
+pub mod codec;
+pub mod command;
+#[cfg(test)]
+mod encoding_tests;
+pub mod error;
+pub mod limits;
+pub mod protocol;
+mod rows;
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
+pub mod state;
+pub mod timing;
+
+pub use rows::*;

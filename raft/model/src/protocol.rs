@@ -1,0 +1,23 @@
+//! Protocol versions from which a cluster has each feature.
+
+/// Protocol version from which nodes report the ports used by their programs, and such ports are not
+/// published.
+pub const HOST_PORTS: u16 = 9;
+
+/// Protocol version from which nodes report their surroundings and interfaces, and `--allow-overlap`
+/// accepts a subnet within a host's route.
+pub const ADDRESS_RANGES: u16 = 9;
+
+/// Protocol version from which names may have `_` and upper case, and aliases also dots.
+pub const WRITTEN_NAMES: u16 = 12;
+
+/// Protocol version from which replicas on workers share names and services, containers can be held back from their
+/// service, and services outlast the restart of their containers.
+pub const REPLICAS: u16 = 12;
+
+/// Protocol version from which nodes verify their position in the cluster's history, restore services with their
+/// addresses, and use the longer default timing.
+pub const HISTORIES: u16 = 12;
+
+/// Protocol version from which managers check the host ports of endpoints.
+pub const ENDPOINT_PORTS: u16 = 12;

@@ -1,0 +1,107 @@
+//! Data model of the replicated state.
+//!
+//! Every row has the revision (Raft log index) that last changed it. Rows are plain values; only the state
+//! machine decides which combinations are valid.
+
+mod backup;
+mod ca_digest;
+mod driver;
+mod endpoint;
+mod endpoint_index;
+mod host_port;
+mod id;
+mod mac;
+pub mod name;
+mod network;
+mod network_settings;
+mod node;
+mod numbers;
+mod route;
+mod service;
+mod view;
+
+use std::collections::BTreeMap;
+
+use ipnet::{Ipv4Net, Ipv6Net};
+use serde::{Deserialize, Serialize};
+
+use crate::codec::since;
+
+pub use backup::BackupFile;
+pub use ca_digest::CaDigest;
+pub use driver::{Driver, Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
+pub use endpoint::{
+    Attachment, CONTAINER, Endpoint, EndpointKind, Hold, POD_NAMESPACE, REPLICA_SET, pod_replicas,
+};
+pub use endpoint_index::EndpointIndex;
+pub use host_port::{HostPort, LABEL_HOST_PORTS};
+pub use id::{ClusterId, EndpointId, Id, IdError, NetworkId, NodeId, ServiceId};
+pub use mac::MacAddr;
+pub use network::{IpFamily, Network, Subnet, Vni};
+pub use network_settings::{NetworkSettings, NetworkSettingsChange};
+pub use node::{Availability, Listener, Node, NodeCertificate, NodeStatus, Notice, Role};
+pub use numbers::{BackendNumbers, NumbersOf};
+pub use route::Route;
+pub use service::{
+    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, Probe, Protocol, PublishMode,
+    PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
+};
+pub use view::{Change, View, WatchItem, has_address, is_of_a_node};
+
+/// Position in the Raft log. State at revision `r` includes every command up to index `r`.
+pub type Revision = u64;
+
+/// Free-form operator annotations.
+pub type Labels = BTreeMap<String, String>;
+
+/// Cluster-wide settings that every node may read. Secrets are separate, in [`crate::command::Secrets`], and
+/// never leave the managers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cluster {
+    /// Created by `weft init`; never changes.
+    pub id: ClusterId,
+    /// UDP port of every node's VXLAN device, 1024-49151.
+    pub data_path_port: u16,
+    /// Pools for the subnets of networks without `--subnet`, in order of preference.
+    pub pools: Vec<Ipv4Net>,
+    /// Prefix length of a subnet from `pools`.
+    pub pool_mask_length: u8,
+    /// Lifetime of node certificates, in seconds.
+    pub cert_expiry_s: u64,
+    /// Root certificate, DER.
+    pub ca_cert: Vec<u8>,
+    /// Creation time in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// The previous CA, while any node has a certificate from it.
+    pub former_ca: Option<FormerCa>,
+    /// Newest [protocol version](crate::codec) that all nodes support. Features of later versions are
+    /// rejected until then. Never decreases.
+    pub protocol: u16,
+    /// Revision that set the managers' unlock key; `None` if autolock is off.
+    #[serde(
+        serialize_with = "since::write::<8, _, _>",
+        deserialize_with = "since::read::<8, _, _>"
+    )]
+    pub autolock: Option<Revision>,
+}
+
+/// A replaced CA, trusted until every node has a certificate from the new one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerCa {
+    /// Its root certificate, DER.
+    pub cert: Vec<u8>,
+    /// Certificate (DER) for the next CA's key, signed by this CA: nodes that trust only the former CA use it
+    /// to trust the next.
+    pub successor: Vec<u8>,
+}
+
+impl Cluster {
+    /// Pool for automatic IPv6 subnets: a /48 of locally assigned addresses, whose global ID (RFC 4193
+    /// section 3.2) is the first 40 bits of the cluster's random id.
+    pub fn ula_prefix(&self) -> Ipv6Net {
+        let [a, b, c, d, e, ..] = self.id.0.bytes();
+        let mut octets = [0; 16];
+        octets[..6].copy_from_slice(&[0xfd, a, b, c, d, e]);
+        Ipv6Net::new_assert(octets.into(), 48)
+    }
+}

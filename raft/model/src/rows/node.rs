@@ -1,0 +1,219 @@
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use clap::ValueEnum;
+use ipnet::{IpNet, Ipv4Net};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{CaDigest, Labels, NodeId, Protocol, PublishedPort, Revision, ServiceId};
+use crate::codec::since;
+
+/// Host in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Node {
+    /// Derived from the node's public key.
+    pub id: NodeId,
+    /// Unique in the cluster; the host's name unless the operator chose another.
+    pub name: String,
+    /// Role of the node; managers vote.
+    pub role: Role,
+    /// Raft ID of a manager: the index of the log entry that added it, and therefore never reused. Zero
+    /// for workers.
+    pub raft_id: u64,
+    /// Control address that peers dial (UDP).
+    pub addr: SocketAddr,
+    /// VTEP: underlay address of the node's tunnels.
+    pub data_path_addr: IpAddr,
+    /// MTU in bytes of the device that carries `data_path_addr`.
+    pub underlay_mtu: u32,
+    /// Prefixes in the host's routing table; networks must not overlap them.
+    pub host_routes: Vec<IpNet>,
+    /// The node's address on the ingress network, to which other nodes forward traffic for published
+    /// ports; `None` if that network has no free address or does not exist.
+    pub ingress: Option<Ipv4Addr>,
+    /// Whether the node's endpoints receive load-balanced traffic.
+    pub availability: Availability,
+    /// Whether the node's reports arrive.
+    pub status: NodeStatus,
+    /// Operator annotations.
+    pub labels: Labels,
+    /// Version of the agent.
+    pub version: String,
+    /// Revision of the last change.
+    pub revision: Revision,
+    /// Addresses at which other hosts may reach this one, sorted; those on weft's own links are left
+    /// out.
+    pub addresses: Vec<IpAddr>,
+    /// Host conditions found by the agent that make services unreachable there.
+    pub notices: Vec<Notice>,
+    /// Path MTUs to other nodes' VTEPs in bytes, as measured by the agent, where they are below the
+    /// `underlay_mtu` of both ends.
+    pub paths: BTreeMap<NodeId, u32>,
+    /// Certificate in use, as reported by the node.
+    pub certificate: Option<NodeCertificate>,
+    /// Newest protocol version that the agent supports, see [`Cluster::protocol`](super::Cluster).
+    pub protocol: u16,
+    /// Host ports used by the host's own programs, sorted.
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub listeners: Vec<Listener>,
+    /// Revision at which this worker was demoted; 0 if it was never a manager. Manager certificates
+    /// issued before are invalid.
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub demoted: Revision,
+    /// Prefixes to avoid when assigning subnets from the address pools: those of the host's addresses
+    /// and, as /32, its name servers and routers. Operators may still choose such a subnet.
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub surroundings: Vec<Ipv4Net>,
+    /// Interfaces of `addr` and `data_path_addr`, by which the host finds its address again after a
+    /// change. Addresses of other hosts, such as a NAT gateway's, have none.
+    #[serde(
+        serialize_with = "since::write::<9, _, _>",
+        deserialize_with = "since::read::<9, _, _>"
+    )]
+    pub interfaces: BTreeMap<IpAddr, String>,
+}
+
+/// Program that listens on a host port.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Listener {
+    /// Host port.
+    pub port: u16,
+    /// Transport protocol.
+    pub protocol: Protocol,
+    /// Address that the program listens on; `None` for all addresses.
+    pub ip: Option<IpAddr>,
+    /// Name of the program.
+    pub program: String,
+}
+
+impl Node {
+    /// Returns the host program that uses a port to be published. A port published on all addresses
+    /// does not conflict with a program that listens on a loopback address only, which remains
+    /// reachable there.
+    pub fn listener_on(&self, port: &PublishedPort) -> Option<&Listener> {
+        let is_here = |ip: IpAddr| {
+            let own = [self.addr.ip(), self.data_path_addr];
+            ip.is_loopback() || own.contains(&ip) || self.addresses.contains(&ip)
+        };
+        if !port.ip.is_none_or(is_here) {
+            return None;
+        }
+        let is_taken = |at: Option<IpAddr>| match (port.ip, at) {
+            (_, None) => true,
+            (None, Some(at)) => !at.is_loopback(),
+            (Some(ip), Some(at)) => ip == at,
+        };
+        self.listeners.iter().find(|listener| {
+            (listener.port, listener.protocol) == (port.published, port.protocol)
+                && is_taken(listener.ip)
+        })
+    }
+}
+
+/// Properties of a node's certificate that other nodes use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCertificate {
+    /// Digest of the CA that signed it.
+    pub ca: CaDigest,
+    /// End of its validity, seconds since the Unix epoch.
+    pub not_after_s: u64,
+}
+
+impl Node {
+    /// Returns whether the node has reported a certificate signed by this CA.
+    pub fn is_certified_by(&self, ca: CaDigest) -> bool {
+        self.certificate
+            .is_some_and(|certificate| certificate.ca == ca)
+    }
+}
+
+/// Host condition that makes services unreachable there.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Notice {
+    /// Affected service; `None` for all services.
+    pub service: Option<ServiceId>,
+    /// Problem and remedy, in one line.
+    pub message: String,
+}
+
+/// Role of a node.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, ValueEnum,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Stores the cluster state and votes.
+    Manager,
+    /// Receives the cluster state from a manager.
+    Worker,
+}
+
+/// Whether a node's endpoints receive new flows.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum Availability {
+    /// Its endpoints receive new flows.
+    #[default]
+    Active,
+    /// Its endpoints continue to run, but are excluded from VIPs, DNS and ingress.
+    Drain,
+}
+
+/// Whether a node's agent is reachable, as the leader determines. An unreachable node keeps its endpoints and
+/// services.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeStatus {
+    /// The agent sends heartbeats.
+    Ready,
+    /// No heartbeat arrived within the detection time.
+    Down,
+}
+
+impl fmt::Display for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (program, port, protocol) = (&self.program, self.port, self.protocol);
+        write!(f, "{program} listens on port {port}/{protocol}")?;
+        self.ip.map_or(Ok(()), |ip| write!(f, " of {ip}"))
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Manager => "manager",
+            Self::Worker => "worker",
+        })
+    }
+}
+
+impl fmt::Display for Availability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Active => "active",
+            Self::Drain => "drain",
+        })
+    }
+}
+
+impl fmt::Display for NodeStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Ready => "ready",
+            Self::Down => "down",
+        })
+    }
+}

@@ -1,0 +1,191 @@
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    CaDigest, Cluster, Endpoint, EndpointId, Network, NetworkId, Node, NodeId, NodeStatus,
+    Revision, Role, Service, ServiceId, ServiceNetwork,
+};
+
+/// State of the cluster that every node may read, at one revision. Contains no secrets.
+///
+/// Rows are shared: cloning a view copies its maps, not its rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct View {
+    /// The log index that the rows reflect; 0 before the first command.
+    pub revision: Revision,
+    /// `None` before `weft init` or `weft join`.
+    pub cluster: Option<Cluster>,
+    /// All nodes.
+    pub nodes: BTreeMap<NodeId, Arc<Node>>,
+    /// All networks, the ingress network included.
+    pub networks: BTreeMap<NetworkId, Arc<Network>>,
+    /// All endpoints.
+    pub endpoints: BTreeMap<EndpointId, Arc<Endpoint>>,
+    /// All services.
+    pub services: BTreeMap<ServiceId, Arc<Service>>,
+}
+
+/// One row of a [`View`] that a command changed. Applying a change twice is harmless.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Cluster settings.
+    Cluster(Cluster),
+    /// A node was added or changed.
+    Node(Arc<Node>),
+    /// A node was removed.
+    NodeGone(NodeId),
+    /// A network was added or changed.
+    Network(Arc<Network>),
+    /// A network was removed.
+    NetworkGone(NetworkId),
+    /// An endpoint was added or changed.
+    Endpoint(Arc<Endpoint>),
+    /// An endpoint was removed.
+    EndpointGone(EndpointId),
+    /// A service was added or changed.
+    Service(Arc<Service>),
+    /// A service was removed.
+    ServiceGone(ServiceId),
+}
+
+impl View {
+    /// Applies the changes that lead to `revision`. Older revisions are ignored, so changes may be sent
+    /// twice.
+    pub fn apply(&mut self, revision: Revision, changes: &[Change]) {
+        if revision <= self.revision {
+            return;
+        }
+        self.revision = revision;
+        for change in changes {
+            self.apply_one(change);
+        }
+    }
+
+    /// Addresses of the nodes on a network that is a shared physical segment.
+    pub fn hosts_on<'a>(&'a self, network: &'a Network) -> impl Iterator<Item = IpAddr> + 'a {
+        let nodes = (self.nodes.values()).filter(|_| network.driver.is_shared());
+        let addresses = nodes.flat_map(|node| &node.addresses).copied();
+        addresses.filter(|address| network.subnet_of(*address).is_some())
+    }
+
+    /// Addresses in use on a network: of endpoints and services, and also of nodes on the ingress network and
+    /// on shared segments. Iterates over every row.
+    pub fn held_addresses(&self, network: NetworkId) -> impl Iterator<Item = IpAddr> + '_ {
+        let row = self.networks.get(&network).into_iter();
+        let hosts = row.flat_map(|network| self.hosts_on(network));
+        let ingress = (self.networks.get(&network)).is_some_and(|network| network.ingress);
+        let endpoints = (self.endpoints.values())
+            .filter(move |endpoint| endpoint.network == network)
+            .flat_map(|endpoint| endpoint.addresses());
+        let vips = (self.services.values())
+            .flat_map(|service| &service.networks)
+            .filter(move |on| on.network == network)
+            .flat_map(ServiceNetwork::vips);
+        let nodes = (self.nodes.values())
+            .filter(move |_| ingress)
+            .filter_map(|node| node.ingress.map(IpAddr::V4));
+        endpoints.chain(vips).chain(nodes).chain(hosts)
+    }
+
+    /// Returns whether a node is marked down. An unknown node is not.
+    pub fn is_down(&self, node: NodeId) -> bool {
+        let row = self.nodes.get(&node);
+        row.is_some_and(|row| row.status == NodeStatus::Down)
+    }
+
+    /// Returns whether the cluster has reached a protocol version.
+    pub fn is_at(&self, protocol: u16) -> bool {
+        let cluster = self.cluster.as_ref();
+        cluster.is_some_and(|cluster| cluster.protocol >= protocol)
+    }
+
+    /// Hint for a worker whose request only managers may make.
+    pub fn ask_a_manager(&self) -> String {
+        let is_up =
+            |node: &&Arc<Node>| node.role == Role::Manager && node.status == NodeStatus::Ready;
+        let names = self.nodes.values().filter(is_up).map(|node| &node.name);
+        match names.min() {
+            Some(name) => format!("run this on a manager, such as {name}"),
+            None => "run this on a manager".to_owned(),
+        }
+    }
+
+    /// Nodes that have not reported a certificate of the cluster's current CA. The former CA stays trusted
+    /// until there are none.
+    pub fn awaited(&self) -> impl Iterator<Item = &Arc<Node>> {
+        let ca = self
+            .cluster
+            .as_ref()
+            .map(|cluster| CaDigest::of(&cluster.ca_cert));
+        let moved = move |node: &Node| ca.is_some_and(|ca| node.is_certified_by(ca));
+        self.nodes.values().filter(move |node| !moved(node))
+    }
+
+    fn apply_one(&mut self, change: &Change) {
+        match change {
+            Change::Cluster(cluster) => self.cluster = Some(cluster.clone()),
+            Change::Node(node) => {
+                self.nodes.insert(node.id, node.clone());
+            }
+            Change::NodeGone(id) => {
+                self.nodes.remove(id);
+            }
+            Change::Network(network) => {
+                self.networks.insert(network.id, network.clone());
+            }
+            Change::NetworkGone(id) => {
+                self.networks.remove(id);
+            }
+            Change::Endpoint(endpoint) => {
+                self.endpoints.insert(endpoint.id, endpoint.clone());
+            }
+            Change::EndpointGone(id) => {
+                self.endpoints.remove(id);
+            }
+            Change::Service(service) => {
+                self.services.insert(service.id, service.clone());
+            }
+            Change::ServiceGone(id) => {
+                self.services.remove(id);
+            }
+        }
+    }
+}
+
+/// Update for a subscriber. Revisions strictly increase, except that a snapshot of another cluster or
+/// history may have any.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WatchItem {
+    /// The complete view; replaces the subscriber's copy.
+    Snapshot(Arc<View>),
+    /// Changes between the previous item's revision and this one.
+    Changes {
+        /// Revision after the changes.
+        revision: Revision,
+        /// Changed rows; empty if the log entries changed none.
+        changes: Arc<[Change]>,
+    },
+}
+
+impl WatchItem {
+    /// The subscriber's revision after this item.
+    pub fn revision(&self) -> Revision {
+        match self {
+            Self::Snapshot(view) => view.revision,
+            Self::Changes { revision, .. } => *revision,
+        }
+    }
+}
+
+/// Whether any node has reported the address. Every node has the loopback addresses.
+pub fn is_of_a_node(view: &View, ip: IpAddr) -> bool {
+    ip.is_loopback() || view.nodes.values().any(|node| has_address(node, ip))
+}
+
+/// Whether a node has reported the address.
+pub fn has_address(node: &Node, ip: IpAddr) -> bool {
+    node.addr.ip() == ip || node.data_path_addr == ip || node.addresses.contains(&ip)
+}

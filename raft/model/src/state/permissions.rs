@@ -1,0 +1,333 @@
+//! Permissions of workers. A worker may change networks and services that no other node uses. Routes, the
+//! ingress network, networks that are not attachable, and ports used by other hosts' programs need a manager.
+//! Replicas on workers share their names, and the ports of the service that their labels made.
+//!
+//! The leader records the requesting worker in the [`Proposal`](crate::command::Proposal). The check runs
+//! when the command is applied, so that every manager decides alike and no other command can intervene.
+
+use super::refuse::conflict;
+use super::{NetworkId, State};
+use crate::command::{
+    Command, EndpointChange, EndpointSpec, NetworkChange, Refusal, ServiceChange, ServiceSpec,
+};
+use crate::protocol::REPLICAS;
+use crate::rows::{
+    Endpoint, EndpointId, LABEL_PORTS, Labels, Network, NodeId, PublishedPort, REPLICA_SET, Role,
+    Service, ServiceId,
+};
+
+impl State {
+    /// Rejects a worker's command if only managers may issue it. `by` is the requesting worker, if any.
+    pub(super) fn check_permission(
+        &self,
+        by: Option<NodeId>,
+        command: &Command,
+    ) -> Result<(), Refusal> {
+        let Some(node) = by.filter(|id| self.is_worker(*id)) else {
+            return Ok(());
+        };
+        let worker = RequestingWorker {
+            state: self,
+            node,
+            replica_set: self
+                .replica_set(node, command)
+                .filter(|_| self.is_at(REPLICAS)),
+        };
+        match command {
+            Command::CreateNetwork(spec) if spec.ingress => {
+                Err(worker.refused("a worker may not create the ingress network"))
+            }
+            Command::CreateNetwork(spec) if !spec.routes.is_empty() => Err(worker.no_routes()),
+            Command::UpdateNetwork { id, change } => worker.may_change_network(*id, change),
+            Command::RemoveNetwork { id } => {
+                worker.may_change_network(*id, &NetworkChange::default())
+            }
+            Command::CreateEndpoint(spec) | Command::RestoreHost(spec) => {
+                worker.may_create_endpoint(spec)
+            }
+            Command::UpdateEndpoint { id, change } => worker.may_change_endpoint(*id, change),
+            Command::CreateService(spec) | Command::RestoreService(spec, _) => {
+                worker.may_create_service(spec)
+            }
+            Command::UpdateService { id, change } => worker.may_change_service(*id, change),
+            Command::RemoveService { id } => {
+                worker.may_change_service(*id, &ServiceChange::default())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn is_worker(&self, id: NodeId) -> bool {
+        let node = self.view.nodes.get(&id);
+        node.is_none_or(|node| node.role == Role::Worker)
+    }
+
+    /// Returns the set of replicas on whose behalf a node issues a command.
+    fn replica_set<'a>(&'a self, node: NodeId, command: &'a Command) -> Option<&'a String> {
+        match command {
+            Command::CreateEndpoint(spec) => spec.labels.get(REPLICA_SET),
+            Command::CreateService(spec) | Command::RestoreService(spec, _) => {
+                spec.labels.get(REPLICA_SET)
+            }
+            Command::UpdateEndpoint { id, change } => {
+                let current = self.view.endpoints.get(id)?.labels.get(REPLICA_SET);
+                change.labels_add.get(REPLICA_SET).or(current)
+            }
+            Command::UpdateService { id, change } => {
+                let service = self.view.services.get(id)?;
+                let set = service.labels.get(REPLICA_SET)?;
+                let members = self.index.backends(*id);
+                let mut members = members.filter_map(|id| self.view.endpoints.get(&id));
+                let is_member =
+                    members.any(|row| row.node == node && row.labels.get(REPLICA_SET) == Some(set));
+                (is_member && follows_labels(service, change)).then_some(set)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Whether a change concerns only the part of a service that the labels of its containers determine.
+fn follows_labels(service: &Service, change: &ServiceChange) -> bool {
+    let mut labels: Labels = change.labels_add.clone();
+    labels.retain(|key, _| key == LABEL_PORTS);
+    let permitted = ServiceChange {
+        base: change.base,
+        ports: change.ports.clone(),
+        networks_add: change.networks_add.clone(),
+        labels_add: labels,
+        ..ServiceChange::default()
+    };
+    service.ends_with_endpoints && *change == permitted
+}
+
+/// A worker that requests a change.
+struct RequestingWorker<'a> {
+    state: &'a State,
+    node: NodeId,
+    /// Other workers' endpoints of this set do not restrict the change.
+    replica_set: Option<&'a String>,
+}
+
+impl RequestingWorker<'_> {
+    fn refused(&self, why: impl std::fmt::Display) -> Refusal {
+        conflict(format_args!("{why}; {}", self.state.view.ask_a_manager()))
+    }
+
+    fn no_routes(&self) -> Refusal {
+        self.refused("a worker may not change the routes of a network")
+    }
+
+    /// Rejects attaching to a network or changing it if it is reserved for managers. Otherwise a worker could
+    /// make it attachable.
+    fn may_use_network(&self, network: &Network) -> Result<(), Refusal> {
+        if network.settings.attachable {
+            return Ok(());
+        }
+        Err(conflict(format_args!(
+            "network {0} is not attachable: only managers may attach containers to it or change it; \
+             {1}, or permit workers there with `weft network update {0} --attachable true`",
+            network.name,
+            self.state.view.ask_a_manager()
+        )))
+    }
+
+    fn may_change_network(&self, id: NetworkId, change: &NetworkChange) -> Result<(), Refusal> {
+        let network = self.state.known_network(id)?;
+        self.may_use_network(network)?;
+        if network.ingress {
+            return Err(self.refused(format_args!(
+                "network {} is the ingress network, and a worker may not change it",
+                network.name
+            )));
+        }
+        if !change.routes_add.is_empty() || !change.routes_remove.is_empty() {
+            return Err(self.no_routes());
+        }
+        let members = self.state.index.members.get(&id);
+        let mut members = members
+            .into_iter()
+            .flat_map(|members| members.names.values());
+        match members.find_map(|id| self.of_another(self.state.view.endpoints.get(id)?)) {
+            None => Ok(()),
+            Some(other) => Err(self.refused(format_args!(
+                "network {} is in use by {}, and a worker may change only networks that no other \
+                 node uses",
+                network.name,
+                self.state.describe(other)
+            ))),
+        }
+    }
+
+    fn may_change_service(&self, id: ServiceId, change: &ServiceChange) -> Result<(), Refusal> {
+        let service = self.state.known_service(id)?;
+        if let Some(other) = self.user(id) {
+            return Err(self.refused(format_args!(
+                "service {} is in use by {}, and a worker may change only services that no other \
+                 node uses",
+                service.name,
+                self.state.describe(other)
+            )));
+        }
+        for network in &change.networks_add {
+            self.may_use_name(*network, &service.name, None)?;
+        }
+        let ports = change.ports.iter().flatten();
+        self.may_publish(ports.filter(|port| !service.ports.contains(port)))
+    }
+
+    fn may_create_service(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
+        for network in &spec.networks {
+            self.may_use_name(*network, &spec.name, None)?;
+        }
+        self.may_publish(spec.ports.iter())
+    }
+
+    fn may_create_endpoint(&self, spec: &EndpointSpec) -> Result<(), Refusal> {
+        self.may_use_network(self.state.known_network(spec.network)?)?;
+        for name in [&spec.name].into_iter().chain(&spec.aliases) {
+            self.may_use_name(spec.network, name, spec.service)?;
+        }
+        match &spec.new_service {
+            Some(service) => self.may_create_service(service),
+            None => Ok(()),
+        }
+    }
+
+    /// Applies the rules for new endpoints to new names, and to all names if the endpoint changes its service.
+    fn may_change_endpoint(&self, id: EndpointId, change: &EndpointChange) -> Result<(), Refusal> {
+        let row = self.state.known_endpoint(id)?;
+        let joins = change.service.unwrap_or(row.service);
+        let is_moved = joins != row.service;
+        let name = change
+            .name
+            .as_ref()
+            .or(Some(&row.name).filter(|_| is_moved));
+        let aliases = { row.aliases.iter() }
+            .filter(|alias| is_moved && !change.aliases_remove.contains(alias));
+        let names: Vec<&String> = { name.into_iter() }
+            .chain(&change.aliases_add)
+            .chain(aliases)
+            .collect();
+        if !names.is_empty() || change.attachment.is_some() {
+            self.may_use_network(self.state.known_network(row.network)?)?;
+        }
+        { names.into_iter() }.try_for_each(|name| self.may_use_name(row.network, name, joins))
+    }
+
+    /// A worker may use `--force` only against programs on its own host.
+    fn may_publish<'a>(
+        &self,
+        ports: impl Iterator<Item = &'a PublishedPort>,
+    ) -> Result<(), Refusal> {
+        let nodes = || self.state.view.nodes.values();
+        let mut others = ports
+            .filter(|port| port.force)
+            .flat_map(|port| nodes().map(move |node| (port, node)))
+            .filter(|(_, node)| node.id != self.node)
+            .filter_map(|(port, node)| Some((node, node.listener_on(port)?)));
+        match others.next() {
+            None => Ok(()),
+            Some((node, listener)) => Err(self.refused(format_args!(
+                "{listener} on {}, and a worker may not take over the port",
+                node.name
+            ))),
+        }
+    }
+
+    /// Rejects a name that containers of other nodes already resolve to something else: on this network, or
+    /// on another network of theirs that DNS searches later (in the order of network names). `joins` is the
+    /// service that the name's endpoint will belong to.
+    fn may_use_name(
+        &self,
+        id: NetworkId,
+        name: &str,
+        joins: Option<ServiceId>,
+    ) -> Result<(), Refusal> {
+        let Some(network) = self.state.view.networks.get(&id) else {
+            return Ok(());
+        };
+        let asked_later = |other: &&Network| network.search_order(other).is_le();
+        let networks = self.state.view.networks.values().map(AsRef::as_ref);
+        let taken = networks.filter(asked_later).find_map(|other| {
+            let holder = self.holder(other.id, name, joins)?;
+            let seen = other.id == id || self.share_a_container(id, other.id);
+            seen.then_some((other, holder))
+        });
+        match taken {
+            None => Ok(()),
+            Some((other, holder)) => Err(self.refused(format_args!(
+                "name `{name}` is in use by {} on network {}, and a worker may share a name only \
+                 within a service (--service), or with replicas on other workers",
+                self.state.describe(holder),
+                other.name
+            ))),
+        }
+    }
+
+    /// Returns another node's endpoint that a name resolves to on a network, as its name, alias or service.
+    fn holder(
+        &self,
+        network: NetworkId,
+        name: &str,
+        joins: Option<ServiceId>,
+    ) -> Option<&Endpoint> {
+        let members = self.state.index.members.get(&network)?;
+        let service = self.state.index.service_names.get(name);
+        let service = service.filter(|id| members.services.contains(id) && joins != Some(**id));
+        let endpoints = members
+            .names
+            .get(name)
+            .into_iter()
+            .chain(members.aliased(name));
+        { endpoints }
+            .find_map(|id| self.of_stranger(self.state.view.endpoints.get(id)?))
+            .or_else(|| self.user(*service?))
+    }
+
+    /// Whether a container of another node is on both networks.
+    fn share_a_container(&self, one: NetworkId, other: NetworkId) -> bool {
+        let names = |id| {
+            self.state
+                .index
+                .members
+                .get(&id)
+                .map(|members| &members.names)
+        };
+        let (Some(here), Some(there)) = (names(one), names(other)) else {
+            return false;
+        };
+        let (fewer, wanted) = match here.len() <= there.len() {
+            true => (here, other),
+            false => (there, one),
+        };
+        let rows = fewer
+            .values()
+            .filter_map(|id| self.state.view.endpoints.get(id));
+        let mut others = rows.filter_map(|row| self.of_another(row));
+        others.any(|row| {
+            let (index, view) = (&self.state.index, &self.state.view);
+            let mut beside = index.in_namespace(view, row.node, &row.attachment);
+            beside.any(|row| row.network == wanted)
+        })
+    }
+
+    /// Returns a stranger's endpoint in a service.
+    fn user(&self, service: ServiceId) -> Option<&Endpoint> {
+        let mut members = self.state.index.backends(service);
+        members.find_map(|id| self.of_stranger(self.state.view.endpoints.get(&id)?))
+    }
+
+    /// Accepts an endpoint of another node, unless it is a replica on a worker.
+    fn of_stranger<'a>(&self, endpoint: &'a Endpoint) -> Option<&'a Endpoint> {
+        let is_replica = self
+            .replica_set
+            .is_some_and(|set| endpoint.is_replica_of(set))
+            && self.state.is_worker(endpoint.node);
+        self.of_another(endpoint).filter(|_| !is_replica)
+    }
+
+    fn of_another<'a>(&self, endpoint: &'a Endpoint) -> Option<&'a Endpoint> {
+        (endpoint.node != self.node).then_some(endpoint)
+    }
+}
