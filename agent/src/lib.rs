@@ -21,3 +21,11 @@ mod released;
 mod runtime;
 mod translate;
 mod version;
+
+/// Runs the `weft` command.
+pub fn main() -> std::process::ExitCode {
+    cli::main(cli::Agent {
+        run: daemon::run,
+        remove: daemon::remove,
+    })
+}

@@ -1,5 +1,5 @@
-//! The `weft` command; see [`weft_agent::cli`].
+//! The `weft` command.
 
 fn main() -> std::process::ExitCode {
-    weft_agent::cli::main()
+    weft_agent::main()
 }

@@ -6,13 +6,12 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use weft_api::client::Client;
+use weft_api::client::{Client, block_on};
 use weft_api::exit::{CliError, EXIT_REFUSED};
 use weft_api::types::Network;
 use weft_lb::dns::address_for;
 use weft_plugins::netavark::{self, NetworkConfig, SetupInput};
 
-use crate::cli::CliContext;
 use crate::runtime;
 
 /// Commands of netavark's plugin interface, version 1.0.0.
@@ -39,14 +38,14 @@ pub enum NetavarkCommand {
 }
 
 /// Serves one call: reads standard input, writes the result or the error to standard output.
-pub(crate) fn run(context: &CliContext, command: &NetavarkCommand) -> Result<ExitCode, CliError> {
+pub(crate) fn run(client: &Client, command: &NetavarkCommand) -> Result<ExitCode, CliError> {
     if !matches!(command, NetavarkCommand::Info) && io::stdin().is_terminal() {
         return Err(CliError::usage(
             "Podman starts this command and passes its input; 'weft network create' creates a network, and \
              'weft attach' attaches a container",
         ));
     }
-    let (answer, status) = match context.block_on(serve(command, &context.client()))? {
+    let (answer, status) = match block_on(serve(command, client))? {
         Ok(answer) => (answer, ExitCode::SUCCESS),
         Err(error) => {
             let answer = json!({"error": format!("weft: {error}")});

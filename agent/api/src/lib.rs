@@ -8,6 +8,7 @@ pub mod client;
 pub mod exit;
 pub mod lookup;
 pub mod name;
+pub mod plugin;
 pub mod publish;
 pub mod server;
 pub mod socket;

@@ -1,7 +1,9 @@
 //! Validates the format of names, independent of the cluster.
 
+use weft_model::View;
 use weft_model::limits::{DNS_LABEL_BYTES, NODE_NAME_BYTES};
 use weft_model::name::{ALIAS_FORM, NAME_FORM, SHORT_ID, is_alias, is_name, is_plain};
+use weft_model::protocol::WRITTEN_NAMES;
 
 /// `IFNAMSIZ` without the terminating zero byte.
 const MAX_IFNAME: usize = 15;
@@ -148,6 +150,15 @@ fn check(what: &str, name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("`{name}` is not {what}; use {NAME_FORM}"))
+}
+
+/// Returns how the cluster spells names.
+pub fn spelling(view: &View) -> Spelling {
+    if view.is_at(WRITTEN_NAMES) {
+        Spelling::Original
+    } else {
+        Spelling::Converted
+    }
 }
 
 #[cfg(test)]

@@ -22,34 +22,24 @@ use crate::config::{self, Config, Overrides};
 use crate::install;
 use args::{AgentArgs, Cli, InternalCommand, Verb};
 
-/// Context shared by all subcommands.
-#[derive(Clone, Debug)]
-pub struct CliContext {
-    /// The agent's socket.
-    pub socket: PathBuf,
-}
-
-impl CliContext {
-    /// Creates a client for the agent.
-    pub fn client(&self) -> Client {
-        Client::new(&self.socket)
-    }
-
-    /// Runs a request to the agent on this thread, without creating others.
-    pub fn block_on<F: Future>(&self, future: F) -> Result<F::Output, CliError> {
-        block_on(future)
-    }
+/// The commands that run the daemon in this process. The program provides them.
+#[derive(Clone, Copy, Debug)]
+pub struct Agent {
+    /// Runs the agent until a termination signal.
+    pub run: fn(Config) -> anyhow::Result<()>,
+    /// Removes the kernel state, containers and Docker networks that agents have left on this host.
+    pub remove: fn(Config) -> anyhow::Result<()>,
 }
 
 /// Runs the command line. The process has one thread until a subcommand creates more.
-pub fn main() -> ExitCode {
+pub fn main(agent: Agent) -> ExitCode {
     let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     if crate::cni::is_call(&arguments) {
         arguments.push("cni".into());
     }
     let program = std::iter::once(OsString::from("weft"));
     let outcome = match Cli::try_parse_from(program.chain(arguments.iter().cloned())) {
-        Ok(cli) => dispatch(cli),
+        Ok(cli) => dispatch(cli, agent),
         Err(error) => return usage::report(&error, &arguments),
     };
     outcome.unwrap_or_else(|error| {
@@ -65,21 +55,26 @@ pub fn print_error(error: &CliError) {
     }
 }
 
-fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
-    let context = |socket| CliContext {
-        socket: config::client_socket(socket, env_path("WEFT_RUN_DIR")),
-    };
+fn dispatch(cli: Cli, agent: Agent) -> Result<ExitCode, CliError> {
+    let client = |socket| Client::new(&config::client_socket(socket, env_path("WEFT_RUN_DIR")));
     match cli.verb {
-        Verb::Agent(args) => agent(args, cli.socket),
+        Verb::Agent(args) => serve(agent_overrides(args, cli.socket), agent.run),
         Verb::Dataplane(args) => {
-            crate::dataplane::run(args.run_dir, args.log.log_format, args.log.log_level)
-                .map_err(|error| CliError::failed(error_chain(&error)))
+            let overrides = Overrides {
+                run_dir: args.run_dir,
+                log_format: args.log.log_format,
+                log_level: args.log.log_level,
+                ..Overrides::default()
+            };
+            serve(overrides, |config| crate::dataplane::run(&config.run_dir))
         }
-        Verb::Run(args) => crate::container::run(&context(cli.socket), args),
-        Verb::Exec(args) => crate::container::exec(&context(cli.socket), args),
-        Verb::Lab(command) => crate::lab::run(&context(cli.socket), command),
-        Verb::Cni => crate::cni::run(&context(cli.socket)),
-        Verb::Netavark(command) => crate::netavark::run(&context(cli.socket), &command),
+        Verb::Run(args) => verbs::container::run(&client(cli.socket), &args),
+        Verb::Exec(args) => {
+            crate::container::exec(&client(cli.socket), &args.endpoint, &args.command)
+        }
+        Verb::Lab(command) => verbs::lab::run(command),
+        Verb::Cni => crate::cni::run(&client(cli.socket)),
+        Verb::Netavark(command) => crate::netavark::run(&client(cli.socket), &command),
         Verb::Internal(InternalCommand::Host) => {
             block_on(crate::doctor::report(&mut io::stdout()))??;
             Ok(ExitCode::SUCCESS)
@@ -93,25 +88,23 @@ fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
             crate::fleet::exec_ssh(&destination)
         }
         Verb::Internal(InternalCommand::PreparePurge) => install::prepare_purge(),
-        Verb::Internal(InternalCommand::RemoveState) => install::remove_state(),
+        Verb::Internal(InternalCommand::RemoveState) => install::remove_state(agent),
         Verb::Internal(InternalCommand::ReplaceInstallation) => install::replace_installation(),
         Verb::Install(args) => install::install(args),
-        Verb::Uninstall(args) => install::uninstall(args),
+        Verb::Uninstall(args) => install::uninstall(args, agent),
         Verb::Completions { shell } => completions(shell),
         Verb::Man(args) => manual_pages(&args.dir),
         verb => {
-            let context = context(cli.socket);
-            let client = context.client();
+            let client = client(cli.socket);
             let mut out = Printable(io::stdout());
-            context.block_on(verbs::run(verb, &client, &mut out))??;
+            block_on(verbs::run(verb, &client, &mut out))??;
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
-fn agent(args: AgentArgs, socket: Option<PathBuf>) -> Result<ExitCode, CliError> {
-    let failed = |error: anyhow::Error| CliError::failed(error_chain(&error));
-    let config = Config::load(Overrides {
+fn agent_overrides(args: AgentArgs, socket: Option<PathBuf>) -> Overrides {
+    Overrides {
         file: args.config,
         data_dir: args.data_dir,
         run_dir: args.run_dir,
@@ -124,10 +117,18 @@ fn agent(args: AgentArgs, socket: Option<PathBuf>) -> Result<ExitCode, CliError>
         rekey: args.rekey,
         protocol: args.protocol,
         gateway_subnet: args.gateway_subnet,
-    })
-    .map_err(|error| failed(error.into()))?;
+    }
+}
+
+/// Runs a long-lived process with its configuration and log.
+fn serve(
+    overrides: Overrides,
+    run: fn(Config) -> anyhow::Result<()>,
+) -> Result<ExitCode, CliError> {
+    let failed = |error: anyhow::Error| CliError::failed(error_chain(&error));
+    let config = Config::load(overrides).map_err(|error| failed(error.into()))?;
     weft_base::log::init(config.log_format, &config.log_level).map_err(failed)?;
-    crate::daemon::run(config).map_err(failed)?;
+    run(config).map_err(failed)?;
     Ok(ExitCode::SUCCESS)
 }
 

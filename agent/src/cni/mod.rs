@@ -10,14 +10,13 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
-use weft_api::client::Client;
+use weft_api::client::{Client, block_on};
 use weft_api::exit::{CliError, EXIT_REFUSED};
 use weft_api::types::{EndpointsQuery, ErrorCode};
 use weft_lb::dns::address_for;
 use weft_plugins::ContainerInterface;
 use weft_plugins::cni::{self, Call, CniError, CniVersion, Code, Command, NetworkConfig};
 
-use crate::cli::CliContext;
 use crate::runtime::links::Links;
 use crate::runtime::{self, AGENT_TIMEOUT};
 
@@ -32,7 +31,7 @@ pub(crate) fn is_call(arguments: &[OsString]) -> bool {
 
 /// Serves one call: reads the environment and standard input, writes the result or the error to standard
 /// output.
-pub(crate) fn run(context: &CliContext) -> Result<ExitCode, CliError> {
+pub(crate) fn run(client: &Client) -> Result<ExitCode, CliError> {
     if std::env::var_os(COMMAND).is_none() {
         return Err(CliError::usage(format!(
             "container runtimes start this command, with {COMMAND} set; 'weft network cni NETWORK' prints the \
@@ -48,8 +47,8 @@ pub(crate) fn run(context: &CliContext) -> Result<ExitCode, CliError> {
     let variable = |name: &str| std::env::var(name).ok();
     let outcome = match config.and_then(|config| cni::call(&variable, config)) {
         Ok(call) => {
-            let socket = call.config.socket.as_ref().unwrap_or(&context.socket);
-            context.block_on(serve(&call, &Client::new(socket)))?
+            let socket = call.config.socket.as_deref().unwrap_or(client.socket());
+            block_on(serve(&call, &Client::new(socket)))?
         }
         Err(error) => Err(error),
     };

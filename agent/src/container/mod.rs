@@ -49,11 +49,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_base::terminal::tell;
 
-use crate::cli::CliContext;
-use crate::cli::args::{ExecArgs, RunArgs};
 use run::AgentLocation;
 
 pub(crate) use check::check_command;
@@ -61,28 +60,14 @@ pub(crate) use directory::{directory_in, remove_files, running, supervisors};
 pub use error::{Failure, RunError};
 pub use namespace::{NamespaceError, NetnsIdentity, boot_id, identify, open_verified};
 pub use program::ProgramError;
-
-/// Runs `weft run`. Returns the exit status of the command, or 128 plus the signal number. 127 means that the
-/// command was not found, 126 that it cannot be executed.
-///
-/// # Errors
-/// If the agent is unreachable or refuses. Nothing is left behind.
-pub fn run(context: &CliContext, args: RunArgs) -> Result<ExitCode, CliError> {
-    let mut named = args.network.iter().enumerate();
-    if let Some((_, twice)) = named.find(|(place, name)| args.network[..*place].contains(name)) {
-        return Err(CliError::usage(format!(
-            "--network {twice} is given twice; name each network once"
-        )));
-    }
-    conclude(run::run(place(context), &args))
-}
+pub use run::{format_port, run, start, warn};
 
 /// Runs `weft exec`.
 ///
 /// # Errors
-/// As for [`run()`].
-pub fn exec(context: &CliContext, args: ExecArgs) -> Result<ExitCode, CliError> {
-    conclude(exec::exec(place(context), &args.endpoint, &args.command).map(|never| match never {}))
+/// If the agent is unreachable or refuses.
+pub fn exec(client: &Client, endpoint: &str, command: &[OsString]) -> Result<ExitCode, CliError> {
+    conclude(exec::exec(place(client), endpoint, command).map(|never| match never {}))
 }
 
 /// Runs a helper process of `weft run`.
@@ -114,10 +99,10 @@ enum Helper {
 }
 
 /// Derives the agent's run directory from its socket.
-fn place(context: &CliContext) -> AgentLocation<'_> {
+fn place(client: &Client) -> AgentLocation<'_> {
     AgentLocation {
-        socket: &context.socket,
-        run_dir: context.socket.parent().unwrap_or(Path::new("/")),
+        socket: client.socket(),
+        run_dir: client.socket().parent().unwrap_or(Path::new("/")),
     }
 }
 
@@ -134,7 +119,8 @@ fn runtime() -> Result<tokio::runtime::Runtime, RunError> {
         .map_err(|error| RunError::system("cannot contact the agent", error))
 }
 
-fn conclude(result: Result<u8, RunError>) -> Result<ExitCode, CliError> {
+/// Converts the end of a command to the exit status of `weft`, and prints errors that are not the agent's.
+pub fn conclude(result: Result<u8, RunError>) -> Result<ExitCode, CliError> {
     match result {
         Ok(status) => Ok(ExitCode::from(status)),
         Err(RunError::Agent(error)) => Err(error),

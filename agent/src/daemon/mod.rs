@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -207,7 +206,6 @@ async fn with_control(
         let publishing = problem_events::publish_problems(control.clone(), events, trouble, what);
         task::spawn_endless("problem events", publishing)
     });
-    let (docker_report, docker) = watch::channel(Arc::default());
     let parts = DaemonParts {
         control: control.clone(),
         kernel,
@@ -215,7 +213,7 @@ async fn with_control(
         encryption: protection,
         esp_tester,
         names: answers,
-        docker,
+        expected,
         passes: reconciler.passes(),
         events,
         reasons,
@@ -255,13 +253,7 @@ async fn with_control(
     );
     tasks.spawn("path MTU", pmtu::keep(control.clone(), stop.clone()));
     // Before the service manager starts Docker, which starts containers at once.
-    let plugin = docker::start(
-        daemon.clone(),
-        config,
-        docker_report,
-        expected,
-        stop.clone(),
-    );
+    let plugin = docker::start(Arc::new(daemon.clone()), config, stop.clone());
     if let Some(plugin) = plugin {
         tasks.adopt("Docker plugin", plugin);
     }

@@ -31,12 +31,7 @@ mod process;
 mod relay;
 pub(crate) mod wire;
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
-use weft_base::log::LogFormat;
-
-use crate::config::{Config, Overrides};
+use std::path::Path;
 
 pub(crate) use identity::build;
 pub(crate) use paths::DataplanePaths;
@@ -45,18 +40,6 @@ pub(crate) use paths::DataplanePaths;
 ///
 /// # Errors
 /// If the process cannot be set up. Running data-plane processes continue.
-pub fn run(
-    run_dir: Option<PathBuf>,
-    log_format: Option<LogFormat>,
-    log_level: Option<String>,
-) -> Result<ExitCode, anyhow::Error> {
-    let config = Config::load(Overrides {
-        run_dir,
-        log_format,
-        log_level,
-        ..Overrides::default()
-    })?;
-    weft_base::log::init(config.log_format, &config.log_level)?;
-    process::run(DataplanePaths::new(&config.run_dir))?;
-    Ok(ExitCode::SUCCESS)
+pub fn run(run_dir: &Path) -> anyhow::Result<()> {
+    process::run(DataplanePaths::new(run_dir))
 }

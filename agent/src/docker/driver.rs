@@ -12,11 +12,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
+use weft_api::lookup;
+use weft_api::plugin::{PluginBackend, is_refusal};
 use weft_api::types::{ApiError, AttachRequest, ErrorCode, NetworkCreateRequest};
-use weft_api::{ApiBackend, lookup};
 use weft_base::mutex::lock;
 use weft_model::{Endpoint, EndpointKind, Network, View};
 
@@ -25,11 +26,6 @@ use super::engine::{DURING_CALL, Engine};
 use super::joining::{Joining, PREFIX, prefix};
 use super::known::KnownNetworks;
 use super::server::Handler;
-use crate::daemon::api::daemon::Daemon;
-use crate::daemon::api::naming::is_refusal;
-use crate::daemon::api::reserve::reserve;
-use crate::translate;
-use crate::translate::dns::ExpectedEndpoints;
 
 /// Time until Docker lists a network that a user creates.
 const CREATION_TIME: Duration = Duration::from_secs(10);
@@ -38,13 +34,11 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Implementation of the plugin.
 pub(super) struct Driver {
-    pub(super) daemon: Daemon,
+    pub(super) daemon: Arc<dyn PluginBackend>,
     pub(super) engine: Engine,
     pub(super) known: KnownNetworks,
     /// Endpoints on their way into a container, by Docker's id.
     pub(super) joining: Mutex<BTreeMap<String, Joining>>,
-    /// Those of them whose namespace exists, for DNS.
-    pub(super) expected: watch::Sender<ExpectedEndpoints>,
     /// Docker's directory of containers, once it is known.
     containers_dir: Mutex<Option<PathBuf>>,
     /// Names of networks that Docker's users are creating, with the time of the request.
@@ -95,16 +89,14 @@ impl Handler for Driver {
 
 impl Driver {
     pub(super) fn new(
-        daemon: Daemon,
+        daemon: Arc<dyn PluginBackend>,
         engine: Engine,
         known: KnownNetworks,
-        expected: watch::Sender<ExpectedEndpoints>,
     ) -> Self {
         Self {
             daemon,
             engine,
             known,
-            expected,
             joining: Mutex::default(),
             containers_dir: Mutex::default(),
             creating: Mutex::default(),
@@ -114,25 +106,25 @@ impl Driver {
 
     /// Returns this node's endpoint by Docker's id.
     pub(super) fn endpoint(&self, id: &str) -> Option<Arc<Endpoint>> {
-        let this = self.daemon.control.membership()?.node;
+        let this = self.daemon.local_node()?;
         let is_wanted = |row: &&Arc<Endpoint>| match &row.kind {
             EndpointKind::Docker { endpoint } => endpoint == id,
             _ => false,
         };
         self.daemon
-            .control
             .with_index(|_, index| index.endpoints_on(this).find(is_wanted).cloned())
     }
 
     async fn create_network(&self, request: CreateNetwork) -> Result<Value, ApiError> {
-        self.state_received().await?;
+        // After a reboot, Docker's first calls may arrive before the state. The server limits the time.
+        self.daemon.state_received().await?;
         let CreateNetwork {
             id,
             network: name,
             internal,
             managed,
         } = request;
-        let existing = self.daemon.control.with_view(|view| {
+        let existing = self.daemon.with_view(|view| {
             let mut rows = view.networks.values();
             rows.find(|row| row.name.eq_ignore_ascii_case(&name))
                 .map(|row| row.settings.internal)
@@ -187,13 +179,13 @@ impl Driver {
 
     /// Reserves an endpoint. Its name follows in `Join`.
     async fn create_endpoint(&self, request: CreateEndpoint) -> Result<Value, ApiError> {
-        self.state_received().await?;
+        self.daemon.state_received().await?;
         let network = match self.known.of(&request.network) {
             Some(name) => name,
             None => self.ask_network(&request.network).await?,
         };
         let find = |view: &View| lookup::network(view, &network).cloned();
-        let network = self.daemon.control.with_view(find)?;
+        let network = self.daemon.with_view(find)?;
         let former = request.address_of_mac(&network);
         let wanted = AttachRequest {
             ip: request.ip,
@@ -210,15 +202,15 @@ impl Driver {
             ip: request.ip.or(former),
             ..wanted.clone()
         };
-        let row = match reserve(&self.daemon, as_before, kind.clone()).await {
+        let row = match self.daemon.reserve(as_before, kind.clone()).await {
             // The agent replaces the copied MAC address when it completes the endpoint.
             Err(error) if is_refusal(&error) && former.is_some() && request.ip.is_none() => {
-                reserve(&self.daemon, wanted, kind).await?
+                self.daemon.reserve(wanted, kind).await?
             }
             reserved => reserved?,
         };
         self.begin_joining(request.endpoint, request.ifname);
-        Ok(json!({"Interface": interface(&network, &row, request.mac.is_some())}))
+        Ok(json!({"Interface": interface(&*self.daemon, &network, &row, request.mac.is_some())}))
     }
 
     async fn ask_network(&self, id: &str) -> Result<String, ApiError> {
@@ -250,26 +242,17 @@ impl Driver {
             _ => {}
         }
     }
-
-    /// Waits until this node knows the cluster's current state. After a reboot, Docker's first calls may arrive
-    /// earlier.
-    async fn state_received(&self) -> Result<(), ApiError> {
-        if self.daemon.control.membership().is_none() {
-            return Err(ApiError::not_member());
-        }
-        let mut kernel = self.daemon.kernel.clone();
-        // The server limits the time.
-        let received = kernel.wait_for(|state| state.seen > 0).await;
-        received
-            .map(drop)
-            .map_err(|_| ApiError::failed("the weft agent is stopping"))
-    }
 }
 
 /// Describes an endpoint's interface as the agent would configure it, so that completing it changes no address.
-fn interface(network: &Network, row: &Endpoint, mac_was_set: bool) -> Interface {
+fn interface(
+    daemon: &dyn PluginBackend,
+    network: &Network,
+    row: &Endpoint,
+    mac_was_set: bool,
+) -> Interface {
     let mut interface = Interface::default();
-    for address in translate::interface_addresses(network, row) {
+    for address in daemon.interface_addresses(network, row) {
         match address {
             IpNet::V4(_) => interface.address = address.to_string(),
             IpNet::V6(_) => interface.address_ipv6 = address.to_string(),

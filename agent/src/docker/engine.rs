@@ -23,8 +23,6 @@ use weft_base::http::{self, Lines, segment};
 use weft_model::Labels;
 
 use super::activation::Listener;
-use super::call::{MANAGED, NETWORK};
-use super::networks::Offer;
 use super::objects::{Connection, Container, Event, Image, Info, Listed, Network};
 
 /// Timeout for questions during a call to the plugin.
@@ -91,17 +89,9 @@ impl Engine {
             .await
     }
 
-    /// Creates a Docker network for a weft network. Docker calls the plugin before it answers.
-    pub(super) async fn create_network(&self, offer: &Offer) -> Result<(), EngineError> {
-        let body = json!({
-            "Name": offer.name,
-            "CheckDuplicate": true,
-            "Driver": "weft",
-            "Internal": offer.internal,
-            "IPAM": {"Driver": "null"},
-            "Options": {NETWORK: offer.name, MANAGED: "true"},
-        });
-        let created = self.ask(Method::POST, "/networks/create", Some(&body), TIMEOUT);
+    /// Creates a network. Docker calls its plugin before it answers.
+    pub(super) async fn create_network(&self, body: &Value) -> Result<(), EngineError> {
+        let created = self.ask(Method::POST, "/networks/create", Some(body), TIMEOUT);
         created.await.map(drop)
     }
 

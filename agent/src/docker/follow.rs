@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
+use weft_api::plugin::{DockerReport, Findings, is_refusal};
 use weft_api::types::ApiError;
 use weft_base::mutex::lock;
 use weft_model::command::EndpointChange;
@@ -23,11 +24,8 @@ use super::identity::{Identity, Settings, identity};
 use super::membership::Applicant;
 use super::networks::DRIVER;
 use super::objects::{Connection, Container, Event};
-use super::report::{DockerReport, Findings};
 use super::service_plan::{Choice, Planner};
 use super::state::{check_addresses, hold};
-use crate::daemon::api::naming::is_refusal;
-use crate::daemon::api::reserve::complete;
 
 /// First and longest pause before another attempt, if nothing changes meanwhile. Each attempt writes to the log.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -316,7 +314,7 @@ impl Follower {
         if !container.is_started() {
             return Ok(());
         }
-        let can_hold = driver.daemon.control.with_view(|view| view.is_at(REPLICAS));
+        let can_hold = driver.daemon.with_view(|view| view.is_at(REPLICAS));
         for (network, connection, row) in self.connections() {
             let Some(row) = row else {
                 problems.push(format!(
@@ -332,13 +330,13 @@ impl Follower {
             note(driver.daemon.change(&row, held).await, &mut lacks)?;
             if row.attachment.is_reserved() {
                 let netns = &container.network_settings.sandbox_key;
-                note(complete(&driver.daemon, row.id, netns).await, &mut lacks)?;
+                note(driver.daemon.complete(row.id, netns).await, &mut lacks)?;
             }
             match &identity.service {
                 Some(Ok(wish)) => {
                     let (endpoint, networks) = (row.id, &self.networks());
                     let applicant = Applicant {
-                        driver,
+                        daemon: &*driver.daemon,
                         endpoint,
                         wish,
                         networks,
@@ -378,7 +376,7 @@ impl Follower {
             .as_ref()
             .and_then(|(_, identity)| identity.service.as_ref()?.as_ref().ok());
         let networks = &self.networks();
-        self.shared.driver.daemon.control.with_index(|view, index| {
+        self.shared.driver.daemon.with_index(|view, index| {
             revisions.push(view.is_at(REPLICAS).into());
             if let Some(planner) = wish.map(|wish| Planner {
                 view,

@@ -23,10 +23,10 @@ const MAX_BYTES: u64 = 1 << 20;
 impl Driver {
     /// Corrects the lines of this node's endpoints in a file, and removes corrected lines of former ones.
     pub(super) async fn correct_hosts(&self, path: PathBuf) {
-        let Ok(this) = self.daemon.this() else {
+        let Some(this) = self.daemon.local_node() else {
             return;
         };
-        let own: BTreeSet<Ipv4Addr> = { &self.daemon.control }.with_index(|_, index| {
+        let own: BTreeSet<Ipv4Addr> = self.daemon.with_index(|_, index| {
             index
                 .endpoints_on(this)
                 .filter_map(|row| row.ipv4)

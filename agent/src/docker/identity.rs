@@ -1,11 +1,10 @@
 //! Derives the names and the service of a container from its settings.
 #![deny(clippy::disallowed_methods, reason = "a pure conversion")]
 
+use weft_api::plugin::ContainerNames;
 use weft_api::{name, publish};
 use weft_model::name::SHORT_ID;
 use weft_model::{LABEL_PORTS, Labels};
-
-use crate::daemon::api::naming::ContainerNames;
 
 /// Label of a container: the service to join.
 const SERVICE: &str = "weft.service";

@@ -29,11 +29,9 @@ use super::driver::Driver;
 use super::engine::{DURING_CALL, EngineError};
 use super::identity::{Identity, Settings, identity, needs_image};
 use super::membership::Applicant;
+use super::networks::weft_network;
 use super::objects::{Listed, RequestedAddresses};
 use super::state::check_addresses;
-use crate::container;
-use crate::daemon::api::attach::programmed;
-use crate::daemon::api::reserve::complete;
 
 /// Start of the names that Docker gives interfaces.
 pub(super) const PREFIX: &str = "eth";
@@ -95,7 +93,7 @@ impl Driver {
         if let Some(newcomer) = &newcomer {
             self.admit(&row, newcomer).await?;
         }
-        programmed(&self.daemon, &row).await?;
+        self.daemon.programmed(&row).await?;
         let ((finished, done), stop) = (oneshot::channel(), CancellationToken::new());
         let mut all = lock(&self.joining);
         let joining = all.entry(join.endpoint).or_default();
@@ -113,8 +111,7 @@ impl Driver {
                 // Its follower tries again, and DNS must work meanwhile.
                 stop.cancelled().await;
             }
-            this.expected
-                .send_if_modified(|rows| rows.remove(&id).is_some());
+            this.daemon.end_early_dns(id);
         });
         // Docker 28 ignores a plugin's `DstName`, and appends the first free number to the prefix.
         let ifname = joining.ifname.as_deref();
@@ -130,7 +127,7 @@ impl Driver {
         check_addresses(&newcomer.requested, row, &newcomer.network).map_err(ApiError::invalid)?;
         if let Some(wish) = &newcomer.identity.service {
             let applicant = Applicant {
-                driver: self,
+                daemon: &*self.daemon,
                 endpoint: row.id,
                 wish: wish.as_ref().map_err(ApiError::invalid)?,
                 networks: &(&newcomer.networks | &BTreeSet::from([row.network])),
@@ -202,8 +199,8 @@ impl Driver {
         let mut networks = self.engine.networks().await?;
         let keys = || container.network_settings.networks.keys();
         networks.retain(|network| keys().any(|key| network.is_called(key)));
-        Ok(self.daemon.control.with_view(|view| {
-            let names = networks.iter().filter_map(|network| network.target());
+        Ok(self.daemon.with_view(|view| {
+            let names = networks.iter().filter_map(weft_network);
             names
                 .filter_map(|name| Some(lookup::network(view, name).ok()?.id))
                 .collect()
@@ -222,15 +219,13 @@ impl Driver {
             sleep(SANDBOX_POLL).await;
         }
         wait_until_up(&sandbox, Interface::Loopback).await?;
-        let (id, netns) = (row.id, container::identify(None, Some(&sandbox)));
-        let attached = Endpoint {
-            attachment: netns.map_err(|error| error.to_string())?.into(),
-            ..Endpoint::clone(&row)
-        };
-        self.expected
-            .send_modify(|rows| drop(rows.insert(id, Arc::new(attached))));
+        let id = row.id;
+        self.daemon
+            .start_early_dns(&row, &sandbox)
+            .map_err(|error| error.message)?;
         wait_until_up(&sandbox, Interface::Of(id.to_string())).await?;
-        complete(&self.daemon, id, &sandbox)
+        self.daemon
+            .complete(id, &sandbox)
             .await
             .map_err(|error| error.message)
     }

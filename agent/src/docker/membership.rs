@@ -3,21 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_api::types::{ApiError, ErrorCode, PublishRequest};
-use weft_model::command::{Command, EndpointChange};
+use weft_api::plugin::{ContainerService, PluginBackend, is_refusal, new_labels};
+use weft_api::types::{ApiError, ErrorCode};
+use weft_model::command::EndpointChange;
 use weft_model::protocol::REPLICAS;
 use weft_model::{
     Endpoint, EndpointId, Hold, LABEL_PORTS, Labels, NetworkId, PublishedPort, REPLICA_SET, Service,
 };
 
-use super::driver::Driver;
 use super::identity::ServiceWish;
 use super::service_plan::{Choice, Planner, requests};
-use crate::daemon::api::endpoint_update::command;
-use crate::daemon::api::idle_services::make_room;
-use crate::daemon::api::naming::{is_refusal, new_labels};
-use crate::daemon::api::service_spec::check_ports;
-use crate::daemon::api::services::with_endpoint;
 
 /// Label of an endpoint: the id of the service that it has joined for its container. If it is no member any longer,
 /// an operator has taken it out.
@@ -28,7 +23,7 @@ const ATTEMPTS: usize = 8;
 /// A container's request for a service, for one of its endpoints.
 #[derive(Clone, Copy)]
 pub(super) struct Applicant<'a> {
-    pub(super) driver: &'a Driver,
+    pub(super) daemon: &'a dyn PluginBackend,
     pub(super) endpoint: EndpointId,
     pub(super) wish: &'a ServiceWish,
     /// The container's weft networks.
@@ -40,12 +35,7 @@ pub(super) struct Applicant<'a> {
 impl Applicant<'_> {
     /// Creates or updates the service, and joins it. Returns a problem that does not prevent the start.
     pub(super) async fn join(self) -> Result<Option<String>, ApiError> {
-        let is_new = !self
-            .driver
-            .daemon
-            .row(self.endpoint)?
-            .labels
-            .contains_key(JOINED);
+        let is_new = !self.daemon.row(self.endpoint)?.labels.contains_key(JOINED);
         let mut attempts = 1;
         loop {
             let before = self.plan(|planner| planner.choose());
@@ -57,8 +47,8 @@ impl Applicant<'_> {
                 return result;
             }
             // Replicas that start together race for their service. An empty change updates this node's view.
-            let nothing = command(self.endpoint, EndpointChange::default());
-            self.driver.daemon.propose(nothing).await?;
+            let nothing = EndpointChange::default();
+            self.daemon.change_endpoint(self.endpoint, nothing).await?;
             if attempts == ATTEMPTS || self.plan(|planner| planner.choose()) == before {
                 return result;
             }
@@ -67,7 +57,7 @@ impl Applicant<'_> {
     }
 
     async fn attempt(self, is_new: bool) -> Result<Option<String>, ApiError> {
-        let row = self.driver.daemon.row(self.endpoint)?;
+        let row = self.daemon.row(self.endpoint)?;
         let Some(service) = self.service(&row).await? else {
             return Ok(None);
         };
@@ -94,8 +84,7 @@ impl Applicant<'_> {
             Err(error) if is_alone || !is_refusal(&error) => return Err(error),
             Err(error) => return Ok(self.lack(&service, Some(error))),
         };
-        self.enter(&self.driver.daemon.row(row.id)?, &service)
-            .await?;
+        self.enter(&self.daemon.row(row.id)?, &service).await?;
         Ok(self.lack(&service, None))
     }
 
@@ -114,9 +103,9 @@ impl Applicant<'_> {
     }
 
     async fn create(self, row: &Endpoint) -> Result<Arc<Service>, ApiError> {
-        let (daemon, ports) = (&self.driver.daemon, requests(&self.wish.ports));
+        let ports = requests(&self.wish.ports);
         // This may free the short name too.
-        make_room(daemon, None, &ports, None).await?;
+        self.daemon.free_ports(&ports).await?;
         let name = match self.plan(|planner| planner.choose()) {
             Choice::Existing(service) => return Ok(service),
             Choice::New(name) => name,
@@ -128,20 +117,19 @@ impl Applicant<'_> {
                  --network {network}', or add the label weft.publish=8080:80"
             )));
         }
-        let request = PublishRequest {
-            name: None,
-            networks: Vec::new(),
-            ports,
-        };
-        let mut spec = with_endpoint(daemon, request, &name, row.network)?;
+        let mut networks = self.plan(|planner| planner.service_networks());
         // Without a suitable network, the cluster explains why.
-        let networks = self.plan(|planner| planner.service_networks());
-        if !networks.is_empty() {
-            spec.networks = networks;
+        if networks.is_empty() {
+            networks.push(row.network);
         }
-        spec.labels = self.labels(&Labels::new(), None);
-        daemon
-            .propose_service(Command::CreateService(Box::new(spec)))
+        let labels = self.labels(&Labels::new(), None);
+        self.daemon
+            .create_service(ContainerService {
+                name,
+                networks,
+                ports,
+                labels,
+            })
             .await
     }
 
@@ -149,13 +137,8 @@ impl Applicant<'_> {
         let Some(change) = self.plan(|planner| planner.change(service, is_new)) else {
             return Ok(service.clone());
         };
-        let (daemon, ports, id) = (&self.driver.daemon, requests(&self.wish.ports), service.id);
-        check_ports(daemon, &ports)?;
-        make_room(daemon, None, &ports, Some(id)).await?;
-        let change = Box::new(change);
-        daemon
-            .propose_service(Command::UpdateService { id, change })
-            .await
+        let ports = requests(&self.wish.ports);
+        self.daemon.change_service(service.id, change, &ports).await
     }
 
     /// Adds the endpoint to the service, if the service is on its network.
@@ -171,7 +154,7 @@ impl Applicant<'_> {
             labels_add: self.labels(&row.labels, Some(&service.id.to_string())),
             ..EndpointChange::default()
         };
-        self.driver.daemon.change(row, change).await.map(drop)
+        self.daemon.change(row, change).await.map(drop)
     }
 
     /// Returns the labels that record the request, except those that are present.
@@ -231,8 +214,7 @@ impl Applicant<'_> {
 
     fn plan<R>(self, act: impl FnOnce(Planner<'_>) -> R) -> R {
         let (wish, networks) = (self.wish, self.networks);
-        let control = &self.driver.daemon.control;
-        control.with_index(|view, index| {
+        self.daemon.with_index(|view, index| {
             act(Planner {
                 view,
                 index,

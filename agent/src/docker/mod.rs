@@ -21,7 +21,7 @@ mod known;
 mod membership;
 mod networks;
 mod objects;
-mod report;
+mod reservations;
 mod server;
 mod service_plan;
 mod state;
@@ -35,10 +35,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::net::UnixListener;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
+use weft_api::plugin::{DockerReport, PluginBackend};
 use weft_api::socket::{ApiSocket, SocketError};
 
 use self::driver::Driver;
@@ -47,11 +47,8 @@ use self::known::KnownNetworks;
 use self::networks::DRIVER;
 use self::sync::Synchroniser;
 use crate::config::Config;
-use crate::daemon::api::daemon::Daemon;
-use crate::translate::dns::ExpectedEndpoints;
 
 pub(crate) use self::known::FILE as KNOWN_NETWORKS;
-pub(crate) use self::report::DockerReport;
 pub(crate) use self::swarm::Swarm;
 
 /// Socket by which Docker finds the driver `weft`.
@@ -59,15 +56,14 @@ const PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";
 
 /// Serves the plugin until `stop`. Returns once Docker can call it.
 pub(crate) fn start(
-    daemon: Daemon,
+    daemon: Arc<dyn PluginBackend>,
     config: &Config,
-    report: watch::Sender<Arc<DockerReport>>,
-    expected: watch::Sender<ExpectedEndpoints>,
     stop: CancellationToken,
 ) -> Option<JoinHandle<()>> {
     if !config.docker.enabled {
         return None;
     }
+    let report = daemon.docker_report();
     let (socket, listener) = match listen(Path::new(PLUGIN_SOCKET)) {
         Ok(listening) => listening,
         Err(SocketError::InUse { .. }) => {
@@ -85,7 +81,7 @@ pub(crate) fn start(
     };
     let engine = Engine::new(config.docker.socket.clone());
     let known = KnownNetworks::open(&config.data_dir);
-    let driver = Arc::new(Driver::new(daemon, engine, known, expected));
+    let driver = Arc::new(Driver::new(daemon, engine, known));
     let synchroniser = Synchroniser::new(driver.clone(), config.docker.networks.clone(), report);
     Some(weft_base::task::spawn(async move {
         tokio::select! {

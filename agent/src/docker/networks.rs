@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::{Value, json};
 use weft_model::{NodeId, Role, View};
 
-use super::call::MANAGED;
+use super::call::{MANAGED, NETWORK};
 use super::objects::Network;
 
 /// Name of the plugin, and of the driver that Docker finds by it.
@@ -17,6 +18,26 @@ pub(super) struct Offer {
     pub(super) name: String,
     /// Without external connectivity: Docker connects the container to no other network.
     pub(super) internal: bool,
+}
+
+impl Offer {
+    /// Returns the request that creates the network in Docker.
+    pub(super) fn request(&self) -> Value {
+        json!({
+            "Name": self.name,
+            "CheckDuplicate": true,
+            "Driver": DRIVER,
+            "Internal": self.internal,
+            "IPAM": {"Driver": "null"},
+            "Options": {NETWORK: self.name, MANAGED: "true"},
+        })
+    }
+}
+
+/// Returns the name of the weft network that a network of Docker stands for.
+pub(super) fn weft_network(network: &Network) -> Option<&str> {
+    let name = network.options.get(NETWORK)?;
+    (network.driver == DRIVER).then_some(name)
 }
 
 /// Changes that make Docker offer the networks.
@@ -48,7 +69,7 @@ pub(super) fn offers(view: &View, this: NodeId, wanted: Option<&BTreeSet<String>
 pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network]) -> Plan {
     let mut plan = Plan::default();
     for network in docker {
-        let Some(target) = network.target() else {
+        let Some(target) = weft_network(network) else {
             continue;
         };
         let offer = offers
@@ -62,8 +83,7 @@ pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network
     }
     for offer in offers {
         let reachable = docker.iter().any(|one| {
-            one.target()
-                .is_some_and(|name| name.eq_ignore_ascii_case(&offer.name))
+            weft_network(one).is_some_and(|name| name.eq_ignore_ascii_case(&offer.name))
         });
         match docker.iter().find(|one| one.name == offer.name) {
             _ if reachable => {}

@@ -7,9 +7,6 @@ use serde::{Deserialize, Deserializer};
 use weft_model::Labels;
 use weft_model::name::SHORT_ID;
 
-use super::call::NETWORK;
-use super::networks::DRIVER;
-
 /// A network of Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -171,12 +168,6 @@ pub(super) struct RequestedAddresses {
 }
 
 impl Network {
-    /// Returns the name of the weft network that this network stands for.
-    pub(super) fn target(&self) -> Option<&str> {
-        let name = self.options.get(NETWORK)?;
-        (self.driver == DRIVER).then_some(name)
-    }
-
     /// Whether a key of [`NetworkSettings::networks`] means this network.
     pub(super) fn is_called(&self, key: &str) -> bool {
         self.name == key || (key.len() >= SHORT_ID && self.id.starts_with(key))

@@ -10,7 +10,8 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_api::name::Spelling;
+use weft_api::name::{Spelling, spelling};
+use weft_api::plugin::new_labels;
 use weft_api::types::Port;
 use weft_api::{lookup, publish};
 use weft_model::command::ServiceChange;
@@ -21,7 +22,6 @@ use weft_model::{
 };
 
 use super::identity::ServiceWish;
-use crate::daemon::api::naming::{new_labels, spelling};
 
 /// A container's request for a service, with the state of the cluster.
 #[derive(Clone, Copy)]

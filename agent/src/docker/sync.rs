@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
-use weft_api::ApiBackend;
+use weft_api::plugin::DockerReport;
 use weft_base::ages::Ages;
 use weft_model::{Change, EndpointId, EndpointKind, Revision, WatchItem};
 
@@ -18,10 +19,9 @@ use super::containers::Containers;
 use super::driver::Driver;
 use super::engine::{EngineError, Events, TIMEOUT};
 use super::follow::Followers;
-use super::networks::{DRIVER, Offer, offers, plan};
+use super::networks::{DRIVER, Offer, offers, plan, weft_network};
 use super::objects::Network;
-use super::report::DockerReport;
-use crate::daemon::api::reserve::Reservations;
+use super::reservations::Reservations;
 
 /// Interval between attempts to connect to Docker.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ impl Synchroniser {
                 self.publish(None, BTreeMap::new());
             }
             if Instant::now() >= expiry {
-                self.reservations.remove_expired(&self.driver.daemon).await;
+                self.reservations.remove_expired(&*self.driver.daemon).await;
                 expiry = Instant::now() + EXPIRY_INTERVAL;
             }
             weft_base::tick::sleep(CONNECT_INTERVAL).await;
@@ -98,7 +98,7 @@ impl Synchroniser {
 
     /// Follows Docker until it stops. A slow pass delays no event: a stopping container must leave its service at once.
     async fn session(&mut self, mut events: Events) {
-        let (followers, control) = (self.followers.clone(), self.driver.daemon.control.clone());
+        let (followers, daemon) = (self.followers.clone(), self.driver.daemon.clone());
         let (networks, removal) = (Notify::new(), Notify::new());
         let dispatch = async {
             while let Some(event) = events.next().await {
@@ -110,7 +110,7 @@ impl Synchroniser {
             }
         };
         let follow_cluster = async {
-            let mut changes = control.subscribe();
+            let mut changes = daemon.watch();
             while let Some(item) = changes.next().await {
                 if concerns_networks(&item) {
                     networks.notify_one();
@@ -160,7 +160,7 @@ impl Synchroniser {
     }
 
     async fn pass(&mut self) -> Result<(), EngineError> {
-        if !self.has_state() {
+        if !self.driver.daemon.has_state() {
             self.again_in(STATE_POLL);
             return Ok(());
         }
@@ -169,7 +169,7 @@ impl Synchroniser {
         let ours = networks.into_iter().filter(|one| one.driver == DRIVER);
         let ours: Vec<Network> = ours.collect();
         let names =
-            { ours.iter() }.filter_map(|one| Some((one.id.clone(), one.target()?.to_owned())));
+            { ours.iter() }.filter_map(|one| Some((one.id.clone(), weft_network(one)?.to_owned())));
         self.driver.known.replace(names.collect());
         self.compare_endpoints(&ours).await?;
         if self.driver.containers_dir().is_none() && !ours.is_empty() {
@@ -177,32 +177,21 @@ impl Synchroniser {
             self.driver.set_containers_dir(Some(dir));
         }
         if self.restarts {
-            match self.driver.daemon.control.status().leader {
-                Some(_) => {
-                    self.containers.restart_failed(&ours).await?;
-                    self.restarts = false;
-                }
-                None => self.again_in(RETRY),
+            if self.driver.daemon.has_leader() {
+                self.containers.restart_failed(&ours).await?;
+                self.restarts = false;
+            } else {
+                self.again_in(RETRY);
             }
         }
         Ok(())
     }
 
-    /// Whether the view reflects the cluster's current state, or this node is in no cluster. Otherwise existing
-    /// networks would seem to be removed.
-    fn has_state(&self) -> bool {
-        let control = &self.driver.daemon.control;
-        match control.membership() {
-            Some(_) => self.driver.daemon.kernel.borrow().seen > 0 && !control.is_view_pending(),
-            None => !control.status().locked,
-        }
-    }
-
     /// Creates and removes Docker's networks.
     async fn offer(&mut self, docker: &[Network]) -> Result<(), EngineError> {
-        let control = &self.driver.daemon.control;
-        let this = control.membership().map(|member| member.node);
-        let (revision, offered, known) = control.with_view(|view| {
+        let daemon = &self.driver.daemon;
+        let this = daemon.local_node();
+        let (revision, offered, known) = daemon.with_view(|view| {
             let offered = this.map(|this| offers(view, this, self.wanted.as_ref()));
             let known = view.networks.values().map(|row| row.name.clone());
             (view.revision, offered.unwrap_or_default(), known.collect())
@@ -225,7 +214,7 @@ impl Synchroniser {
 
     /// Returns why Docker refuses the network, if it does.
     async fn create(&self, offer: &Offer) -> Result<Option<String>, EngineError> {
-        match self.driver.engine.create_network(offer).await {
+        match self.driver.engine.create_network(&offer.request()).await {
             Ok(()) => {
                 info!(network = offer.name, "created the network in Docker");
                 self.containers.reconnect(&offer.name).await?;
@@ -303,8 +292,8 @@ impl Synchroniser {
             }
         }
         let daemon = &self.driver.daemon;
-        let this = daemon.control.membership().map(|member| member.node);
-        let absent: BTreeSet<EndpointId> = daemon.control.with_index(|_, index| {
+        let this = daemon.local_node();
+        let absent: BTreeSet<EndpointId> = daemon.with_index(|_, index| {
             let rows = this.into_iter().flat_map(|this| index.endpoints_on(this));
             let absent = rows.filter(|row| {
                 matches!(&row.kind, EndpointKind::Docker { endpoint } if !present.contains(endpoint))

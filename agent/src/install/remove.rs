@@ -12,7 +12,7 @@ use weft_overlay::gateway::restore_forwarding;
 use weft_overlay::host::firewall::HostFirewall;
 
 use super::{block_on, changing, say, settings};
-use crate::cli::error_chain;
+use crate::cli::{Agent, error_chain};
 use crate::config::{Config, DEFAULT_RUN_DIR};
 use crate::daemon;
 use crate::dataplane::DataplanePaths;
@@ -31,14 +31,14 @@ const PLUGIN_DIRS: [&str; 2] = ["/run/docker/plugins", "/run/docker"];
 ///
 /// # Errors
 /// If anything remains.
-pub(crate) fn remove_state() -> Result<ExitCode, CliError> {
-    remove(&settings::config()?)?;
+pub(crate) fn remove_state(agent: Agent) -> Result<ExitCode, CliError> {
+    remove(&settings::config()?, agent)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Removes links, packet filters, rules, namespaces, processes and the run directory, and restores the host's forwarding. The
 /// agent must be stopped.
-pub(super) fn remove(config: &Config) -> Result<(), CliError> {
+pub(super) fn remove(config: &Config, agent: Agent) -> Result<(), CliError> {
     if !config.run_dir.is_dir() {
         // No agent has run since the host was booted, so only firewalld can remember weft.
         return if HostFirewall::has_files() {
@@ -47,7 +47,7 @@ pub(super) fn remove(config: &Config) -> Result<(), CliError> {
             Ok(())
         };
     }
-    daemon::remove(config.clone()).map_err(|error| CliError::failed(error_chain(&error)))?;
+    (agent.remove)(config.clone()).map_err(|error| CliError::failed(error_chain(&error)))?;
     block_on(end_dataplane(&config.run_dir))??;
     weft_base::files::remove(Path::new(PLUGIN_LOCK))?;
     for directory in PLUGIN_DIRS {

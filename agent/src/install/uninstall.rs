@@ -17,6 +17,7 @@ use super::{
     InstallLock, block_on, changing, files, former_settings, journal, purge, remove, say, service,
     settings, unit,
 };
+use crate::cli::Agent;
 use crate::cli::args::UninstallArgs;
 use crate::config::{Config, DEFAULT_DATA_DIR, DEFAULT_FILE};
 use crate::{daemon, docker};
@@ -29,7 +30,7 @@ const POLL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// If the node is still needed, or if anything cannot be removed. The command can be repeated.
-pub(crate) fn uninstall(args: UninstallArgs) -> Result<ExitCode, CliError> {
+pub(crate) fn uninstall(args: UninstallArgs, agent: Agent) -> Result<ExitCode, CliError> {
     super::check_host("uninstall", "apt purge weft")?;
     let _lock = InstallLock::acquire()?;
     let (config, program) = (settings::config()?, layout::program());
@@ -45,7 +46,7 @@ pub(crate) fn uninstall(args: UninstallArgs) -> Result<ExitCode, CliError> {
         service::apply("disable")?;
         service::stop()?;
     }
-    remove::remove(&config)?;
+    remove::remove(&config, agent)?;
     remove_files(&config, program)?;
     say(&"Removed weft's service, program, configuration and data")?;
     Ok(ExitCode::SUCCESS)

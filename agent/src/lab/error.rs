@@ -1,6 +1,9 @@
 //! Errors of a lab, each with a one-line message.
 
-use std::{io, path::PathBuf};
+use std::io;
+use std::path::PathBuf;
+
+use weft_api::exit::CliError;
 
 /// An error of a lab operation.
 #[derive(Debug, thiserror::Error)]
@@ -97,5 +100,11 @@ impl LabError {
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::Io { what, source }
+    }
+}
+
+impl From<LabError> for CliError {
+    fn from(error: LabError) -> Self {
+        Self::failed(error.to_string())
     }
 }

@@ -37,11 +37,11 @@ mod ping;
 mod running;
 mod supervisor;
 mod underlay;
-mod verbs;
 mod watch;
 mod web;
 
 pub use control::{AgentStatus, Cable, HostStatus, LabStatus};
+pub use demo::run as run_demo;
 pub use dirs::{DEFAULT_NAME, LabDir};
 pub use error::LabError;
 pub use exec::exec;
@@ -51,7 +51,6 @@ pub use lab::{Lab, down};
 pub use options::{AgentArg, LabOptions};
 pub use ping::{PingReport, PingSpec, Pinger};
 pub use running::RunningHelper;
-pub use verbs::run;
 pub use watch::WatchReport;
 pub use web::{FetchSpec, PullSpec, ServeSpec, TransferResult, WebAnswer, serve};
 

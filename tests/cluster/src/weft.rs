@@ -28,7 +28,7 @@ static LINKED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
 pub fn act_by_name() -> Option<ExitCode> {
     let exe = env::current_exe().ok()?;
     match exe.file_name()?.to_str()? {
-        "weft" => Some(weft_agent::cli::main()),
+        "weft" => Some(weft_agent::main()),
         "probe" | "ping" => Some(crate::probe::main()),
         "enter" => Some(enter()),
         _ => None,

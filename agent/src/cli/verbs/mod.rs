@@ -2,7 +2,9 @@
 
 mod ca;
 mod cluster;
+pub(crate) mod container;
 mod endpoint;
+pub(crate) mod lab;
 mod network;
 mod node;
 mod read;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
+use weft_api::plugin::ContainerNames;
 use weft_api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Warning};
 use weft_model::command::{Command, EndpointSpec, RefusalKind};
 use weft_model::{BackendState, EndpointId, NetworkId, NodeId, Revision};
@@ -13,7 +14,6 @@ use weft_raft::control::ProposeError;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::endpoint_spec::spec;
-use super::naming::ContainerNames;
 use super::services::{self, PriorState};
 use super::{drain, host_ports, idle_services, runtime_containers};
 use crate::daemon::node::kernel_state::KernelState;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::watch;
+use weft_api::plugin::DockerReport;
 use weft_api::types::{ApiError, Feature};
 use weft_model::command::{Command, Object};
 use weft_model::{Endpoint, Id, NodeId, NumbersOf, Service, ServiceId, View};
@@ -27,9 +28,9 @@ use crate::daemon::node::reconcile_stats::Passes;
 use crate::daemon::node::service_plane;
 use crate::daemon::node::tunnels::Tunnels;
 use crate::dataplane::DataplanePaths;
-use crate::docker::DockerReport;
 use crate::health;
 use crate::runtime::records::Records;
+use crate::translate::dns::ExpectedEndpoints;
 
 /// Timeout for committing a change.
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -47,7 +48,9 @@ pub(crate) struct Daemon {
     pub(super) encryption: watch::Receiver<Arc<EncryptionReport>>,
     pub(super) names: watch::Receiver<Arc<NamesReport>>,
     /// State of networks in this host's Docker.
-    pub(super) docker: watch::Receiver<Arc<DockerReport>>,
+    pub(super) docker: watch::Sender<Arc<DockerReport>>,
+    /// Reserved endpoints whose namespace exists, for DNS.
+    pub(super) expected: watch::Sender<ExpectedEndpoints>,
     pub(super) node_name: Option<String>,
     pub(super) gateway_subnet: Option<Ipv4Net>,
     /// Directory of the sandboxes' namespaces.
@@ -90,8 +93,8 @@ pub(crate) struct DaemonParts {
     pub(crate) esp_tester: Arc<EspTester>,
     /// State of name resolution inside containers.
     pub(crate) names: watch::Receiver<Arc<NamesReport>>,
-    /// State of networks in this host's Docker.
-    pub(crate) docker: watch::Receiver<Arc<DockerReport>>,
+    /// Reserved endpoints whose namespace exists, for DNS.
+    pub(crate) expected: watch::Sender<ExpectedEndpoints>,
     /// Counters of reconciliations.
     pub(crate) passes: Arc<Passes>,
     /// Event channel.
@@ -110,7 +113,8 @@ impl Daemon {
             dataplane: parts.dataplane,
             encryption: parts.encryption,
             names: parts.names,
-            docker: parts.docker,
+            docker: watch::Sender::default(),
+            expected: parts.expected,
             node_name: config.node_name.clone(),
             gateway_subnet: config.gateway_subnet,
             netns_dir: config.netns_dir(),

@@ -117,7 +117,9 @@ fn complete_spec(
 ) -> Result<EndpointSpec, ApiError> {
     let name = request.name.unwrap_or_else(|| format!("e-{id}"));
     let new_service = match request.publish {
-        Some(publish) => Some(services::with_endpoint(daemon, publish, &name, network)?.into()),
+        Some(publish) => {
+            Some(services::with_endpoint(daemon, publish, &name, vec![network])?.into())
+        }
         None => None,
     };
     Ok(EndpointSpec {

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_api::name::{self, Spelling, similar_names, with_suffix};
+use weft_api::name::{self, Spelling, similar_names, spelling, with_suffix};
+use weft_api::plugin::{ContainerNames, RefusedName, is_refusal, new_labels};
 use weft_api::types::{ApiError, ErrorCode};
 use weft_lb::dns::pod_name;
 use weft_model::command::{EndpointChange, EndpointSpec};
 use weft_model::name::is_alias;
-use weft_model::protocol::WRITTEN_NAMES;
 use weft_model::{
     CONTAINER, Endpoint, EndpointId, EndpointIndex, EndpointKind, Labels, NetworkId, NodeId,
     POD_NAMESPACE, REPLICA_SET, Role, ServiceId, View,
@@ -16,24 +16,11 @@ use weft_model::{
 
 use super::attach::{create, remove_predecessor};
 use super::daemon::Daemon;
-use super::endpoint_update::command;
 use crate::container;
 
 /// Label of an endpoint: the container's name from which its own name derives. Until the container is renamed, the
 /// endpoint keeps its name, even one that an operator chose.
 const CONTAINER_NAME: &str = "weft.container-name";
-
-/// Names of a container on one network, as users write them.
-#[derive(Debug, Default)]
-pub(crate) struct ContainerNames {
-    pub(crate) name: String,
-    pub(crate) aliases: Vec<String>,
-    /// Containers on other workers that may have the same names, see [`REPLICA_SET`].
-    pub(crate) replica_set: Option<String>,
-}
-
-/// A name that the cluster refuses, and the reason.
-pub(crate) type RefusedName = (String, ApiError);
 
 /// The parts of a new or existing endpoint that its names depend on.
 struct Subject<'a> {
@@ -110,7 +97,7 @@ impl Daemon {
         id: EndpointId,
         names: &ContainerNames,
     ) -> Result<Vec<RefusedName>, ApiError> {
-        let mut row = self.row(id)?;
+        let mut row = self.as_plugin().row(id)?;
         let wanted = self
             .control
             .with_index(|view, index| WantedNames::of(view, index, &row, names));
@@ -121,7 +108,7 @@ impl Daemon {
                 container::boot_id().map_err(|error| ApiError::failed(error.to_string()))?;
             remove_predecessor(self, (row.network, &first), &boot_id).await?;
         }
-        match self.change(&row, whole).await {
+        match self.as_plugin().change(&row, whole).await {
             Err(error) if is_refusal(&error) => {}
             changed => return changed.map(|_| Vec::new()),
         }
@@ -131,7 +118,7 @@ impl Daemon {
                 aliases_add: Vec::new(),
                 ..wanted.change(&row, name)
             };
-            match self.change(&row, renamed).await {
+            match self.as_plugin().change(&row, renamed).await {
                 Err(error) if is_refusal(&error) => {}
                 changed => {
                     row = changed?;
@@ -155,32 +142,12 @@ impl Daemon {
                 aliases_add: vec![alias.clone()],
                 ..EndpointChange::default()
             };
-            match self.change(row, added).await {
+            match self.as_plugin().change(row, added).await {
                 Err(error) if is_refusal(&error) => refused.push((alias, error)),
                 changed => drop(changed?),
             }
         }
         Ok(refused)
-    }
-
-    /// Changes an endpoint, unless the change is empty.
-    pub(crate) async fn change(
-        &self,
-        row: &Arc<Endpoint>,
-        change: EndpointChange,
-    ) -> Result<Arc<Endpoint>, ApiError> {
-        if change == EndpointChange::default() {
-            return Ok(row.clone());
-        }
-        self.propose_endpoint(command(row.id, change)).await
-    }
-
-    /// Returns the current row of an endpoint.
-    pub(crate) fn row(&self, id: EndpointId) -> Result<Arc<Endpoint>, ApiError> {
-        let row = self
-            .control
-            .with_view(|view| view.endpoints.get(&id).cloned());
-        row.ok_or_else(|| ApiError::not_found(format!("its endpoint {id} has been removed")))
     }
 }
 
@@ -296,37 +263,6 @@ impl WantedNames {
             ..EndpointChange::default()
         }
     }
-}
-
-/// Returns those of the wanted labels that differ from the present ones.
-pub(crate) fn new_labels<'a>(
-    present: &Labels,
-    wanted: impl IntoIterator<Item = (&'a str, Option<&'a String>)>,
-) -> Labels {
-    let differing = wanted
-        .into_iter()
-        .filter(|(key, value)| present.get(*key) != *value);
-    differing
-        .filter_map(|(key, value)| Some((key.to_owned(), value?.clone())))
-        .collect()
-}
-
-/// Returns how the cluster spells names.
-pub(crate) fn spelling(view: &View) -> Spelling {
-    if view.is_at(WRITTEN_NAMES) {
-        Spelling::Original
-    } else {
-        Spelling::Converted
-    }
-}
-
-/// Whether the cluster has refused a request. Otherwise it was unavailable, and the request may still take effect.
-pub(crate) fn is_refusal(error: &ApiError) -> bool {
-    use ErrorCode::{Conflict, Exhausted, InUse, Invalid, NotFound};
-    matches!(
-        error.code,
-        Conflict | Exhausted | InUse | Invalid | NotFound
-    )
 }
 
 fn has(names: &[String], wanted: &str) -> bool {

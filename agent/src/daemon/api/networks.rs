@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft_api::lookup;
-use weft_api::types::{ApiError, EventAction, Network, NetworkCreateRequest, NetworkUpdateRequest};
+use weft_api::types::{ApiError, Network, NetworkCreateRequest, NetworkUpdateRequest};
 use weft_model::command::{Command, Object};
 use weft_model::{Driver, NetworkId, NodeId, Revision, View};
 use weft_overlay::segment;
@@ -125,26 +125,9 @@ impl Daemon {
     /// Waits briefly until this host's Docker has the networks of a revision, so that the next command can be
     /// `docker run --network`.
     async fn offered_by_docker(&self, revision: Revision) {
-        let mut report = self.docker.clone();
+        let mut report = self.docker.subscribe();
         let offered = report.wait_for(|now| now.revision.is_none_or(|at| at >= revision));
         let _ = tokio::time::timeout(DOCKER_TIMEOUT, offered).await;
-    }
-
-    /// Sends an event about a problem of a network on this node, or its end.
-    pub(crate) fn report_network(&self, name: &str, problem: &str, cleared: bool) {
-        let action = match cleared {
-            true => EventAction::Cleared,
-            false => EventAction::Warning,
-        };
-        let Some(member) = self.control.membership() else {
-            return;
-        };
-        self.control.with_view(|view| {
-            if let Ok(row) = lookup::network(view, name) {
-                let place = (member.node, row.id);
-                self.events.trouble(view, place, action, problem);
-            }
-        });
     }
 
     pub(super) async fn describe_network(

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
+use weft_api::plugin::{is_refusal, new_labels};
 use weft_model::command::EndpointChange;
 use weft_model::protocol::ENDPOINT_PORTS;
 use weft_model::{CONTAINER, Endpoint, HostPort, LABEL_HOST_PORTS, Protocol};
@@ -19,7 +20,6 @@ use weft_overlay::host::portmap::{Mapping, PortmapChain};
 
 use super::attach::programmed;
 use super::daemon::Daemon;
-use super::naming::{is_refusal, new_labels};
 
 /// Longest pause between attempts.
 const RETRY: Duration = Duration::from_secs(10);
@@ -105,7 +105,7 @@ async fn adopt(
             labels_add: new_labels(&row.labels, [(LABEL_HOST_PORTS, missing)]),
             ..EndpointChange::default()
         };
-        match daemon.change(row, change).await {
+        match daemon.as_plugin().change(row, change).await {
             Err(error) if is_refusal(&error) => return Ok(false),
             changed => programmed(daemon, &changed?).await?,
         }

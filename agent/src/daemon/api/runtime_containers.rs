@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 use weft_api::lookup;
 use weft_api::name::{name_of_container, to_alias};
+use weft_api::plugin::{ContainerNames, RefusedName, new_labels};
 use weft_api::types::{ApiError, AttachRequest, RuntimeContainer};
 use weft_model::command::EndpointChange;
 use weft_model::{
@@ -17,7 +18,6 @@ use weft_model::{
 
 use super::attach::remove_now;
 use super::daemon::Daemon;
-use super::naming::{ContainerNames, RefusedName, new_labels};
 
 /// Label of an endpoint: names of its container that the cluster has refused so far, separated by spaces.
 pub(super) const MISSING_NAMES: &str = "weft.missing-names";
@@ -85,7 +85,7 @@ pub(super) async fn set_missing(
     id: EndpointId,
     refused: Vec<RefusedName>,
 ) -> Result<Arc<Endpoint>, ApiError> {
-    let row = daemon.row(id)?;
+    let row = daemon.as_plugin().row(id)?;
     let names: Vec<String> = refused.into_iter().map(|(name, _)| name).collect();
     let mut change = EndpointChange::default();
     if !names.is_empty() {
@@ -93,7 +93,7 @@ pub(super) async fn set_missing(
     } else if row.labels.contains_key(MISSING_NAMES) {
         change.labels_remove.push(MISSING_NAMES.to_owned());
     }
-    daemon.change(&row, change).await
+    daemon.as_plugin().change(&row, change).await
 }
 
 /// Adds missing names after changes that may have freed them, until `stop`.

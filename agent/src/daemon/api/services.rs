@@ -93,12 +93,13 @@ pub(super) async fn create(
     answer(&daemon, created, &before).await
 }
 
-/// Builds the specification of a service that is created with its first endpoint, `endpoint` on `network`.
+/// Builds the specification of a service that is created with its first endpoint, `endpoint`, `on` these networks
+/// and those of the request.
 pub(crate) fn with_endpoint(
     daemon: &Daemon,
     request: PublishRequest,
     endpoint: &str,
-    network: NetworkId,
+    mut on: Vec<NetworkId>,
 ) -> Result<ServiceSpec, ApiError> {
     check_ports(daemon, &request.ports)?;
     let name = request.name.unwrap_or_else(|| endpoint.to_owned());
@@ -116,7 +117,6 @@ pub(crate) fn with_endpoint(
             ),
         ));
     }
-    let mut on = vec![network];
     on.extend(networks(daemon, &request.networks)?);
     Ok(ServiceSpec {
         id: ServiceId(daemon.random_id()?),

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use weft_api::plugin::DockerReport;
 use weft_api::types::{
     ApiError, Ca, CaHolder, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, Feature,
     Managers, Peer, ProtectedPeer, ProtectionState, Status, host_wide,
@@ -26,7 +27,6 @@ use crate::daemon::node::kernel_state::KernelState;
 use crate::daemon::node::names::NamesReport;
 use crate::dataplane::dns::DnsCounts;
 use crate::dataplane::wire::RelaySnapshot;
-use crate::docker::DockerReport;
 use crate::translate;
 
 /// Lists the probed kernel features.

@@ -19,7 +19,7 @@ const LOG_LINES: usize = 8;
 ///
 /// # Errors
 /// An option is out of range.
-pub(crate) fn run(options: LabOptions, encrypted: bool) -> Result<ExitCode, LabError> {
+pub fn run(options: LabOptions, encrypted: bool) -> Result<ExitCode, LabError> {
     let name = format!("demo-{}", std::process::id());
     let mut options = options.named(name).without_cluster();
     options.check()?;

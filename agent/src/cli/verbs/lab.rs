@@ -6,21 +6,14 @@ use std::process::ExitCode;
 
 use weft_api::exit::CliError;
 
-use super::{Lab, LabDir, LabError, LabOptions, LabStatus, OUTSIDE};
-use crate::cli::CliContext;
 use crate::cli::args::{Format, LabCommand, LabExecArgs, LabStatusArgs, LabUpArgs};
-
-impl From<LabError> for CliError {
-    fn from(error: LabError) -> Self {
-        Self::failed(error.to_string())
-    }
-}
+use crate::lab::{Lab, LabDir, LabError, LabOptions, LabStatus, OUTSIDE};
 
 /// Runs a subcommand of `weft lab`.
 ///
 /// # Errors
 /// The subcommand failed.
-pub fn run(_context: &CliContext, command: LabCommand) -> Result<ExitCode, CliError> {
+pub(crate) fn run(command: LabCommand) -> Result<ExitCode, CliError> {
     match command {
         LabCommand::Up(args) => up(args),
         LabCommand::Demo(args) => {
@@ -28,10 +21,10 @@ pub fn run(_context: &CliContext, command: LabCommand) -> Result<ExitCode, CliEr
             let options = LabOptions::new(current_exe()?)
                 .with_hosts(hosts)
                 .with_agent_args(args.agent_args);
-            Ok(super::demo::run(options, args.encrypted)?)
+            Ok(crate::lab::run_demo(options, args.encrypted)?)
         }
         LabCommand::Exec(LabExecArgs { lab, host, command }) => {
-            Ok(super::exec(&lab.name, &host, &command)?)
+            Ok(crate::lab::exec(&lab.name, &host, &command)?)
         }
         LabCommand::Status(args) => status(&args),
         LabCommand::Down(lab) => down(&lab.name),
@@ -62,7 +55,7 @@ fn current_exe() -> Result<PathBuf, CliError> {
 fn next_steps(options: &LabOptions, dir: &std::path::Path) -> String {
     let LabOptions { name, hosts, .. } = options;
     let flag = match name.as_str() {
-        super::DEFAULT_NAME => String::new(),
+        crate::lab::DEFAULT_NAME => String::new(),
         name => format!(" --name {name}"),
     };
     let exec = |host: &str, line: &str| format!("  weft lab exec{flag} {host} -- {line}\n");
@@ -147,7 +140,7 @@ fn table(labs: &[LabStatus]) -> String {
 }
 
 fn down(name: &str) -> Result<ExitCode, CliError> {
-    match super::down(name)? {
+    match crate::lab::down(name)? {
         true => Ok(ExitCode::SUCCESS),
         false => Err(LabError::NotUp {
             name: name.to_owned(),
