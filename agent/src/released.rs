@@ -8,9 +8,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use weft_api::server::document;
 use weft_api::types::{Endpoint, Network, Node, Service, Status};
+use weft_cli::args::Cli;
+use weft_host::config::{Config, Overrides};
 
-use crate::cli::args::Cli;
-use crate::config::{Config, Overrides};
 use crate::manual::metrics;
 
 /// Includes a file of each release.

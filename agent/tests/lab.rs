@@ -6,19 +6,17 @@
 
 mod common;
 
-use std::{
-    env, fs,
-    io::{BufRead, BufReader},
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-};
+use std::env;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use weft_lab::{Cable, Host, Lab, LabDir, LabError, LabOptions, PingSpec, down};
 
 use common::{wait_until, weft};
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
-use weft_agent::lab::{Cable, Host, Lab, LabDir, LabError, LabOptions, PingSpec, down};
 
 /// Options of a lab without agents, named after the test and the process.
 fn options(test: &str, hosts: usize) -> LabOptions {

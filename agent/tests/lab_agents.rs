@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use weft_agent::lab::{AgentStatus, Lab, LabDir, LabOptions};
 use weft_api::types::{Node, Role};
+use weft_lab::{AgentStatus, Lab, LabDir, LabOptions};
 
 use common::{wait_until, weft};
 

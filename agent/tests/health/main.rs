@@ -21,7 +21,7 @@ fn main() -> ExitCode {
         && internal == "internal"
         && container == "container"
     {
-        return weft_agent::container::internal(rest.to_vec()).unwrap();
+        return weft_runtimes::container::internal(rest.to_vec()).unwrap();
     }
     // Must run with a single thread: otherwise the process cannot enter a user namespace.
     become_root();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rtnetlink::LinkUnspec;
 use tokio::runtime::Runtime;
-use weft_agent::health::{Check, HealthChange, Probe, ProbeTarget, Prober};
+use weft_daemon::health::{Check, HealthChange, Probe, ProbeTarget, Prober};
 use weft_netns::Netns;
 use weft_overlay::NetnsRef;
 

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use weft_agent::lab::{AgentStatus, Cable, Host, HostStatus, Lab, LabOptions};
 use weft_api::types::Status;
+use weft_lab::{AgentStatus, Cable, Host, HostStatus, Lab, LabOptions};
 use weft_test_netns::tools;
 
 use crate::api::Api;

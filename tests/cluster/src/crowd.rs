@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
-use weft_agent::lab::LabOptions;
+use weft_lab::LabOptions;
 use weft_model::command::{Command, NodeChange};
 use weft_model::{Availability, Change, NodeStatus, WatchItem};
 use weft_raft::control::{ControlConfig, ControlPlane, JoinRequest, NodeFacts};

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use weft_agent::lab::ServeSpec;
+use weft_lab::ServeSpec;
 
 /// Runs the command in the arguments.
 pub fn main() -> ExitCode {
@@ -53,7 +53,7 @@ fn dispatch(args: &[&str]) -> Result<()> {
         ["round-trips", to, count] => crate::echo::round_trips(to, count.parse()?),
         ["serve", name, port] => {
             let (name, port) = ((*name).to_owned(), port.parse()?);
-            weft_agent::lab::serve(&ServeSpec { name, port }).map(drop)
+            weft_lab::serve(&ServeSpec { name, port }).map(drop)
         }
         ["serve-proxied", name, port] => crate::backend::serve_proxied(name, port.parse()?),
         ["destination", to, port] => crate::backend::destination(to, port.parse()?),

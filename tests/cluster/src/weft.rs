@@ -41,7 +41,7 @@ fn enter() -> ExitCode {
     let [lab, host, command @ ..] = arguments.as_slice() else {
         return ExitCode::FAILURE;
     };
-    let ran = weft_agent::lab::exec(&lab.to_string_lossy(), &host.to_string_lossy(), command);
+    let ran = weft_lab::exec(&lab.to_string_lossy(), &host.to_string_lossy(), command);
     ran.unwrap_or_else(|error| {
         eprintln!("weft: {error}");
         ExitCode::FAILURE

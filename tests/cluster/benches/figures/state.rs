@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use weft_agent::lab::LabOptions;
 use weft_cluster_tests::cluster::{Cluster, options};
+use weft_lab::LabOptions;
 
 /// A directory next to this program, and therefore on a disk instead of in memory; removed when dropped.
 pub(crate) struct State {

@@ -11,16 +11,15 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::cluster::{Cluster, OUTSIDE};
+use crate::talk::Talk;
+
 pub(crate) use client::{ask, ask_until_told, hold, hold_many, hold_udp, name_of};
 pub(crate) use flows::{ask_from, load};
 pub(crate) use proxied::{bulk, destination, flood, serve as serve_proxied};
-
 pub use report::{Loading, Report};
 pub use server::Server;
-pub use weft_agent::lab::WebAnswer;
-
-use crate::cluster::{Cluster, OUTSIDE};
-use crate::talk::Talk;
+pub use weft_lab::WebAnswer;
 
 /// Result of continuous requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

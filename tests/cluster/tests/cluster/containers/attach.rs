@@ -23,7 +23,7 @@ fn inside(cluster: &Cluster, host: usize, name: &str) -> Result<Value> {
 fn pings(cluster: &Cluster, host: usize, name: &str, to: &str) -> Result<()> {
     let report = cluster.host(host)?.ping(
         Some(&format!("{name}.web")),
-        &weft_agent::lab::PingSpec::once(to.parse::<std::net::IpAddr>()?),
+        &weft_lab::PingSpec::once(to.parse::<std::net::IpAddr>()?),
     )?;
     ensure!(report.lost == 0, "{name} to {to}: {report:?}");
     Ok(())

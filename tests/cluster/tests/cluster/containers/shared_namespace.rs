@@ -4,9 +4,9 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Result, ensure};
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{conform, eventually};
+use weft_lab::PingSpec;
 
 cases![
     pod_endpoints_leave_in_any_order,

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::{PingReport, PingSpec};
 use weft_cluster_tests::cluster::OUTSIDE;
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::weft::probe_exe;
+use weft_lab::{PingReport, PingSpec};
 
 use crate::encryption::secret::{epoch, may_make_devices, protected};
 use crate::services::replacement::Ways;

@@ -4,9 +4,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, eventually, kernel};
+use weft_lab::PingSpec;
 
 use super::create_eventually;
 

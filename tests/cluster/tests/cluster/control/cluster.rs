@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use weft_agent::lab::{Cable, PingSpec};
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::{PATIENCE, eventually, kernel};
+use weft_lab::{Cable, PingSpec};
 
 use super::{create_eventually, ready_endpoints};
 

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::PingSpec;
 use weft_api::exit::CliError;
 use weft_api::types::AttachRequest;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::random::{Random, SEED_VARIABLE};
 use weft_cluster_tests::{PATIENCE, conform, eventually, kernel, power};
+use weft_lab::PingSpec;
 
 use self::model::{Model, Outcome, Step};
 
@@ -244,7 +244,7 @@ fn kill_and_compare(random: &mut Random, said: &mut Vec<String>) -> Result<()> {
 }
 
 /// Starts a ping between two permanent containers, and creates namespaces to attach.
-fn steady_ping(cluster: &Cluster, hosts: usize) -> Result<weft_agent::lab::Pinger> {
+fn steady_ping(cluster: &Cluster, hosts: usize) -> Result<weft_lab::Pinger> {
     cluster.weft(1, &format!("network create {STEADY}"))?;
     let [first, second] = STEADY_ENDPOINTS;
     cluster.container(1, STEADY, first)?;

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::weft::probe_exe;
 use weft_cluster_tests::{eventually, kernel};
+use weft_lab::PingSpec;
 
 cases![damaged_file_is_named, damaged_page_is_detected,];
 

@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::backend::spread;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{eventually, kernel};
+use weft_lab::PingSpec;
 
 use crate::services::site::{PORT, PUBLISHED, Site, underlay};
 

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{eventually, partition};
+use weft_lab::PingSpec;
 
 use super::witness::Witness;
 use super::{contains_all, create_eventually, until_not_reported, until_reported};

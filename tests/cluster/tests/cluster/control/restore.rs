@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::{PATTERN, PingSpec};
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::wiretap::Wiretap;
 use weft_cluster_tests::{conform, disk, eventually};
+use weft_lab::{PATTERN, PingSpec};
 
 use super::recovery::held;
 use super::witness::Witness;

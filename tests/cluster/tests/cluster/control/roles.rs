@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, eventually, kernel, partition};
+use weft_lab::PingSpec;
 
 use super::witness::Witness;
 use super::{create_eventually, ready_endpoints};

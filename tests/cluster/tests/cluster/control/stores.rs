@@ -4,10 +4,10 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::weft::probe_exe;
 use weft_cluster_tests::{eventually, kernel};
+use weft_lab::PingSpec;
 
 use super::{until_not_reported, until_reported};
 

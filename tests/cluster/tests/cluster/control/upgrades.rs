@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::{eventually, kernel};
+use weft_lab::PingSpec;
 
 use super::create_eventually;
 

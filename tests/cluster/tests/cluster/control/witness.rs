@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{eventually, kernel};
+use weft_lab::PingSpec;
 
 /// A container with one endpoint, and its state at the start.
 #[derive(Debug)]

@@ -4,12 +4,12 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::{PingSpec, PullSpec};
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::weft::probe_exe;
 use weft_cluster_tests::wiretap::Wiretap;
 use weft_cluster_tests::{eventually, kernel};
+use weft_lab::{PingSpec, PullSpec};
 
 use super::{keys, networks, restarts, wire};
 use crate::encryption::secret::*;

@@ -3,10 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::{PingSpec, PullSpec};
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::weft::weft_exe;
+use weft_lab::{PingSpec, PullSpec};
 
 use crate::encryption::secret::*;
 

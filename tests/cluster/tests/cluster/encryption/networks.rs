@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::{PATTERN, PingSpec};
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::wiretap::{CLEAR, Seen, Wiretap};
 use weft_cluster_tests::{PATIENCE, eventually, kernel};
+use weft_lab::{PATTERN, PingSpec};
 
 use crate::encryption::secret::options_with;
 

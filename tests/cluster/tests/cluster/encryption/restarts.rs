@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::weft::{probe_exe, weft_exe};
+use weft_lab::PingSpec;
 
 use crate::encryption::secret::*;
 

@@ -5,11 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::{
-    FetchSpec, Host, LabOptions, PingSpec, RunningHelper, ServeSpec, WatchReport,
-};
 use weft_cluster_tests::cluster::{self, Cluster};
 use weft_cluster_tests::eventually;
+use weft_lab::{FetchSpec, Host, LabOptions, PingSpec, RunningHelper, ServeSpec, WatchReport};
 
 /// UDP ports of ESP and of the VXLAN packets inside it.
 pub(crate) const ESP: u16 = 4500;

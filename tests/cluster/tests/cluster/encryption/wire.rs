@@ -8,12 +8,12 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::{Cable, PingSpec};
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
 use weft_cluster_tests::forge::{self, End};
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::wiretap::{CLEAR, ESP, INNER, Wiretap};
 use weft_cluster_tests::{PATIENCE, eventually};
+use weft_lab::{Cable, PingSpec};
 
 use crate::encryption::secret::options_with;
 

@@ -1,8 +1,8 @@
 //! Permissions of workers.
 
 use anyhow::{Result, ensure};
-use weft_agent::lab::LabOptions;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
+use weft_lab::LabOptions;
 
 cases![
     worker_changes_only_what_it_alone_uses,

@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use weft_agent::lab::LabOptions;
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::weft::probe_exe;
 use weft_cluster_tests::{PATIENCE, eventually};
+use weft_lab::LabOptions;
 
 use super::doctor::{Expected, filter, findings, is_healthy, shell};
 use crate::encryption::secret::{PORT, encrypted, options_with, protected};

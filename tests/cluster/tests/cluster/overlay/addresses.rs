@@ -5,11 +5,11 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::capture::Capture;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::{PATIENCE, conform, eventually};
+use weft_lab::PingSpec;
 
 cases![
     ranges_and_reservations_are_kept,

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::{conform, eventually};
+use weft_lab::PingSpec;
 
 cases![
     bridge_is_local,

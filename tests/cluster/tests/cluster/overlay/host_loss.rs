@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::{Cable, PingSpec};
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, conform, eventually, power};
+use weft_lab::{Cable, PingSpec};
 
 cases![
     moved_address_recovers_in_1s,

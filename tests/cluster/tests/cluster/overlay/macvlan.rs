@@ -6,7 +6,6 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use serde_json::json;
-use weft_agent::lab::PingSpec;
 use weft_api::exit::CliError;
 use weft_api::types::{Event, EventObject};
 use weft_cluster_tests::api::Api;
@@ -14,6 +13,7 @@ use weft_cluster_tests::capture::Capture;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::{PATIENCE, eventually};
+use weft_lab::PingSpec;
 
 cases![
     containers_join_the_segment,

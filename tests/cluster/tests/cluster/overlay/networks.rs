@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::backend::WebAnswer;
 use weft_cluster_tests::capture::Capture;
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::{eventually, kernel};
+use weft_lab::PingSpec;
 
 cases![
     containers_reach_each_other,

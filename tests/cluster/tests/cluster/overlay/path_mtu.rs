@@ -2,9 +2,9 @@
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::PingSpec;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{eventually, kernel};
+use weft_lab::PingSpec;
 
 cases![mtu_follows_narrow_path,];
 

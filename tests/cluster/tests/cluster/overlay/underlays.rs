@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Result, ensure};
-use weft_agent::lab::{PingSpec, PullSpec};
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
 use weft_cluster_tests::{conform, eventually, kernel};
+use weft_lab::{PingSpec, PullSpec};
 
 use crate::encryption::secret::{SERVER, address, server};
 

@@ -133,7 +133,7 @@ fn dead_node_is_skipped() -> Result<()> {
     let cluster = publishing("--publish 8080:80")?;
     backend(&cluster, 1, "a")?;
     backend(&cluster, 3, "c")?;
-    cluster.host(3)?.set_cable(weft_agent::lab::Cable::Silent)?;
+    cluster.host(3)?.set_cable(weft_lab::Cable::Silent)?;
     eventually("the node is down", || {
         let nodes = cluster.json(1, "node ls")?;
         let down = { nodes.as_array().into_iter().flatten() }.any(|n| n["status"] == "down");
@@ -144,7 +144,7 @@ fn dead_node_is_skipped() -> Result<()> {
         let answers = cluster.client(OUTSIDE).tcp(&underlay(2), 8080, 10)?;
         all_from(&answers, &["a"], OUTSIDE_ADDRESS)
     })?;
-    cluster.host(3)?.set_cable(weft_agent::lab::Cable::In)?;
+    cluster.host(3)?.set_cable(weft_lab::Cable::In)?;
     eventually("h3 serves again", || {
         let answers = cluster.client(OUTSIDE).tcp(&underlay(2), 8080, 10)?;
         ensure!(spread(&answers).len() == 2, "{answers:?}");
@@ -175,14 +175,14 @@ fn down_node_keeps_connections() -> Result<()> {
         OUTSIDE_ADDRESS,
     )?;
 
-    cluster.host(3)?.set_cable(weft_agent::lab::Cable::Silent)?;
+    cluster.host(3)?.set_cable(weft_lab::Cable::Silent)?;
     backend(&cluster, 2, "b")?;
     eventually("the datagrams go to b", || {
         ensure!(datagrams.ask()? == "b", "to another");
         Ok(())
     })?;
     held.tell()?;
-    cluster.host(3)?.set_cable(weft_agent::lab::Cable::In)?;
+    cluster.host(3)?.set_cable(weft_lab::Cable::In)?;
     let heard = held.line()?;
     ensure!(heard == format!("c {OUTSIDE_ADDRESS}"), "{heard}");
 

@@ -3,9 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use weft_agent::lab::Cable;
 use weft_cluster_tests::backend::{Loading, Report};
 use weft_cluster_tests::eventually;
+use weft_lab::Cable;
 
 use crate::services::site::{HOSTS, PORT, PUBLISHED, Site, rounded, underlay};
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::Cable;
 use weft_cluster_tests::backend::{WebAnswer, spread};
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
 use weft_cluster_tests::eventually;
+use weft_lab::Cable;
 
 cases![
     counts_match_and_survive_agent,

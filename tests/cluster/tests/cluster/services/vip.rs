@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_agent::lab::Cable;
 use weft_cluster_tests::backend::{Server, WebAnswer, spread};
 use weft_cluster_tests::cluster::{Cluster, Running};
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::{PATIENCE, eventually};
+use weft_lab::Cable;
 
 cases![
     requests_alternate,
@@ -185,7 +185,7 @@ pub(crate) fn all_take_turns(shop: &Shop) -> Result<()> {
             ensure!(even("b2") && even("b3"), "h{host}: {spread:?}");
         }
         let address = shop.vip.parse::<IpAddr>()?;
-        let ping = weft_agent::lab::PingSpec::once(address);
+        let ping = weft_lab::PingSpec::once(address);
         let report = shop
             .cluster
             .host(host)?

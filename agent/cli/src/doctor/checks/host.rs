@@ -1,0 +1,119 @@
+//! Checks of this host that do not need the agent.
+
+use std::collections::BTreeSet;
+
+use ipnet::IpNet;
+use weft_api::types::Network;
+use weft_host::conntrack::ConntrackUsage;
+use weft_host::finding::{Finding, Severity};
+use weft_model::state::overlap;
+use weft_overlay::host::is_own_link;
+
+use crate::doctor::Facts;
+
+/// Minimum free disk space: with less, a manager cannot write a snapshot of a large cluster.
+const DISK_FULL: u64 = 32 << 20;
+const DISK_LOW: u64 = 512 << 20;
+
+pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
+    let ranges = facts.networks.iter();
+    let ranges = ranges.filter_map(|network| address_range(facts, network));
+    let found = saved_tables(facts).chain(ranges).chain(neighbours(facts));
+    let conntrack = facts.conntrack.and_then(ConntrackUsage::finding);
+    found.chain(disk_space(facts)).chain(conntrack).collect()
+}
+
+fn disk_space(facts: &Facts) -> Option<Finding> {
+    let disk = facts.diagnosis.disk.as_ref()?;
+    let severity = match disk.free {
+        ..DISK_FULL => Severity::Error,
+        DISK_FULL..DISK_LOW => Severity::Warning,
+        _ => return None,
+    };
+    Some(Finding::new(
+        severity,
+        "disk",
+        format!(
+            "only {} MiB are free for the agent's state in {}",
+            disk.free >> 20,
+            disk.path
+        ),
+        format!("free or add space on the file system of {}", disk.path),
+    ))
+}
+
+fn neighbours(facts: &Facts) -> impl Iterator<Item = Finding> {
+    facts.neighbours.iter().map(|table| {
+        let (setting, limit, refused) = (&table.setting, table.limit, table.refused);
+        Finding::new(
+            Severity::Warning,
+            "neighbours",
+            format!(
+                "the kernel has refused {refused} neighbour entries, because {setting} is {limit}; containers \
+                 may fail to reach each other"
+            ),
+            "raise the limits; see 'Many containers' in docs/installation.md",
+        )
+    })
+}
+
+fn saved_tables(facts: &Facts) -> impl Iterator<Item = Finding> {
+    facts.saved.iter().map(|saved| {
+        let tables: Vec<&str> = saved.tables.iter().map(String::as_str).collect();
+        let file = saved.file.display();
+        Finding::new(
+            Severity::Warning,
+            "saved-ruleset",
+            format!(
+                "{file} contains weft's nftables tables ({}); if nft cannot load them at the next boot, \
+                 the host has no firewall",
+                tables.join(", ")
+            ),
+            format!(
+                "delete these tables from {file}, and save only your own ones with 'nft list table'; \
+                 weft creates its tables itself"
+            ),
+        )
+    })
+}
+
+/// Reports a network that overlaps with other addresses or routes of this host.
+fn address_range(facts: &Facts, network: &Network) -> Option<Finding> {
+    // Networks of other drivers use the addresses of a physical segment.
+    let own_range = ["overlay", "bridge"].contains(&network.driver.as_str());
+    if !own_range || network.allow_overlap {
+        return None;
+    }
+    let subnets = network.subnets.iter().map(|subnet| subnet.cidr);
+    let places: BTreeSet<String> = subnets.flat_map(|subnet| overlaps(facts, subnet)).collect();
+    let places: Vec<String> = places.into_iter().collect();
+    (!places.is_empty()).then(|| {
+        Finding::new(
+            Severity::Error,
+            "address-range",
+            format!(
+                "network {} overlaps with other addresses or routes of this host: {}",
+                network.name,
+                places.join(", ")
+            ),
+            "remove the address or route from the host, or create the network again with another \
+             --subnet",
+        )
+    })
+}
+
+fn overlaps(facts: &Facts, subnet: IpNet) -> Vec<String> {
+    let addresses = facts.host.addresses.iter();
+    let addresses = addresses.filter(|found| !is_own_link(&found.ifname));
+    let addresses = addresses.filter(|found| overlap(found.address, subnet));
+    let named: Vec<String> = addresses
+        .map(|found| format!("{} on {}", found.address, found.ifname))
+        .collect();
+    if !named.is_empty() {
+        return named;
+    }
+    // A host may route the whole subnet into the network on purpose.
+    let routes =
+        { facts.host.routes.iter() }.filter(|route| overlap(**route, subnet) && **route != subnet);
+    routes.map(|route| format!("route {route}")).collect()
+}

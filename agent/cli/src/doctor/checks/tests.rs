@@ -1,0 +1,377 @@
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use weft_api::types::samples::{a_network, a_node, a_service, a_status};
+use weft_api::types::{
+    Certificate, Diagnosis, Disk, DnsStatus, Managers, Node, NodeStatus, Problem, Service, Status,
+    TunnelReport, Warning,
+};
+use weft_host::conntrack::ConntrackUsage;
+use weft_host::finding::Severity;
+use weft_overlay::host::{HostAddress, HostFacts};
+
+use super::*;
+use crate::doctor::installation::{Installation, Silence};
+use crate::doctor::neighbours::FullTable;
+use crate::doctor::saved::SavedTables;
+
+fn address(ifname: &str, address: &str) -> HostAddress {
+    HostAddress {
+        ifname: ifname.to_owned(),
+        ifindex: 1,
+        address: address.parse().unwrap(),
+        global: true,
+        stable: true,
+    }
+}
+
+/// h1, where the doctor runs, and h2, without any problem.
+pub(super) fn healthy() -> Facts {
+    let mut h1 = a_node();
+    h1.narrow_paths.clear();
+    h1.warnings.clear();
+    let h2 = Node {
+        id: "eeeeeeeeeeeeeeee".into(),
+        name: "h2".into(),
+        is_self: false,
+        addr: "192.0.2.2:2377".parse().unwrap(),
+        data_path_addr: "192.0.2.2".parse().unwrap(),
+        ..h1.clone()
+    };
+    let mut status = a_status();
+    status.features[0].present = true;
+    status.problems.clear();
+    status.encryption = None;
+    status.certificate = Some(Certificate {
+        not_after: 1_000_000,
+        expires_in_s: 1000,
+    });
+    status.dns = Some(DnsStatus {
+        serving: 1,
+        failed: 0,
+        upstreams: vec!["192.0.2.53".into()],
+        error: None,
+        queries: BTreeMap::new(),
+    });
+    Facts {
+        status: Ok(status),
+        nodes: vec![h1, h2],
+        networks: vec![a_network()],
+        services: Vec::new(),
+        host: HostFacts {
+            addresses: vec![
+                address("eth0", "192.0.2.1/24"),
+                address("weft-gw", "10.0.1.0/24"),
+            ],
+            routes: vec!["192.0.2.0/24".parse().unwrap()],
+            ..HostFacts::default()
+        },
+        saved: Vec::new(),
+        neighbours: Vec::new(),
+        conntrack: None,
+        installation: Installation {
+            has_systemd: true,
+            ..Installation::default()
+        },
+        diagnosis: Diagnosis {
+            tunnels: vec![TunnelReport {
+                node: "eeeeeeeeeeeeeeee".into(),
+                port: 4789,
+                works: true,
+                arrives: None,
+                returns: None,
+                clock_ahead_ms: Some(150),
+                round_trips: None,
+            }],
+            ..Diagnosis::default()
+        },
+        now_s: 1_700_000_000,
+    }
+}
+
+/// Returns the findings after a change of a healthy host: checks, nodes and messages.
+fn found(change: impl FnOnce(&mut Facts)) -> Vec<(Cow<'static, str>, Option<String>, String)> {
+    let mut facts = healthy();
+    change(&mut facts);
+    let findings = examine(&facts).into_iter();
+    findings
+        .inspect(|one| assert!(!one.remedy.is_empty(), "{one:?}"))
+        .map(|one| (one.check, one.node, one.message))
+        .collect()
+}
+
+#[track_caller]
+fn finds(check: &str, node: Option<&str>, says: &str, change: impl FnOnce(&mut Facts)) {
+    let found = found(change);
+    let [(found_check, found_node, message)] = &found[..] else {
+        panic!("{check}: {found:?}");
+    };
+    assert_eq!((&**found_check, found_node.as_deref()), (check, node));
+    assert!(message.contains(says), "{message}");
+}
+
+fn in_status(change: impl FnOnce(&mut Status)) -> impl FnOnce(&mut Facts) {
+    |facts| change(facts.status.as_mut().unwrap())
+}
+
+#[test]
+fn healthy_host_has_no_findings() {
+    assert_eq!(found(|_| {}), []);
+}
+
+#[test]
+fn conntrack_is_reported_from_90_percent() {
+    let with = |count, limit| {
+        move |facts: &mut Facts| facts.conntrack = Some(ConntrackUsage { count, limit })
+    };
+    assert_eq!(found(with(899, 1000)), []);
+    assert_eq!(found(with(899, 0)), []);
+    finds("conntrack", None, "90 % full (900 of 1000", with(900, 1000));
+}
+
+#[test]
+fn agent_and_membership_are_checked() {
+    finds("agent", None, "no agent answers", |facts| {
+        facts.status = Err("no agent answers".into());
+        facts.nodes.clear();
+    });
+    let none = in_status(|status| status.node = None);
+    finds("membership", None, "not in a cluster", none);
+    let locked = in_status(|status| status.locked = true);
+    finds("membership", None, "locked", locked);
+    let lost = Managers {
+        total: 3,
+        reachable: 1,
+        needed: 2,
+    };
+    let lost = in_status(move |status| status.managers = lost);
+    finds("quorum", None, "1 of 3 managers", lost);
+}
+
+#[test]
+fn host_is_examined_before_installation() {
+    let bare = |facts: &mut Facts| {
+        facts.status = Err("no agent answers".into());
+        facts.nodes.clear();
+    };
+    let found = |change: fn(&mut Installation)| {
+        let found = found(|facts| {
+            bare(facts);
+            change(&mut facts.installation);
+        });
+        let found = found.into_iter().filter(|(check, ..)| check != "agent");
+        found.map(|(_, _, message)| message).collect::<Vec<_>>()
+    };
+    assert_eq!(found(|_| {}), [""; 0]);
+    assert_eq!(
+        found(|host| host.port_users = [(2377, "openvpn".to_owned())].into()),
+        ["openvpn uses port 2377/udp, and weft needs it"]
+    );
+    let message = found(|host| host.taken_vni = Some(4097)).remove(0);
+    assert!(message.contains("VNI 4097"), "{message}");
+    assert_eq!(found(|host| host.has_systemd = false).len(), 1);
+}
+
+#[test]
+fn silent_agent_has_the_remedy_of_its_cause() {
+    for (agent, remedy) in [
+        (Silence::Stopped, "systemctl start weft"),
+        (Silence::Stalled(Some(7)), "systemctl restart weft"),
+        (Silence::Denied, "sudo weft doctor"),
+    ] {
+        let mut facts = healthy();
+        facts.status = Err("no answer".into());
+        (facts.installation.agent, facts.installation.has_unit) = (agent, true);
+        let found = examine(&facts);
+        assert!(
+            found.len() == 1 && found[0].remedy.contains(remedy),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn host_is_checked() {
+    let feature = in_status(|status| status.features[0].present = false);
+    finds("kernel", None, "lacks vxlan", feature);
+    let problem = Problem {
+        object: "network web".into(),
+        message: "no room".into(),
+    };
+    let problem = in_status(|status| status.problems.push(problem));
+    finds("kernel-state", None, "network web: no room", problem);
+    finds(
+        "neighbours",
+        None,
+        "neigh.default.gc_thresh3 is 1024",
+        |facts| {
+            facts.neighbours.push(FullTable {
+                setting: "net.ipv4.neigh.default.gc_thresh3".into(),
+                limit: 1024,
+                refused: 7,
+            });
+        },
+    );
+    finds("saved-ruleset", None, "nftables.conf", |facts| {
+        facts.saved.push(SavedTables {
+            file: "/etc/nftables.conf".into(),
+            tables: ["weft".to_owned()].into(),
+        });
+    });
+    let expired = in_status(|status| status.certificate.as_mut().unwrap().expires_in_s = -600);
+    finds("certificate", None, "10 minutes ago", expired);
+    let dead = in_status(|status| {
+        let queries = [("failed".to_owned(), 3), ("forwarded".to_owned(), 1)];
+        status.dns.as_mut().unwrap().queries = queries.into();
+    });
+    finds("resolver", None, "3 of 4 external DNS queries", dead);
+}
+
+#[test]
+fn missing_ipv6_is_a_warning() {
+    let mut facts = healthy();
+    let status = facts.status.as_mut().unwrap();
+    status.features[0].name = weft_overlay::IPV6.to_owned();
+    status.features[0].present = false;
+    let [found] = &examine(&facts)[..] else {
+        panic!("one finding");
+    };
+    assert_eq!(
+        (&*found.check, found.severity),
+        ("kernel", Severity::Warning)
+    );
+}
+
+#[test]
+fn subnet_overlaps_with_host_are_found() {
+    let says = "web overlaps with other addresses or routes of this host: 10.0.1.77/16 on tun0";
+    finds("address-range", None, says, |facts| {
+        facts.host.addresses.push(address("tun0", "10.0.1.77/16"));
+    });
+    finds("address-range", None, "route 10.0.0.0/8", |facts| {
+        facts.host.routes.push("10.0.0.0/8".parse().unwrap());
+    });
+    let admitted = found(|facts| {
+        facts.host.routes.push("10.0.0.0/8".parse().unwrap());
+        facts.networks[0].allow_overlap = true;
+    });
+    assert_eq!(admitted, []);
+    // A route into the network, added by the host's administrator.
+    let routed = found(|facts| facts.host.routes.push("10.0.1.0/24".parse().unwrap()));
+    assert_eq!(routed, []);
+}
+
+#[test]
+fn other_nodes_are_examined() {
+    let h2 = Some("h2");
+    finds("control-port", h2, "192.0.2.2:2377", |facts| {
+        facts.nodes[1].status = NodeStatus::Down;
+    });
+    finds("firewall", h2, "drops tunnels", |facts| {
+        let line = "this host's firewall drops tunnels: chain in; allow them with: nft x; done";
+        facts.nodes[1].warnings.push(line.into());
+    });
+    finds("mtu", h2, "path to h1 carries packets of 1400", |facts| {
+        let h1 = facts.nodes[0].id.clone();
+        facts.nodes[1].narrow_paths.insert(h1, 1400);
+    });
+    let same = "nodes h1 and h2 have the same address 192.0.2.1";
+    finds("identity", None, same, |facts| {
+        facts.nodes[1].data_path_addr = facts.nodes[0].data_path_addr;
+    });
+    finds("identity", None, "uses the identity", |facts| {
+        facts.nodes[0].addresses = vec!["192.0.2.99".parse().unwrap()];
+    });
+}
+
+#[test]
+fn tunnels_and_clocks_are_checked() {
+    let h2 = Some("h2");
+    finds("tunnel", h2, "VXLAN packets (4789/udp)", |facts| {
+        facts.diagnosis.tunnels[0].works = false;
+    });
+    finds("clock", h2, "61 s behind this host's", |facts| {
+        facts.diagnosis.tunnels[0].clock_ahead_ms = Some(-61_000);
+    });
+    // A clock that differs from the majority is reported as wrong.
+    finds("clock", None, "61 s ahead of the clocks", |facts| {
+        for name in ["h3", "h4"] {
+            let id = name.to_owned();
+            let (mut node, mut report) =
+                (facts.nodes[1].clone(), facts.diagnosis.tunnels[0].clone());
+            (node.id, node.name, report.node) = (id.clone(), id.clone(), id);
+            node.data_path_addr = format!("192.0.2.{}", &name[1..]).parse().unwrap();
+            report.clock_ahead_ms = Some(-61_000);
+            facts.nodes.push(node);
+            facts.diagnosis.tunnels.push(report);
+        }
+    });
+    finds("certificate", h2, "expired 2 minutes ago", |facts| {
+        facts.nodes[1].certificate_not_after = Some(facts.now_s - 120);
+    });
+    finds("disk", None, "20 MiB are free", |facts| {
+        facts.diagnosis.disk = Some(Disk {
+            path: "/var/lib/weft".into(),
+            free: 20 << 20,
+        });
+    });
+}
+
+#[test]
+fn lossy_direction_is_named() {
+    let lost = |arrives, returns| {
+        move |facts: &mut Facts| {
+            let report = &mut facts.diagnosis.tunnels[0];
+            (report.works, report.arrives, report.returns) = (false, arrives, returns);
+        }
+    };
+    let (yes, no) = (Some(true), Some(false));
+    for (arrives, returns, says) in [
+        (no, yes, "lost from this host to 192.0.2.2"),
+        (yes, no, "lost from 192.0.2.2 to this host"),
+        (no, no, "in both directions"),
+        (yes, yes, "in at least one direction"),
+        (None, None, "in at least one direction"),
+    ] {
+        finds("tunnel", Some("h2"), says, lost(arrives, returns));
+    }
+}
+
+#[test]
+fn unrenewed_certificate_is_found_before_expiry() {
+    let failing = in_status(|status| {
+        status.certificate.as_mut().unwrap().expires_in_s = 600;
+        status.problems.push(Problem {
+            object: "certificate".into(),
+            message: "no manager responds".into(),
+        });
+    });
+    let says = "expires in 10 minutes: no manager responds";
+    finds("certificate", None, says, failing);
+}
+
+#[test]
+fn occupied_port_is_found() {
+    finds("published-port", Some("h2"), "port 8080/tcp", |facts| {
+        let warning = |message: &str| Warning {
+            node: Some("h2".into()),
+            message: message.into(),
+        };
+        let service = Service {
+            warnings: vec![warning("a program listens on port 8080/tcp; end it")],
+            ..a_service()
+        };
+        facts.services = vec![service];
+    });
+}
+
+#[test]
+fn errors_come_before_warnings() {
+    let found = found(|facts| {
+        facts.diagnosis.firewall.push("a; b".into());
+        facts.nodes[1].status = NodeStatus::Down;
+        facts.nodes[1].warnings.push("a; b".into());
+    });
+    let checks: Vec<&str> = found.iter().map(|(check, ..)| &**check).collect();
+    assert_eq!(checks, ["control-port", "firewall", "firewall"]);
+}

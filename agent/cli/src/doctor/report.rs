@@ -1,0 +1,138 @@
+//! A host as seen by the operator's machine, which examines it over `ssh`.
+
+use std::io::Write;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{Node, Role, Status};
+use weft_host::config::Config;
+use weft_host::facts::now_ms;
+use weft_host::finding::{Finding, Severity};
+use weft_host::ports::DATA_PATH_PORT;
+use weft_overlay::host::is_own_link;
+
+use super::installation::Silence;
+use super::{Facts, checks, read};
+use crate::install::{self, Installed, Program, layout, settings};
+
+/// A host, in relation to the program that is to be installed. Release 0.2.0 reads the fields up to `findings`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct HostReport {
+    /// Version of that program.
+    pub(crate) version: String,
+    /// Its newest protocol.
+    pub(crate) protocol: u16,
+    /// Whether the agent runs exactly that program.
+    pub(crate) is_current: bool,
+    /// Whether weft is installed as a service.
+    pub(crate) is_installed: bool,
+    /// Whether a distribution's package maintains weft.
+    pub(crate) is_packaged: bool,
+    /// The host's clock, in milliseconds since the Unix epoch.
+    pub(crate) now_ms: i64,
+    /// Addresses that the host advertises by default, with their networks.
+    pub(crate) addresses: Vec<IpNet>,
+    /// The agent's status; `None` if no agent responds.
+    pub(crate) status: Option<Status>,
+    /// Nodes of its cluster.
+    pub(crate) nodes: Vec<Node>,
+    /// Findings of `weft doctor`, except that a host outside a cluster has no agent.
+    pub(crate) findings: Vec<Finding>,
+    /// Why the program cannot be installed.
+    pub(crate) obstacles: Vec<Finding>,
+    pub(crate) installed: Installed,
+    /// All addresses that the host can advertise on request, with their interfaces.
+    pub(crate) interfaces: Vec<(String, IpNet)>,
+    /// Destinations of its routes, except the default one.
+    pub(crate) routes: Vec<IpNet>,
+    /// The address at which `ssh` has reached it.
+    pub(crate) ssh_address: Option<IpAddr>,
+    /// The data-path port of its cluster. Agents before 0.3.0 report it only if they have a peer.
+    pub(crate) data_path_port: Option<u16>,
+}
+
+impl HostReport {
+    /// Examines this host. `port` is the data-path port to examine if it is in no cluster.
+    pub(crate) async fn read(config: &Config, program: &Program, port: Option<u16>) -> Self {
+        let facts = read::facts(&Client::new(&config.socket), port).await;
+        let status = facts.status.as_ref().ok();
+        let agent = status.map(|status| status.pid);
+        let installed = Installed::read(config, agent);
+        let tested = facts.diagnosis.tunnels.first().map(|tunnel| tunnel.port);
+        let usable = facts.host.addresses.iter();
+        let usable =
+            usable.filter(|found| found.global && found.stable && !is_own_link(&found.ifname));
+        Self {
+            version: program.version.clone(),
+            protocol: program.protocol,
+            is_current: agent.is_some_and(|pid| program.is_run_by(pid)),
+            is_installed: layout::unit().is_some(),
+            is_packaged: layout::is_packaged(),
+            addresses: facts
+                .host
+                .candidates()
+                .into_iter()
+                .map(|found| found.address)
+                .collect(),
+            status: status.cloned(),
+            nodes: facts.nodes.clone(),
+            findings: findings(&facts, installed.is_member),
+            obstacles: install::obstacles(program, config),
+            installed,
+            interfaces: usable
+                .map(|found| (found.ifname.clone(), found.address))
+                .collect(),
+            routes: facts.host.routes.clone(),
+            ssh_address: None,
+            data_path_port: status.and_then(|status| status.data_path_port).or(tested),
+            // Last, because the reader compares it with its own clock on arrival.
+            now_ms: now_ms(),
+        }
+    }
+
+    /// Returns the id of the host's cluster, if its agent takes part in one.
+    pub(crate) fn cluster(&self) -> Option<&str> {
+        self.status.as_ref()?.cluster.as_deref()
+    }
+
+    /// Returns the id of the host's node, if its agent takes part in a cluster.
+    pub(crate) fn node(&self) -> Option<&str> {
+        self.status.as_ref()?.node.as_deref()
+    }
+
+    pub(crate) fn is_manager(&self) -> bool {
+        let status = self.status.as_ref();
+        status.is_some_and(|status| status.role == Some(Role::Manager))
+    }
+}
+
+fn findings(facts: &Facts, is_member: bool) -> Vec<Finding> {
+    let mut findings = checks::examine(facts);
+    if facts.status.is_ok() || facts.installation.agent != Silence::Stopped {
+        return findings;
+    }
+    findings.retain(|finding| finding.check != "agent");
+    // As an error, this also keeps `weft bootstrap` of 0.2.0 from taking the host for a new one.
+    findings.extend(is_member.then(|| {
+        let remedy = if facts.installation.has_unit {
+            "run 'systemctl enable --now weft' on this host"
+        } else {
+            "copy weft to this host and run './weft install'; the host then returns to its cluster"
+        };
+        let message = "this host is in a cluster, but its agent does not run";
+        Finding::new(Severity::Error, "agent", message, remedy)
+    }));
+    findings
+}
+
+/// Prints the report as JSON, for `weft bootstrap` and `weft upgrade` of release 0.2.0.
+pub(crate) async fn report(out: &mut dyn Write) -> Result<(), CliError> {
+    let (config, program) = (settings::config()?, Program::this()?);
+    let report = HostReport::read(&config, &program, Some(DATA_PATH_PORT)).await;
+    let text = serde_json::to_string(&report);
+    let text = text.map_err(|error| CliError::failed(error.to_string()))?;
+    Ok(writeln!(out, "{text}")?)
+}

@@ -1,0 +1,214 @@
+//! `weft bootstrap`: installs weft on several hosts and makes them one cluster.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::net::IpAddr;
+
+use futures_util::future::join_all;
+use weft_api::exit::CliError;
+use weft_api::types::Node;
+use weft_base::terminal;
+use weft_host::finding::Finding;
+
+use super::enrol::{Task, enrol};
+use super::host::{Host, HostState};
+use super::network::{self, ClusterSettings};
+use super::package::Package;
+use super::plan::{self, Candidate};
+use super::request::Request;
+use super::signals::Signals;
+use super::ssh::Ssh;
+use super::step::Step;
+use super::verify::{self, Expected};
+use super::{Work, addresses, problems};
+use crate::args::BootstrapArgs;
+use crate::doctor::HostReport;
+use crate::table::Table;
+
+/// Runs `weft bootstrap`.
+pub(crate) async fn bootstrap(args: BootstrapArgs, out: &mut dyn Write) -> Result<(), CliError> {
+    let mut signals = Signals::new()?;
+    let package = Package::read(args.package.as_deref())?;
+    let destinations: Vec<String> = args.join.iter().chain(&args.hosts).cloned().collect();
+    let program = std::env::args_os().next().unwrap_or_default();
+    let request = Request {
+        program: program.to_string_lossy().into_owned(),
+        args,
+        is_deb: package.is_deb,
+    };
+    let interrupted = async || signals.next().await;
+    super::run(
+        &request,
+        &Ssh::new(package),
+        &destinations,
+        interrupted,
+        out,
+    )
+    .await
+}
+
+impl Work for Request {
+    const NEW: &'static str = "in the cluster";
+    const EARLIER: &'static str = "in the previous state again";
+
+    async fn perform(&self, hosts: &[Host<'_>], out: &mut dyn Write) -> Result<(), CliError> {
+        let planned = make_plan(self, hosts).await;
+        let (tasks, network, public) = planned.map_err(|found| problems::refuse(&found, out))?;
+        for note in &network.notes {
+            writeln!(out, "{}\n", terminal::line(note))?;
+        }
+        problems::write("WARNING", public.as_slice(), out)?;
+        if self.args.dry_run {
+            let mut warnings = network.warnings;
+            warnings.extend(
+                hosts
+                    .iter()
+                    .flat_map(|host| verify::warnings(&host.name, &host.before)),
+            );
+            problems::write("WARNING", &warnings, out)?;
+            return Ok(print_plan(&tasks, out)?);
+        }
+        out.flush()?;
+        let mut failed = enrol(&tasks, &network).await;
+        let is_member = |host: &&Host<'_>| host.is(&HostState::New) || host.before.node().is_some();
+        let members: Vec<&Host<'_>> = hosts.iter().filter(is_member).collect();
+        let (nodes, unsettled) = settle(&members).await;
+        failed.extend(unsettled);
+        if !failed.is_empty() {
+            // A firewall is the likely cause.
+            failed.extend(network.warnings);
+            problems::write("PROBLEM", &failed, out)?;
+            return Err(CliError::failed(
+                "not all hosts are in a working cluster; repeat the command to continue",
+            ));
+        }
+        // The tunnels work, and the agents report what remains of their firewalls.
+        let warnings = network
+            .warnings
+            .into_iter()
+            .filter(|found| found.check != "firewall");
+        let warnings: Vec<Finding> = warnings
+            .chain(hosts.iter().flat_map(|host| host.warnings.take()))
+            .collect();
+        Ok(print_result(&members, &nodes, &warnings, out)?)
+    }
+}
+
+/// Returns the tasks, the cluster's settings and a warning about public addresses, or all problems.
+async fn make_plan<'a>(
+    request: &Request,
+    hosts: &'a [Host<'a>],
+) -> Result<(Vec<Task<'a>>, ClusterSettings, Option<Finding>), Vec<Finding>> {
+    let candidates = hosts.iter().map(|host| Candidate {
+        name: &host.name,
+        destination: host.destination,
+        clock_ahead_ms: host.clock_ahead_ms,
+        report: &host.before,
+    });
+    let candidates: Vec<Candidate<'_>> = candidates.collect();
+    let mut problems = Vec::new();
+    let actions = plan::plan(&candidates, request).map_err(|found| problems.extend(found));
+    let addresses = addresses::select(&candidates, request).map_err(|found| problems.extend(found));
+    let addresses: Vec<Option<IpAddr>> = addresses.unwrap_or_else(|()| vec![None; hosts.len()]);
+    let member = plan::informant(&candidates);
+    let ports = network::ports(member, request);
+    let new = hosts.iter().zip(&candidates).zip(&addresses);
+    let surveys = new.filter(|((_, candidate), _)| candidate.is_new()).map(
+        async |((host, candidate), address)| {
+            let (address, ports) = (*address, ports.clone());
+            let survey = host.perform(&Step::Survey { address, ports }).await;
+            let survey = survey.map_err(|reason| host.problem("ssh", reason, "check the host"));
+            survey.map(|survey| (candidate, survey))
+        },
+    );
+    let surveys = join_all(surveys).await.into_iter();
+    let surveys: Vec<_> = surveys
+        .filter_map(|one| one.map_err(|found| problems.push(found)).ok())
+        .collect();
+    let network =
+        network::select(member, &surveys, request).map_err(|found| problems.extend(found));
+    let (Ok(actions), Ok(mut network), true) = (actions, network, problems.is_empty()) else {
+        return Err(problems);
+    };
+    let public = addresses::warning(&candidates, &addresses);
+    let first = addresses.first().copied().flatten();
+    network.alternative = addresses::alternative(&candidates, first, request);
+    let tasks = hosts.iter().zip(actions).zip(addresses);
+    let tasks = tasks.map(|((host, action), address)| Task {
+        host,
+        action,
+        address,
+    });
+    Ok((tasks.collect(), network, public))
+}
+
+fn print_plan(tasks: &[Task<'_>], out: &mut dyn Write) -> io::Result<()> {
+    let mut table = Table::new(&["HOST", "CHANGE"]);
+    for task in tasks {
+        let place = task.address.map(|address| format!(" at {address}"));
+        let change = format!("{}{}", task.action, place.unwrap_or_default());
+        table.row(vec![task.host.name.clone(), change]);
+    }
+    table.write(out)
+}
+
+/// Waits until all nodes are ready and the tunnels between them work. Returns their nodes, and the problems.
+async fn settle(hosts: &[&Host<'_>]) -> (Vec<Node>, Vec<Finding>) {
+    let reports = join_all(hosts.iter().map(|host| host.report())).await;
+    let members = reports.iter().flatten().filter_map(HostReport::node);
+    let members: BTreeSet<String> = members.map(str::to_owned).collect();
+    let expected = Expected {
+        members: &members,
+        before: None,
+        is_current: false,
+    };
+    let (mut nodes, mut problems) = (Vec::new(), Vec::new());
+    let settled = join_all(hosts.iter().map(|host| host.settle(expected))).await;
+    for (host, settled) in hosts.iter().zip(settled) {
+        match settled {
+            Ok(report) => {
+                host.progress("reaches all hosts");
+                host.warnings
+                    .borrow_mut()
+                    .extend(verify::warnings(&host.name, &report));
+                nodes = report.nodes;
+            }
+            Err(found) => problems.extend(found),
+        }
+    }
+    nodes.retain(|node| members.contains(&node.id));
+    (nodes, problems)
+}
+
+fn print_result(
+    hosts: &[&Host<'_>],
+    nodes: &[Node],
+    warnings: &[Finding],
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let mut table = Table::new(&["NODE", "STATUS", "ROLE", "ADDR", "VERSION"]);
+    for node in nodes {
+        table.row(vec![
+            node.name.clone(),
+            node.status.to_string(),
+            node.role.to_string(),
+            node.addr.to_string(),
+            node.version.clone(),
+        ]);
+    }
+    table.write(out)?;
+    writeln!(out)?;
+    problems::write("WARNING", warnings, out)?;
+    let (Some(first), Some(last)) = (hosts.first(), hosts.last()) else {
+        return Ok(());
+    };
+    let (first, last) = (&first.name, &last.name);
+    writeln!(
+        out,
+        "All nodes are ready, and the tunnels between them work. Connect containers, for example:\n\n  \
+         {first}# weft network create web\n  \
+         {first}# weft run --network web --name a --detach -- sleep infinity\n  \
+         {last}# weft run --network web --name b --detach -- sleep infinity\n  \
+         {first}# weft exec a -- ping -c 3 b"
+    )
+}

@@ -1,0 +1,164 @@
+//! Decides from a host's report whether it works in its cluster.
+#![deny(clippy::disallowed_methods, reason = "a pure module")]
+
+use std::collections::BTreeSet;
+
+use weft_api::types::NodeStatus;
+use weft_host::finding::{Finding, Severity};
+
+use crate::doctor::HostReport;
+
+/// What a host must report.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Expected<'a> {
+    /// Nodes that must be ready.
+    pub(super) members: &'a BTreeSet<String>,
+    /// Report before an upgrade. Its findings may remain, everything else must work as before.
+    pub(super) before: Option<&'a HostReport>,
+    /// Whether the agent must run the installed program.
+    pub(super) is_current: bool,
+}
+
+/// Returns the problems that remain on a host.
+pub(super) fn problems(report: &HostReport, expected: Expected<'_>) -> Vec<Finding> {
+    let Some(status) = &report.status else {
+        return vec![problem("agent", "the agent does not respond".to_owned())];
+    };
+    if status.node.is_none() || status.locked {
+        let message = "the agent does not take part in the cluster".to_owned();
+        return vec![problem("membership", message)];
+    }
+    let mut problems = missing(report, expected.members);
+    if expected.is_current && !report.is_current {
+        let message = "the agent does not run the installed program".to_owned();
+        problems.push(problem("agent", message));
+    }
+    let before = expected.before;
+    if let Some(before) = before.and_then(|before| before.status.as_ref()) {
+        if status.applied < before.revision {
+            let message = "the kernel does not reflect the cluster's state yet".to_owned();
+            problems.push(problem("kernel-state", message));
+        }
+        if status.managers.reachable < before.managers.reachable {
+            let message = "fewer managers are reachable than before".to_owned();
+            problems.push(problem("quorum", message));
+        }
+    }
+    let old = before.map_or(&[][..], |before| &before.findings);
+    let findings = report.findings.iter().filter(|finding| {
+        // Tunnels that could not be tested are a warning.
+        let matters = finding.severity == Severity::Error || finding.check == "tunnel";
+        let is_old = |old: &Finding| (&old.check, &old.node) == (&finding.check, &finding.node);
+        matters && !old.iter().any(is_old)
+    });
+    problems.extend(findings.map(|finding| {
+        // The caller replaces the node by the reporting host.
+        let message = match &finding.node {
+            Some(node) => format!("{node}: {}", finding.message),
+            None => finding.message.clone(),
+        };
+        Finding {
+            message,
+            ..finding.clone()
+        }
+    }));
+    problems
+}
+
+/// Returns the warnings about a host. Those about other nodes are in their own reports.
+pub(super) fn warnings(name: &str, report: &HostReport) -> Vec<Finding> {
+    let own = report
+        .status
+        .as_ref()
+        .and_then(|status| status.name.as_deref());
+    let warnings = report.findings.iter().filter(|finding| {
+        let is_others = finding
+            .node
+            .as_deref()
+            .is_some_and(|node| Some(node) != own);
+        // The command itself ends these.
+        let is_temporary =
+            report.node().is_none() && ["membership", "start"].contains(&&*finding.check);
+        finding.severity == Severity::Warning
+            && !(is_others && finding.check == "firewall")
+            && !is_temporary
+    });
+    let named = warnings.map(|finding| match &finding.node {
+        Some(node) if Some(&**node) != own => Finding {
+            message: format!("{node}: {}", finding.message),
+            ..finding.clone()
+        },
+        _ => finding.clone(),
+    });
+    named.map(|finding| finding.of(name)).collect()
+}
+
+fn missing(report: &HostReport, members: &BTreeSet<String>) -> Vec<Finding> {
+    let missing = members.iter().filter_map(|id| {
+        let node = report.nodes.iter().find(|node| node.id == *id);
+        if node.is_some_and(|node| node.status == NodeStatus::Ready) {
+            return None;
+        }
+        let name = node.map_or(id, |node| &node.name);
+        Some(problem("membership", format!("node {name} is not ready")))
+    });
+    missing.collect()
+}
+
+fn problem(check: &'static str, message: String) -> Finding {
+    let remedy = "'journalctl -u weft' on this host shows the reason";
+    Finding::new(Severity::Error, check, message, remedy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fleet::plan::tests::{member, report};
+
+    fn found(report: &HostReport, members: &[&str], before: Option<&HostReport>) -> Vec<String> {
+        let expected = Expected {
+            members: &members.iter().map(ToString::to_string).collect(),
+            before,
+            is_current: before.is_some(),
+        };
+        let problems = problems(report, expected).into_iter();
+        problems.map(|problem| problem.message).collect()
+    }
+
+    #[test]
+    fn every_member_must_be_ready() {
+        let both = ["n1", "n2"];
+        let mut works = member("n1", &both);
+        assert_eq!(found(&works, &both, None), [""; 0]);
+        works.nodes[1].status = NodeStatus::Down;
+        assert_eq!(found(&works, &both, None), ["node n2 is not ready"]);
+        let alone = member("n1", &["n1"]);
+        assert_eq!(found(&alone, &both, None), ["node n2 is not ready"]);
+        assert_eq!(
+            found(&report(), &both, None),
+            ["the agent does not respond"]
+        );
+    }
+
+    #[test]
+    fn upgraded_host_must_work_as_before() {
+        let lost = |node| {
+            Finding::new(Severity::Error, "tunnel", "packets are lost", "allow them").of(node)
+        };
+        let mut before = member("n1", &["n1"]);
+        before.findings.push(lost("h2"));
+        let mut after = before.clone();
+        after.is_current = true;
+        let warning = Finding::new(Severity::Warning, "disk", "low", "add some");
+        after.findings.push(warning);
+        assert_eq!(found(&after, &["n1"], Some(&before)), [""; 0]);
+        after.findings.push(lost("h3"));
+        let status = after.status.as_mut().unwrap();
+        status.managers.reachable = 0;
+        status.applied = 0;
+        after.is_current = false;
+        let problems = found(&after, &["n1"], Some(&before));
+        assert_eq!(problems.len(), 4, "{problems:?}");
+        assert_eq!(problems[3], "h3: packets are lost");
+    }
+}

@@ -1,0 +1,51 @@
+//! Names the files that agents create. Their directories may also contain files of other programs.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use weft_dataplane::DataplanePaths;
+use weft_encrypt::kernel::LEDGER_FILE;
+use weft_host::config::Config;
+use weft_host::files::{
+    APPLIED_REVISION, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS, RUN_LOCK, SEGMENTS, VIEW_FILE,
+};
+use weft_raft::control::DataDir;
+use weft_runtimes::container;
+use weft_runtimes::runtime::records::Records;
+
+/// Returns the files that a data directory may contain.
+pub(crate) fn data_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let own = [FORMER_ADDRESSES, KNOWN_NETWORKS].map(|name| dir.join(name));
+    DataDir(dir).files().chain(with_temporary(own))
+}
+
+/// Removes the files in the run directory, then the directory if it is empty. Containers, namespaces and processes
+/// must have ended.
+pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
+    let dir = &config.run_dir;
+    container::remove_files(dir)?;
+    Records::of(&config.socket).clear()?;
+    let names = [
+        APPLIED_REVISION,
+        RUN_LOCK,
+        GATEWAY_HUB,
+        VIEW_FILE,
+        LEDGER_FILE,
+    ];
+    let names = names.into_iter().chain(DataplanePaths::FILES);
+    let socket_lock = config.socket.with_added_extension("lock");
+    for file in with_temporary(names.map(|name| dir.join(name))).chain([socket_lock]) {
+        weft_base::files::remove(&file)?;
+    }
+    for empty in [&config.netns_dir(), &dir.join(SEGMENTS), dir] {
+        // It has other files, or is a mount point.
+        let _ = fs::remove_dir(empty);
+    }
+    Ok(())
+}
+
+fn with_temporary(files: impl IntoIterator<Item = PathBuf>) -> impl Iterator<Item = PathBuf> {
+    let files = files.into_iter();
+    files.flat_map(|file| [file.with_extension("new"), file])
+}

@@ -1,0 +1,119 @@
+//! Installs a Debian package with `dpkg`, and returns to the state before.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use weft_api::exit::CliError;
+use weft_host::config::{DEFAULT_DATA_DIR, DEFAULT_FILE};
+
+use super::layout::DROP_INS;
+use super::{changing, program, purge, run};
+
+const REPACK: &str = include_str!("repack.sh");
+/// How long to wait for another package manager, such as unattended-upgrades.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
+const LOCK_POLL: Duration = Duration::from_secs(1);
+/// First protocol of the packages whose purge deletes only weft's files.
+const CAREFUL_PURGE_FROM: u16 = 12;
+
+/// The way back to the state before an installation.
+#[derive(Debug)]
+pub(super) enum Undo {
+    Remove,
+    Purge,
+    /// Install the package in this temporary directory.
+    Install(Repacked),
+}
+
+/// A directory of this process with `old.deb`. Dropping it deletes the directory.
+#[derive(Debug)]
+pub(super) struct Repacked(PathBuf);
+
+impl Drop for Repacked {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+impl Undo {
+    /// Prepares the return from `package`, which has this protocol. `agent` is the running process.
+    pub(super) fn prepare(
+        package: &Path,
+        protocol: u16,
+        agent: Option<u32>,
+    ) -> Result<Self, CliError> {
+        let directories = [
+            DEFAULT_FILE.trim_end_matches("/weft.toml"),
+            DEFAULT_DATA_DIR,
+            DROP_INS[0],
+        ];
+        let has_files = directories.iter().any(|dir| Path::new(dir).exists());
+        match &*state() {
+            "config-files" => return Ok(Self::Remove),
+            "" | "not-installed" if has_files && protocol < CAREFUL_PURGE_FROM => {
+                return Ok(Self::Remove);
+            }
+            "" | "not-installed" => return Ok(Self::Purge),
+            _ => {}
+        }
+        let dir = package.with_file_name("repacked");
+        fs::create_dir(&dir).map_err(changing(&dir))?;
+        let repacked = Repacked(dir);
+        let running = agent.map(program::executable).unwrap_or_default();
+        let mut script = Command::new("sh");
+        script
+            .args(["-ec", REPACK, "repack"])
+            .arg(package)
+            .arg(running);
+        run(script.current_dir(&repacked.0)).map_err(|error| {
+            CliError::failed(format!("cannot save the installed package: {error}"))
+        })?;
+        Ok(Self::Install(repacked))
+    }
+
+    pub(super) fn perform(&self) -> Result<(), CliError> {
+        if let Self::Install(Repacked(dir)) = self {
+            return install(&dir.join("old.deb"));
+        }
+        dpkg("--remove", "weft")?;
+        // The caller knows better which files are new.
+        weft_base::files::remove(Path::new(purge::LIST))?;
+        if matches!(self, Self::Purge) {
+            dpkg("--purge", "weft")?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns dpkg's state of the package, such as `installed`; empty if it is unknown.
+fn state() -> String {
+    let mut query = Command::new("dpkg-query");
+    run(query.args(["--show", "--showformat=${db:Status-Status}", "weft"])).unwrap_or_default()
+}
+
+pub(super) fn install(package: &Path) -> Result<(), CliError> {
+    dpkg("--install", package)
+}
+
+/// Whether dpkg has changed nothing, because another package manager runs.
+pub(super) fn is_locked(error: &CliError) -> bool {
+    let text = error.to_string();
+    text.contains("dpkg: error: dpkg") && text.contains("lock")
+}
+
+fn dpkg(action: &str, what: impl AsRef<OsStr>) -> Result<(), CliError> {
+    let mut command = Command::new("dpkg");
+    command.args(["--force-confold", action]).arg(what);
+    command.env("DEBIAN_FRONTEND", "noninteractive");
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    loop {
+        match run(&mut command) {
+            Err(error) if is_locked(&error) && Instant::now() < deadline => sleep(LOCK_POLL),
+            result => return result.map(drop),
+        }
+    }
+}

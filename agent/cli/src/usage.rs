@@ -1,0 +1,107 @@
+//! Formats clap's errors in one line, like all other errors.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Command, CommandFactory};
+use tracing::Level;
+use weft_api::exit::{EXIT_REFUSED, EXIT_USAGE};
+use weft_base::terminal::tell_as;
+
+use crate::args::Cli;
+
+/// Planned subcommands of later versions. They are not offered, but the error for them differs from that for
+/// an unknown subcommand.
+const LATER_VERBS: [(&str, &[&str]); 2] = [
+    ("weft", &["trace", "capture", "top", "docker-plugin"]),
+    ("weft network", &["prune"]),
+];
+
+/// Subcommands whose command line is often typed without the preceding `--`.
+const TAKE_COMMAND: [&str; 3] = ["weft run", "weft exec", "weft lab exec"];
+/// Flag whose value must not appear in logs.
+const SECRET_FLAG: &str = "--token";
+
+/// Prints help and version to standard output, errors to standard error.
+pub(super) fn report(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => match error.print() {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(_) => ExitCode::from(EXIT_REFUSED),
+        },
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            let _ = error.print();
+            ExitCode::from(EXIT_USAGE)
+        }
+        _ => {
+            tell_as(Level::ERROR, &line(error, arguments));
+            ExitCode::from(EXIT_USAGE)
+        }
+    }
+}
+
+/// Formats the error as one line that ends with a reference to the help. `arguments` exclude the program's
+/// name.
+pub(super) fn line(error: &clap::Error, arguments: &[OsString]) -> String {
+    let path = path(&Cli::command(), arguments);
+    let what = later(error, &path)
+        .or_else(|| secret(error))
+        .unwrap_or_else(|| flattened(error));
+    let what = if error.kind() == ErrorKind::UnknownArgument && TAKE_COMMAND.contains(&&*path) {
+        format!("{what}; the command to run goes after '--'")
+    } else {
+        what
+    };
+    format!("{what}; see '{path} --help'")
+}
+
+/// Returns the recognised subcommands, such as `weft network create`.
+fn path(root: &Command, arguments: &[OsString]) -> String {
+    let mut path = root.get_name().to_owned();
+    let mut command = root;
+    for argument in arguments {
+        let Some(next) = argument.to_str().and_then(|a| command.find_subcommand(a)) else {
+            continue;
+        };
+        command = next;
+        path = format!("{path} {}", next.get_name());
+    }
+    path
+}
+
+fn later(error: &clap::Error, path: &str) -> Option<String> {
+    if error.kind() != ErrorKind::InvalidSubcommand {
+        return None;
+    }
+    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
+        return None;
+    };
+    let (_, words) = LATER_VERBS.iter().find(|(verb, _)| *verb == path)?;
+    words
+        .contains(&typed.as_str())
+        .then(|| format!("this version of weft does not have '{path} {typed}' yet"))
+}
+
+/// Describes an invalid secret without its value.
+fn secret(error: &clap::Error) -> Option<String> {
+    match error.get(ContextKind::InvalidArg)? {
+        ContextValue::String(flag) if flag.starts_with(SECRET_FLAG) => {}
+        _ => return None,
+    }
+    let reason = std::error::Error::source(error)?;
+    Some(format!("invalid value for '{SECRET_FLAG}': {reason}"))
+}
+
+/// Returns clap's message without prefix, usage and line breaks.
+fn flattened(error: &clap::Error) -> String {
+    let text = error.render().to_string();
+    let text = text.strip_prefix("error: ").unwrap_or(&text);
+    let lines: Vec<&str> = text
+        .lines()
+        .map(str::trim)
+        .take_while(|line| !line.starts_with("Usage:") && !line.starts_with("For more information"))
+        .filter(|line| !line.is_empty())
+        .collect();
+    lines.join(" ").replace(" tip: ", "; ")
+}

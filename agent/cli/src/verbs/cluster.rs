@@ -1,0 +1,111 @@
+use std::io::Write;
+
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{InitRequest, JoinRequest, KeyChange, LeaveRequest, Role, Token};
+
+use super::unlock;
+use crate::args::{InitArgs, JoinArgs, LeaveArgs, TokenArgs, value};
+use crate::secret;
+
+pub(super) async fn init(
+    client: &Client,
+    args: InitArgs,
+    out: &mut dyn Write,
+) -> Result<(), CliError> {
+    let request = InitRequest {
+        advertise_addr: args.address.place.advertise_addr,
+        listen_addr: args.address.place.listen_addr,
+        data_path_addr: args.address.place.data_path_addr,
+        data_path_port: args.data_path_port,
+        default_addr_pools: args.default_addr_pool,
+        default_addr_pool_mask_length: args.default_addr_pool_mask_length,
+        cert_expiry_s: args.cert_expiry.map(|expiry| expiry.as_secs()),
+        availability: args.address.availability,
+        autolock: args.autolock,
+        force_new_cluster: false,
+    };
+    let joined = client.init(&request).await?;
+    writeln!(
+        out,
+        "Cluster {} created; this host is its first manager: {} ({}).\n",
+        joined.cluster, joined.name, joined.node
+    )?;
+    instructions(&client.token(Role::Worker, false).await?, out)?;
+    writeln!(
+        out,
+        "\nTo add a manager, run 'weft token manager' here and follow the instructions."
+    )?;
+    if args.autolock {
+        writeln!(out)?;
+        unlock::explain(&client.unlock_key(KeyChange::Keep).await?, out)?;
+    }
+    Ok(())
+}
+
+pub(super) async fn join(
+    client: &Client,
+    args: JoinArgs,
+    out: &mut dyn Write,
+) -> Result<(), CliError> {
+    let token = match args.token.as_str() {
+        value::STANDARD_INPUT => value::token(&secret::ask("Join token")?)
+            .map_err(|reason| CliError::usage(format!("standard input: {reason}")))?,
+        _ => args.token,
+    };
+    let request = JoinRequest {
+        token,
+        remotes: args.remotes,
+        advertise_addr: args.address.place.advertise_addr,
+        listen_addr: args.address.place.listen_addr,
+        data_path_addr: args.address.place.data_path_addr,
+        availability: args.address.availability,
+    };
+    let joined = client.join(&request).await?;
+    writeln!(
+        out,
+        "This host is now a {} of cluster {}: {} ({}).",
+        joined.role, joined.cluster, joined.name, joined.node
+    )?;
+    Ok(())
+}
+
+pub(super) async fn leave(
+    client: &Client,
+    args: LeaveArgs,
+    out: &mut dyn Write,
+) -> Result<(), CliError> {
+    client.leave(&LeaveRequest { force: args.force }).await?;
+    writeln!(out, "This host has left the cluster.")?;
+    Ok(())
+}
+
+pub(super) async fn token(
+    client: &Client,
+    args: TokenArgs,
+    out: &mut dyn Write,
+) -> Result<(), CliError> {
+    let token = client.token(args.role, args.rotate).await?;
+    if args.quiet {
+        writeln!(out, "{}", token.token)?;
+        return Ok(());
+    }
+    if args.rotate {
+        writeln!(out, "The old {} token is no longer valid.\n", args.role)?;
+    }
+    instructions(&token, out)
+}
+
+/// Prints the `weft join` command for a new host, always on one line so that it can be pasted.
+fn instructions(token: &Token, out: &mut dyn Write) -> Result<(), CliError> {
+    let manager = token
+        .managers
+        .first()
+        .map_or_else(|| "HOST:2377".to_owned(), ToString::to_string);
+    writeln!(
+        out,
+        "To add a {}, run this command on the new host:\n\n    weft join --token {} {manager}",
+        token.role, token.token
+    )?;
+    Ok(())
+}

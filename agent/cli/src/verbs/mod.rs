@@ -1,0 +1,82 @@
+//! Subcommands that send requests to the agent: one function per subcommand, writing to `out`.
+
+mod ca;
+mod cluster;
+pub(crate) mod container;
+mod endpoint;
+pub(crate) mod lab;
+mod network;
+mod node;
+mod read;
+mod recovery;
+mod service;
+mod status;
+mod unlock;
+mod watch;
+
+use std::io::Write;
+
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+
+use crate::args::{EndpointCommand, NetworkCommand, Verb};
+
+/// Runs a subcommand that sends requests to the agent.
+pub(super) async fn run(verb: Verb, client: &Client, out: &mut dyn Write) -> Result<(), CliError> {
+    match verb {
+        Verb::Init(args) if args.force_new_cluster => {
+            recovery::take_over(client, args.address.place, out).await
+        }
+        Verb::Backup(args) => recovery::backup(client, args, out).await,
+        Verb::Restore(args) => recovery::restore(client, args, out).await,
+        Verb::Init(args) => cluster::init(client, args, out).await,
+        Verb::Join(args) => cluster::join(client, args, out).await,
+        Verb::Leave(args) => cluster::leave(client, args, out).await,
+        Verb::Rejoin => recovery::rejoin(client, out).await,
+        Verb::Token(args) => cluster::token(client, args, out).await,
+        Verb::Unlock => unlock::unlock(client, out).await,
+        Verb::UnlockKey(args) => unlock::unlock_key(client, args, out).await,
+        Verb::Ca(args) => ca::ca(client, args, out).await,
+        Verb::Node(command) => node::run(client, command, out).await,
+        Verb::Network(NetworkCommand::Create(args)) => network::create(client, args, out).await,
+        Verb::Network(NetworkCommand::Ls(args)) => network::ls(client, args, out).await,
+        Verb::Network(NetworkCommand::Inspect { network, read }) => {
+            network::inspect(&client.network(&network).await?, read, out)
+        }
+        Verb::Network(NetworkCommand::Update(args)) => network::update(client, args, out).await,
+        Verb::Network(NetworkCommand::Cni { network, file }) => {
+            network::cni(client, &network, file.as_deref(), out).await
+        }
+        Verb::Network(NetworkCommand::Rm { networks }) => {
+            network::remove(client, networks, out).await
+        }
+        Verb::Attach(args) => endpoint::attach(client, args, out).await,
+        Verb::Detach(args) => endpoint::detach(client, args, out).await,
+        Verb::Endpoint(EndpointCommand::Ls(args)) => endpoint::ls(client, args, out).await,
+        Verb::Endpoint(EndpointCommand::Inspect { endpoint, read }) => {
+            read::one(&client.endpoint(&endpoint).await?, read, out)
+        }
+        Verb::Endpoint(EndpointCommand::Update(args)) => endpoint::update(client, args, out).await,
+        Verb::Service(command) => service::run(client, command, out).await,
+        Verb::Status(args) => status::status(client, args, out).await,
+        Verb::Doctor(args) => crate::doctor::run(client, args.format, out).await,
+        Verb::Bootstrap(args) => crate::fleet::bootstrap(args, out).await,
+        Verb::Upgrade(args) => crate::fleet::upgrade(client, args, out).await,
+        Verb::Wait(args) => watch::wait(client, args).await,
+        Verb::Events(args) => watch::events(client, args, out).await,
+        Verb::Agent(_)
+        | Verb::Dataplane(_)
+        | Verb::Run(_)
+        | Verb::Exec(_)
+        | Verb::Lab(_)
+        | Verb::Cni
+        | Verb::Netavark(_)
+        | Verb::Completions { .. }
+        | Verb::Install(_)
+        | Verb::Uninstall(_)
+        | Verb::Man(_)
+        | Verb::Internal(_) => Err(CliError::failed(
+            "this command does not use the agent's API",
+        )),
+    }
+}

@@ -1,0 +1,385 @@
+//! Implements the local API: starts the work of each request.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+use tokio::sync::broadcast;
+use weft_api::types::{
+    ApiError, Applied, AttachRequest, Ca, Diagnosis, Endpoint, EndpointUpdateRequest, InitRequest,
+    JoinRequest, Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest,
+    NetworkUpdateRequest, Node, NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer,
+    ServiceCreateRequest, ServiceUpdateRequest, Status, Token, UnlockKey, UnlockRequest,
+};
+use weft_api::{ApiBackend, ApiFuture, WaitFor, lookup};
+use weft_model::command::Command;
+use weft_model::{BackupFile, NodeId, NumbersOf, ServiceId, View};
+use weft_overlay::guard::Guard;
+use weft_raft::control::NumbersSource;
+use weft_raft::identity::UnlockKeyError;
+
+use super::daemon::{ASK_LEADER, Daemon, PROPOSE_TIMEOUT};
+use super::{
+    attach, diagnosis, endpoint_update, idle_services, member, nodes, services, source_filter,
+    status, underlay, wait,
+};
+use crate::events;
+use crate::node::kernel_state::GuardDrops;
+use crate::node::reconcile::GUARD_TABLE;
+use crate::translate::EndpointIndex;
+
+/// Time for the other managers to rebuild this one; below the timeout of a request.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(45);
+
+impl NumbersSource for Daemon {
+    fn numbers(&self, service: ServiceId) -> BoxFuture<'static, NumbersOf> {
+        let daemon = self.clone();
+        Box::pin(async move { daemon.own_numbers(Some(service)).await })
+    }
+
+    fn test_tunnel(&self, node: NodeId) -> BoxFuture<'static, Option<bool>> {
+        let daemon = self.clone();
+        Box::pin(async move {
+            let row = |view: &View| Some(view.nodes.get(&node)?.data_path_addr);
+            daemon.tunnels.answer(daemon.control.with_view(row)?)
+        })
+    }
+}
+
+impl ApiBackend for Daemon {
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        self.control.catch_up()
+    }
+
+    fn status(&self) -> ApiFuture<'_, Status> {
+        Box::pin(async {
+            let control = self.control.status();
+            let mut kernel = (**self.kernel.borrow()).clone();
+            if let Some(drops) = guard_drops().await {
+                kernel.guard_drops = drops;
+            }
+            let leads = control
+                .leader
+                .is_some_and(|id| Some(id) == control.member.map(|m| m.node));
+            // Only the leader has these reports, and it answers itself without delay.
+            let applied = match leads {
+                true => self.control.applied(ASK_LEADER).await.unwrap_or_default(),
+                false => wait::AppliedMap::new(),
+            };
+            let dataplane = self.dataplane.borrow().clone();
+            let encryption = self.encryption.borrow().clone();
+            let names = self.names.borrow().clone();
+            let known = status::LocalState {
+                docker: &self.docker.borrow().clone(),
+                control: &control,
+                kernel: &kernel,
+                features: &self.features,
+                dataplane: &dataplane,
+                encryption: &encryption,
+                names: &names,
+                applied: &applied,
+            };
+            let mut status = self.control.with_view(|view| status::status(&known, view));
+            let forged = source_filter::forged(self).await;
+            let forged = ("forged_source".to_owned(), source_filter::total(&forged));
+            status.drops.extend([forged]);
+            let of_underlay = underlay::problems(self, &status).await;
+            status.problems.extend(of_underlay);
+            status
+                .warnings
+                .extend(weft_host::conntrack::conntrack_warning());
+            Ok(status)
+        })
+    }
+
+    fn diagnosis(&self) -> ApiFuture<'_, Diagnosis> {
+        Box::pin(async { Ok(diagnosis::diagnose(self).await) })
+    }
+
+    fn init(&self, request: InitRequest) -> ApiFuture<'_, Joined> {
+        Box::pin(detached(member::init(self.clone(), request)))
+    }
+
+    fn backup(&self) -> ApiFuture<'_, BackupFile> {
+        Box::pin(async { Ok(self.control.backup().await?) })
+    }
+
+    fn restore(&self, file: Bytes, query: RestoreQuery) -> ApiFuture<'_, Joined> {
+        Box::pin(detached(member::restore(self.clone(), file, query)))
+    }
+
+    fn join(&self, request: JoinRequest) -> ApiFuture<'_, Joined> {
+        Box::pin(detached(underlay::join(self.clone(), request)))
+    }
+
+    fn leave(&self, request: LeaveRequest) -> ApiFuture<'_, ()> {
+        let control = self.control.clone();
+        Box::pin(detached(
+            async move { Ok(control.leave(request.force).await?) },
+        ))
+    }
+
+    fn rejoin(&self) -> ApiFuture<'_, ()> {
+        let control = self.control.clone();
+        Box::pin(detached(async move {
+            Ok(control.rejoin(REJOIN_TIMEOUT).await?)
+        }))
+    }
+
+    fn token(&self, role: Role, rotate: bool) -> ApiFuture<'_, Token> {
+        Box::pin(async move {
+            let this = self.this()?;
+            let token = match rotate {
+                true => self.control.rotate_token(role).await?,
+                false => self.control.token(role).await?,
+            };
+            let managers = self
+                .control
+                .with_view(|view| status::manager_addresses(view, Some(this)));
+            Ok(Token {
+                role,
+                token,
+                managers,
+            })
+        })
+    }
+
+    fn ca(&self, rotate: bool) -> ApiFuture<'_, Ca> {
+        Box::pin(async move {
+            if rotate {
+                let revision = self.control.rotate_ca().await?.revision;
+                self.control
+                    .wait_revision(revision, PROPOSE_TIMEOUT)
+                    .await?;
+            }
+            self.member_view(|view, _| status::ca(view))
+        })
+    }
+
+    fn unlock(&self, request: UnlockRequest) -> ApiFuture<'_, ()> {
+        Box::pin(detached({
+            let control = self.control.clone();
+            async move {
+                let key = request.key.parse();
+                let key =
+                    key.map_err(|error: UnlockKeyError| ApiError::invalid(error.to_string()))?;
+                control.unlock(&key).await?;
+                Ok(())
+            }
+        }))
+    }
+
+    fn unlock_key(&self, change: KeyChange) -> ApiFuture<'_, UnlockKey> {
+        Box::pin(async move {
+            if change != KeyChange::Keep {
+                let locked = change == KeyChange::Replace;
+                self.control.change_unlock_key(locked).await?;
+            }
+            let key = self.control.unlock_key()?;
+            let key = key.map(|key| key.to_string());
+            Ok(UnlockKey { key })
+        })
+    }
+
+    fn nodes(&self) -> ApiFuture<'_, Vec<Node>> {
+        Box::pin(async {
+            let leader = self.control.status().leader;
+            self.member_view(|view, this| {
+                let rows = view.nodes.values();
+                let mut nodes: Vec<Node> = rows
+                    .map(|row| Node::from_row(row, leader, Some(this)))
+                    .collect();
+                nodes.sort_by(|a, b| a.name.cmp(&b.name));
+                Ok(nodes)
+            })
+        })
+    }
+
+    fn node(&self, node: String) -> ApiFuture<'_, Node> {
+        Box::pin(async move {
+            let leader = self.control.status().leader;
+            self.member_view(|view, this| {
+                let row = lookup::node(view, Some(this), &node)?;
+                Ok(Node::from_row(row, leader, Some(this)))
+            })
+        })
+    }
+
+    fn node_update(&self, node: String, request: NodeUpdateRequest) -> ApiFuture<'_, Node> {
+        Box::pin(detached(nodes::update(self.clone(), node, request)))
+    }
+
+    fn node_remove(&self, node: String, force: bool) -> ApiFuture<'_, Node> {
+        Box::pin(detached(nodes::remove(self.clone(), node, force)))
+    }
+
+    fn networks(&self) -> ApiFuture<'_, Vec<Network>> {
+        Box::pin(async {
+            let this = self.this()?;
+            let all = self.everything().await?;
+            let mut networks: Vec<Network> = all.with_view(|view| {
+                let index = EndpointIndex::of(view);
+                let rows = view.networks.values();
+                rows.map(|row| self.network_of(view, &index, row, Some(this)))
+                    .collect()
+            });
+            networks.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(networks)
+        })
+    }
+
+    fn network(&self, network: String) -> ApiFuture<'_, Network> {
+        Box::pin(async move {
+            let is_empty = self.member_view(|view, _| Ok(view.cluster.is_none()))?;
+            if is_empty && !self.control.catch_up().await {
+                return Err(ApiError::not_current());
+            }
+            let row = self.member_view(|view, _| lookup::network(view, &network).cloned())?;
+            self.describe_network(&row).await
+        })
+    }
+
+    fn network_create(&self, request: NetworkCreateRequest) -> ApiFuture<'_, Network> {
+        let daemon = self.clone();
+        Box::pin(detached(
+            async move { daemon.create_network(request).await },
+        ))
+    }
+
+    fn network_update(
+        &self,
+        network: String,
+        request: NetworkUpdateRequest,
+    ) -> ApiFuture<'_, Network> {
+        let daemon = self.clone();
+        Box::pin(detached(async move {
+            daemon.update_network(&network, request).await
+        }))
+    }
+
+    fn network_remove(&self, network: String) -> ApiFuture<'_, Network> {
+        let daemon = self.clone();
+        Box::pin(detached(async move {
+            let row = daemon.member_view(|view, _| lookup::network(view, &network).cloned())?;
+            let was = daemon.describe_network(&row).await?;
+            idle_services::clear_network(&daemon, &row).await?;
+            daemon
+                .propose(Command::RemoveNetwork { id: row.id })
+                .await?;
+            Ok(was)
+        }))
+    }
+
+    fn endpoints(&self) -> ApiFuture<'_, Vec<Endpoint>> {
+        Box::pin(self.list_endpoints())
+    }
+
+    fn endpoint(&self, endpoint: String) -> ApiFuture<'_, Endpoint> {
+        Box::pin(async move { self.one_endpoint(&endpoint).await })
+    }
+
+    fn attach(&self, request: AttachRequest) -> ApiFuture<'_, Endpoint> {
+        Box::pin(detached(attach::attach(self.clone(), request)))
+    }
+
+    fn endpoint_update(
+        &self,
+        endpoint: String,
+        request: EndpointUpdateRequest,
+    ) -> ApiFuture<'_, Endpoint> {
+        let work = endpoint_update::update(self.clone(), endpoint, request);
+        Box::pin(detached(work))
+    }
+
+    fn detach(&self, endpoint: String, force: bool) -> ApiFuture<'_, Endpoint> {
+        Box::pin(detached(attach::detach(self.clone(), endpoint, force)))
+    }
+
+    fn services(&self) -> ApiFuture<'_, Vec<Service>> {
+        Box::pin(services::list(self))
+    }
+
+    fn service(&self, service: String) -> ApiFuture<'_, Service> {
+        Box::pin(async move { services::one(self, &service).await })
+    }
+
+    fn service_create(&self, request: ServiceCreateRequest) -> ApiFuture<'_, ServiceAnswer> {
+        Box::pin(detached(services::create(self.clone(), request)))
+    }
+
+    fn service_update(
+        &self,
+        service: String,
+        request: ServiceUpdateRequest,
+    ) -> ApiFuture<'_, ServiceAnswer> {
+        let work = services::update(self.clone(), service, request);
+        Box::pin(detached(work))
+    }
+
+    fn service_remove(&self, service: String) -> ApiFuture<'_, Service> {
+        Box::pin(detached(services::remove(self.clone(), service)))
+    }
+
+    fn wait(&self, what: WaitFor, timeout: Duration) -> ApiFuture<'_, u64> {
+        Box::pin(wait::wait(self, what, timeout))
+    }
+
+    fn events(&self) -> ApiFuture<'_, weft_api::EventStream> {
+        let listener = self.events.listen();
+        let control = self.control.clone();
+        Box::pin(async move {
+            self.events.publish_changes(&control).await;
+            let stream = stream::unfold((listener, control), |(mut listener, control)| async {
+                let event = match listener.recv().await {
+                    Ok(event) => (*event).clone(),
+                    Err(broadcast::error::RecvError::Lagged(_)) => {
+                        events::resync(control.with_view(|view| view.revision))
+                    }
+                    Err(broadcast::error::RecvError::Closed) => return None,
+                };
+                Some((event, (listener, control)))
+            });
+            Ok(stream.boxed())
+        })
+    }
+
+    fn applied(&self) -> ApiFuture<'_, Vec<Applied>> {
+        Box::pin(async {
+            let applied = self.control.applied(PROPOSE_TIMEOUT).await?;
+            Ok(self.control.with_view(|view| {
+                let name = |id| {
+                    view.nodes
+                        .get(id)
+                        .map_or_else(String::new, |n| n.name.clone())
+                };
+                let rows = applied.iter();
+                rows.map(|(id, revision)| Applied {
+                    node: id.to_string(),
+                    name: name(id),
+                    revision: *revision,
+                })
+                .collect()
+            }))
+        })
+    }
+}
+
+/// Reads the current number of dropped frames that came from no member.
+async fn guard_drops() -> Option<GuardDrops> {
+    let read = || Guard::open(GUARD_TABLE).and_then(|mut guard| guard.report());
+    let report = tokio::task::spawn_blocking(read).await.ok()?.ok()??;
+    Some(report.into())
+}
+
+/// Runs `work` to completion even if the client disconnects, so that no change remains incomplete.
+async fn detached<T: Send + 'static>(
+    work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
+) -> Result<T, ApiError> {
+    match weft_base::task::spawn(work).await {
+        Ok(result) => result,
+        Err(error) => Err(ApiError::failed(format!(
+            "internal error of the agent: {error}"
+        ))),
+    }
+}

@@ -1,0 +1,112 @@
+//! Checks the host ports of a new endpoint against what only its node knows.
+
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, MutexGuard};
+use weft_api::types::{ApiError, ErrorCode, Port};
+use weft_model::command::EndpointSpec;
+use weft_model::protocol::ENDPOINT_PORTS;
+use weft_model::state::check_host_ports;
+use weft_model::{Endpoint, HostPort};
+
+use super::attach::{has_ended, remove_now};
+use super::daemon::Daemon;
+use super::idle_services;
+use crate::node::host_ports::HostPorts;
+use crate::node::this_host::own_addresses;
+
+/// Programs by which runtimes hold the host ports of their containers. nerdctl passes its sockets to `sleep`.
+const RUNTIMES: [&str; 7] = [
+    "conmon",
+    "cri-dockerd",
+    "crio",
+    "kubelet",
+    "nerdctl",
+    "podman",
+    "sleep",
+];
+
+/// Orders the requests of this node while the managers do not check host ports.
+static TURN: Mutex<()> = Mutex::const_new(());
+
+/// Frees the ports of ended containers, and checks the requested ones. Keep the result until the endpoint exists.
+pub(super) async fn prepare(
+    daemon: &Daemon,
+    spec: &EndpointSpec,
+    are_reserved: bool,
+) -> Result<Option<MutexGuard<'static, ()>>, ApiError> {
+    let ports = HostPort::parse(&spec.labels).map_err(ApiError::invalid)?;
+    remove_ended(daemon, spec, &ports).await?;
+    if ports.is_empty() {
+        return Ok(None);
+    }
+    let each: Vec<Port> = ports
+        .iter()
+        .flat_map(|port| port.each())
+        .map(|port| Port::from(&port))
+        .collect();
+    let checked = ports.clone();
+    let checked = tokio::task::spawn_blocking(move || check_host(&checked, are_reserved)).await;
+    checked.map_err(|error| ApiError::failed(error.to_string()))??;
+    idle_services::make_room(daemon, None, &each, None).await?;
+    if daemon.control.with_view(|view| view.is_at(ENDPOINT_PORTS)) {
+        return Ok(None);
+    }
+    let turn = TURN.lock().await;
+    daemon.control.with_index(|view, index| {
+        let local = index.endpoints_on(spec.node).map(AsRef::as_ref);
+        check_host_ports(view, local, &spec.attachment, &ports)
+    })?;
+    Ok(Some(turn))
+}
+
+/// Removes ended containers that have one of the ports, or whose namespace number the kernel has reused: their
+/// ports would lead to the new container.
+async fn remove_ended(
+    daemon: &Daemon,
+    spec: &EndpointSpec,
+    ports: &[HostPort],
+) -> Result<(), ApiError> {
+    let obstructs = |row: &&Arc<Endpoint>| {
+        let is_wanted = |held: HostPort| ports.iter().any(|port| port.overlap(&held).is_some());
+        row.attachment.is_same(&spec.attachment) && row.has_host_ports()
+            || !ports.is_empty() && row.host_ports().any(is_wanted)
+    };
+    let rows: Vec<_> = { &daemon.control }.with_index(|_, index| {
+        index
+            .endpoints_on(spec.node)
+            .filter(obstructs)
+            .cloned()
+            .collect()
+    });
+    for row in rows {
+        if has_ended(&row, &spec.attachment.boot_id).await {
+            remove_now(daemon, row.id).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses addresses that the host lacks, and ports of its programs. Blocks.
+fn check_host(ports: &[HostPort], are_reserved: bool) -> Result<(), ApiError> {
+    let own = own_addresses();
+    let mut addresses = ports.iter().filter_map(|port| port.ip);
+    if let Some(ip) =
+        addresses.find(|ip| !ip.is_unspecified() && !ip.is_loopback() && !own.contains(ip))
+    {
+        return Err(ApiError::invalid(format!(
+            "this host does not have the address {ip} of a host port; use one of its addresses, or none for all"
+        )));
+    }
+    if are_reserved {
+        return Ok(());
+    }
+    let mut displaced = HostPorts::read().displaced_by(ports).into_iter();
+    match displaced.find(|listener| !RUNTIMES.contains(&listener.program.as_str())) {
+        None => Ok(()),
+        Some(listener) => Err(ApiError::new(
+            ErrorCode::Conflict,
+            format!("{listener} on this host; choose another host port, or stop that program"),
+        )),
+    }
+}

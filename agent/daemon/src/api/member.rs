@@ -1,0 +1,337 @@
+//! Creates, restores and joins clusters.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use weft_api::types::{ApiError, InitRequest, JoinRequest, Joined, RestoreQuery};
+use weft_host::ports::{CONTROL_PORT, DATA_PATH_PORT};
+use weft_overlay::host::{self, HostFacts};
+use weft_raft::control::{self, Member, NodeFacts, Recovered, RecoveryAddresses};
+use weft_raft::identity::JoinToken;
+
+use super::daemon::{Daemon, PROPOSE_TIMEOUT};
+use crate::node::host_info::{moved, other_overlay, surroundings};
+use crate::node::this_host::host_name;
+
+/// Prefix length of automatically assigned subnets.
+const POOL_MASK_LENGTH: u8 = 24;
+/// Lifetime of node certificates: 90 days.
+const CERT_EXPIRY: Duration = Duration::from_secs(90 * 24 * 3600);
+/// Shortest lifetime of node certificates, which leaves time for the renewal.
+const MIN_CERT_EXPIRY: Duration = Duration::from_secs(10);
+/// Maximum number of manager addresses in a join request.
+const MAX_REMOTES: usize = 16;
+
+pub(super) async fn init(daemon: Daemon, request: InitRequest) -> Result<Joined, ApiError> {
+    if request.force_new_cluster {
+        return take_over(daemon, request).await;
+    }
+    let facts = facts().await?;
+    let place = NodeAddresses::choose(
+        &daemon,
+        &facts,
+        address(&facts, request.advertise_addr).await?.as_deref(),
+        address(&facts, request.listen_addr).await?.as_deref(),
+        address(&facts, request.data_path_addr).await?.as_deref(),
+        None,
+    )?;
+    let data_path_port = request.data_path_port.unwrap_or(DATA_PATH_PORT);
+    if !(1024..=49151).contains(&data_path_port) {
+        return Err(ApiError::invalid(format!(
+            "data-path port {data_path_port} is out of range; use 1024-49151"
+        )));
+    }
+    let cert_expiry = request
+        .cert_expiry_s
+        .map_or(CERT_EXPIRY, Duration::from_secs);
+    if cert_expiry < MIN_CERT_EXPIRY {
+        return Err(ApiError::invalid(format!(
+            "a certificate lifetime of {}s is too short for renewal; use 10s or more",
+            cert_expiry.as_secs()
+        )));
+    }
+    other_overlay::refuse(&daemon.control, place.facts.data_path_addr, data_path_port).await?;
+    let member = daemon
+        .control
+        .init(control::InitRequest {
+            listen: place.listen,
+            advertise: place.advertise,
+            facts: place.facts,
+            data_path_port,
+            pools: request.default_addr_pools,
+            pool_mask_length: request
+                .default_addr_pool_mask_length
+                .unwrap_or(POOL_MASK_LENGTH),
+            cert_expiry,
+            availability: request.availability.unwrap_or_default(),
+            autolock: request.autolock,
+        })
+        .await?;
+    joined(&daemon, member, place.advertise).await
+}
+
+/// Continues the cluster with this manager alone, at its current addresses unless the request changes them.
+async fn take_over(daemon: Daemon, request: InitRequest) -> Result<Joined, ApiError> {
+    let kept = InitRequest {
+        advertise_addr: request.advertise_addr.clone(),
+        listen_addr: request.listen_addr.clone(),
+        data_path_addr: request.data_path_addr.clone(),
+        force_new_cluster: true,
+        ..InitRequest::default()
+    };
+    if request != kept {
+        return Err(ApiError::invalid(
+            "force_new_cluster keeps the cluster's settings; give only addresses with it",
+        ));
+    }
+    let addresses = [
+        &request.advertise_addr,
+        &request.listen_addr,
+        &request.data_path_addr,
+    ];
+    let node_addresses = match addresses.iter().any(|address| address.is_some()) {
+        true => Some(node_addresses(&daemon, addresses).await?),
+        false => None,
+    };
+    let result = daemon.control.take_over(node_addresses).await?;
+    let addr = daemon.control.status().addr;
+    let addr = addr.ok_or_else(ApiError::not_member)?;
+    recovered(&daemon, result, addr).await
+}
+
+/// Restores a cluster from a backup.
+pub(super) async fn restore(
+    daemon: Daemon,
+    file: Bytes,
+    query: RestoreQuery,
+) -> Result<Joined, ApiError> {
+    let addresses = [
+        &query.advertise_addr,
+        &query.listen_addr,
+        &query.data_path_addr,
+    ];
+    let node_addresses = node_addresses(&daemon, addresses).await?;
+    let result = daemon.control.restore(&file, node_addresses).await?;
+    recovered(&daemon, result, node_addresses.advertise).await
+}
+
+async fn recovered(
+    daemon: &Daemon,
+    result: Recovered,
+    addr: SocketAddr,
+) -> Result<Joined, ApiError> {
+    Ok(Joined {
+        discarded_managers: result.discarded_managers,
+        discarded_revisions: Some(result.discarded_revisions),
+        ..joined(daemon, result.member, addr).await?
+    })
+}
+
+/// Determines this node's addresses from the given advertise, listen and data-path addresses.
+async fn node_addresses(
+    daemon: &Daemon,
+    [advertise, listen, data_path]: [&Option<String>; 3],
+) -> Result<RecoveryAddresses, ApiError> {
+    let place = NodeAddresses::choose(
+        daemon,
+        &facts().await?,
+        advertise.as_deref(),
+        listen.as_deref(),
+        data_path.as_deref(),
+        None,
+    )?;
+    Ok(RecoveryAddresses {
+        listen: place.listen,
+        advertise: place.advertise,
+        data_path_addr: place.facts.data_path_addr,
+    })
+}
+
+pub(super) async fn join(daemon: Daemon, request: JoinRequest) -> Result<Joined, ApiError> {
+    let token: JoinToken = request
+        .token
+        .parse()
+        .map_err(|error| ApiError::invalid(format!("invalid join token: {error}")))?;
+    let facts = facts().await?;
+    let remotes = resolve(&request.remotes).await?;
+    let place = NodeAddresses::choose(
+        &daemon,
+        &facts,
+        address(&facts, request.advertise_addr).await?.as_deref(),
+        address(&facts, request.listen_addr).await?.as_deref(),
+        address(&facts, request.data_path_addr).await?.as_deref(),
+        { remotes.iter() }.find_map(|remote| moved::source_towards(*remote)),
+    )?;
+    let vtep = place.facts.data_path_addr;
+    let taken = other_overlay::find(&daemon.control, vtep, DATA_PATH_PORT).await;
+    let member = daemon
+        .control
+        .join(control::JoinRequest {
+            token,
+            remotes,
+            listen: place.listen,
+            advertise: place.advertise,
+            facts: place.facts,
+            availability: request.availability.unwrap_or_default(),
+        })
+        .await?;
+    let joined = joined(&daemon, member, place.advertise).await?;
+    other_overlay::leave_on_port_conflict(&daemon.control, taken).await?;
+    Ok(joined)
+}
+
+/// Addresses at which this node listens and is reachable.
+struct NodeAddresses {
+    listen: SocketAddr,
+    advertise: SocketAddr,
+    facts: NodeFacts,
+}
+
+impl NodeAddresses {
+    /// `source`: the address from which this host reaches a manager.
+    fn choose(
+        daemon: &Daemon,
+        facts: &HostFacts,
+        advertise: Option<&str>,
+        listen: Option<&str>,
+        data_path: Option<&str>,
+        source: Option<IpAddr>,
+    ) -> Result<Self, ApiError> {
+        let invalid = |error: host::PickError| ApiError::invalid(error.to_string());
+        let all = SocketAddr::from((Ipv4Addr::UNSPECIFIED, CONTROL_PORT));
+        let mut listen = facts.pick_listen(listen, all).map_err(invalid)?;
+        let advertise = match (advertise, source) {
+            (None, Some(_)) => facts.pick_towards(source),
+            _ => facts.pick_advertise_behind(advertise, listen.ip()),
+        };
+        let advertise = advertise.map_err(invalid)?;
+        let data_path_addr = facts
+            .pick_data_path(data_path, advertise)
+            .map_err(invalid)?;
+        if listen.ip().is_unspecified() && advertise.is_ipv6() {
+            // The IPv6 wildcard also accepts IPv4 (RFC 3493 section 5.3), the IPv4 wildcard accepts only
+            // IPv4.
+            listen.set_ip(std::net::Ipv6Addr::UNSPECIFIED.into());
+        }
+        let underlay_mtu = facts.mtu_for(data_path_addr).ok_or_else(|| {
+            ApiError::invalid(format!(
+                "data-path address {data_path_addr} is not on any interface of this host"
+            ))
+        })?;
+        let name = match &daemon.node_name {
+            Some(name) => name.clone(),
+            None => host_name().ok_or_else(|| {
+                ApiError::failed(
+                    "this host has no name; set one, or start the agent with --node-name",
+                )
+            })?,
+        };
+        Ok(Self {
+            advertise: SocketAddr::new(advertise, listen.port()),
+            listen,
+            facts: NodeFacts {
+                name,
+                data_path_addr,
+                underlay_mtu,
+                host_routes: facts.routes.clone(),
+                surroundings: surroundings::of(facts, daemon.gateway_subnet),
+            },
+        })
+    }
+}
+
+/// Keeps `IP|IFACE`, with or without a port, and resolves a host name, which should belong to this host.
+pub(super) async fn address(
+    facts: &HostFacts,
+    wanted: Option<String>,
+) -> Result<Option<String>, ApiError> {
+    let Some(wanted) = wanted else {
+        return Ok(None);
+    };
+    let (host, port) = match wanted.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() && !host.contains(':') => {
+            (host, Some(port))
+        }
+        _ => (wanted.as_str(), None),
+    };
+    let is_address = host.parse::<IpAddr>().is_ok() || host.starts_with('[') || host.contains(':');
+    if is_address || facts.links.iter().any(|link| link.name == host) {
+        return Ok(Some(wanted));
+    }
+    let Ok(found) = tokio::net::lookup_host((host, 0)).await else {
+        // The selection among the host's addresses reports an error with the valid choices.
+        return Ok(Some(wanted));
+    };
+    let found: Vec<IpAddr> = found.map(|addr| addr.ip()).collect();
+    let own = found
+        .iter()
+        .find(|ip| facts.is_local(**ip) && !ip.is_loopback());
+    let Some(ip) = own.or(found.first()) else {
+        return Ok(Some(wanted));
+    };
+    Ok(Some(match port {
+        Some(port) => SocketAddr::new(*ip, port.parse().unwrap_or(CONTROL_PORT)).to_string(),
+        None => ip.to_string(),
+    }))
+}
+
+pub(super) async fn facts() -> Result<HostFacts, ApiError> {
+    host::facts()
+        .await
+        .map_err(|error| ApiError::failed(format!("cannot read this host's addresses: {error}")))
+}
+
+async fn joined(daemon: &Daemon, member: Member, addr: SocketAddr) -> Result<Joined, ApiError> {
+    // The response contains the node's name in the cluster, which arrives with its row.
+    let mut changes = daemon.control.subscribe();
+    let name = tokio::time::timeout(PROPOSE_TIMEOUT, async {
+        loop {
+            let row = daemon
+                .control
+                .with_view(|view| view.nodes.get(&member.node).cloned());
+            if let Some(row) = row {
+                return Some(row.name.clone());
+            }
+            changes.next().await?;
+        }
+    })
+    .await;
+    Ok(Joined {
+        node: member.node.to_string(),
+        name: name.ok().flatten().unwrap_or_default(),
+        cluster: member.cluster.to_string(),
+        role: member.role,
+        addr,
+        discarded_managers: Vec::new(),
+        discarded_revisions: None,
+    })
+}
+
+/// `HOST[:PORT]`, where HOST is an address (IPv6 in brackets when a port follows) or a name.
+pub(super) async fn resolve(remotes: &[String]) -> Result<Vec<SocketAddr>, ApiError> {
+    let mut addresses = Vec::new();
+    for remote in remotes.iter().take(MAX_REMOTES) {
+        if let Ok(address) = remote.parse::<SocketAddr>() {
+            addresses.push(address);
+            continue;
+        }
+        let bare = remote.trim_start_matches('[').trim_end_matches(']');
+        if let Ok(ip) = bare.parse() {
+            addresses.push(SocketAddr::new(ip, CONTROL_PORT));
+            continue;
+        }
+        let with_port = match remote.contains(':') {
+            true => remote.clone(),
+            false => format!("{remote}:{CONTROL_PORT}"),
+        };
+        let found = tokio::net::lookup_host(&with_port).await.map_err(|error| {
+            ApiError::invalid(format!(
+                "cannot resolve manager `{}` ({error}); use HOST[:PORT], such as 192.0.2.1:2377",
+                remote.escape_debug()
+            ))
+        })?;
+        addresses.extend(found);
+    }
+    Ok(addresses)
+}

@@ -1,0 +1,132 @@
+//! Converts service requests of the API into commands.
+
+use std::net::IpAddr;
+
+use weft_api::lookup;
+use weft_api::types::{ApiError, HealthCheck, Port, PortKey, ServiceUpdateRequest};
+use weft_model::command::ServiceChange;
+use weft_model::{NetworkId, PublishedPort, View};
+
+use super::daemon::Daemon;
+use super::own_ports;
+use crate::node::this_host::own_addresses;
+
+/// Maximum number of addresses listed in an error message.
+const EXAMPLES: usize = 4;
+
+/// Returns the ids of networks that are given by name or id.
+pub(super) fn networks(daemon: &Daemon, wanted: &[String]) -> Result<Vec<NetworkId>, ApiError> {
+    daemon.control.with_view(|view| {
+        let ids = wanted
+            .iter()
+            .map(|name| Ok(lookup::network(view, name)?.id));
+        ids.collect()
+    })
+}
+
+/// Converts a request to update the service `row`.
+pub(super) fn change(
+    daemon: &Daemon,
+    row: &weft_model::Service,
+    request: ServiceUpdateRequest,
+) -> Result<ServiceChange, ApiError> {
+    let ports = match request.ports_add.is_empty() && request.ports_rm.is_empty() {
+        true => None,
+        false => Some(ports(row, request.ports_add, &request.ports_rm)?),
+    };
+    let health = match (request.health, request.health_rm) {
+        (None, false) => None,
+        (None, true) => Some(None),
+        (Some(wanted), false) => {
+            let current = row.health.as_ref().map(HealthCheck::from);
+            let check = wanted.applied_to(current).ok_or_else(|| {
+                ApiError::invalid(format!(
+                    "service `{}` has no health check to change; add one with --health",
+                    row.name
+                ))
+            })?;
+            Some(Some(check.into()))
+        }
+        (Some(_), true) => {
+            return Err(ApiError::invalid(
+                "a health check cannot be changed and removed in one request",
+            ));
+        }
+    };
+    Ok(ServiceChange {
+        // Ports and health check are replaced as a whole, computed from this revision.
+        base: (ports.is_some() || health.is_some()).then_some(row.revision),
+        ports,
+        scheduler: request.scheduler,
+        affinity: request.affinity.map(Into::into),
+        drain_timeout_ms: request.drain_timeout_ms,
+        idle_timeout_s: request
+            .idle_timeout_s
+            .map(|seconds| Some(seconds).filter(|seconds| *seconds > 0)),
+        health,
+        networks_add: networks(daemon, &request.networks_add)?,
+        networks_remove: networks(daemon, &request.networks_rm)?,
+        labels_add: request.labels_add,
+        labels_remove: request.labels_rm,
+        mode: request.mode,
+    })
+}
+
+/// Returns the ports of a service after removals and additions.
+fn ports(
+    row: &weft_model::Service,
+    add: Vec<Port>,
+    remove: &[PortKey],
+) -> Result<Vec<PublishedPort>, ApiError> {
+    let mut ports = row.ports.clone();
+    for key in remove {
+        let named =
+            |port: &PublishedPort| (port.published, port.protocol) == (key.published, key.protocol);
+        if !row.ports.iter().any(named) {
+            return Err(ApiError::not_found(format!(
+                "service `{}` does not publish {}/{}; 'weft service inspect {}' lists its ports",
+                row.name, key.published, key.protocol, row.name
+            )));
+        }
+        ports.retain(|port| !named(port));
+    }
+    ports.extend(add.into_iter().map(PublishedPort::from));
+    Ok(ports)
+}
+
+/// Rejects ports that are unreachable or that would cut the cluster's own connections.
+pub(crate) fn check_ports(daemon: &Daemon, ports: &[Port]) -> Result<(), ApiError> {
+    let here = own_addresses();
+    daemon.control.with_view(|view| {
+        for port in ports {
+            check_address(view, &here, port)?;
+            own_ports::check_published(view, port)?;
+        }
+        Ok(())
+    })
+}
+
+/// Addresses of other nodes are known only as far as they have reported them.
+fn check_address(view: &View, here: &[IpAddr], port: &Port) -> Result<(), ApiError> {
+    let Some(ip) = port.ip else {
+        return Ok(());
+    };
+    if here.contains(&ip) || weft_model::is_of_a_node(view, ip) {
+        return Ok(());
+    }
+    let mut known: Vec<String> = Vec::new();
+    for node in view.nodes.values() {
+        let own = [node.addr.ip(), node.data_path_addr];
+        let of_family = own.iter().chain(&node.addresses);
+        let mut of_family = of_family.filter(|known| known.is_ipv4() == ip.is_ipv4());
+        known.extend(of_family.next().map(|ip| format!("{ip} of {}", node.name)));
+    }
+    let known = match known.len() {
+        0 => "no node has one of this IP version".to_owned(),
+        1..=EXAMPLES => known.join(", "),
+        _ => format!("{}, ..", known[..EXAMPLES].join(", ")),
+    };
+    Err(ApiError::invalid(format!(
+        "no node has the address {ip}; use one that 'weft node inspect' shows ({known})"
+    )))
+}

@@ -1,0 +1,112 @@
+//! Explains failures that the network between the hosts causes: MTUs that are too small, and missing routes.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use weft_api::types::{ApiError, ErrorCode, JoinRequest, Joined, Problem, SmallMtu, Status};
+use weft_model::{NodeStatus, View};
+use weft_overlay::host;
+
+use super::daemon::Daemon;
+use super::member;
+use crate::node::small_mtu;
+
+/// Returns the problems that can be found without sending packets.
+pub(super) async fn problems(daemon: &Daemon, status: &Status) -> Vec<Problem> {
+    let mut found = Vec::new();
+    if let Some((own, silent)) = suspected_ends(daemon) {
+        found = small_mtu::configured(Some(own), &silent).await;
+        if found.is_empty() {
+            found = daemon.control.with_view(|view| reported(view, &silent));
+        }
+    }
+    let mtus = found.iter().map(|small| Problem {
+        object: Problem::MTU.to_owned(),
+        message: line(small),
+    });
+    mtus.chain(translated_peers(status).await).collect()
+}
+
+/// Measures the paths to the nodes that do not respond.
+pub(super) async fn small_mtus(daemon: &Daemon) -> Vec<SmallMtu> {
+    let Some((own, silent)) = suspected_ends(daemon) else {
+        return Vec::new();
+    };
+    let found = small_mtu::measured(Some(own), &silent).await;
+    match found.is_empty() {
+        true => daemon.control.with_view(|view| reported(view, &silent)),
+        false => found,
+    }
+}
+
+/// Joins a cluster, and names a small MTU that prevents it.
+pub(super) async fn join(daemon: Daemon, request: JoinRequest) -> Result<Joined, ApiError> {
+    let remotes = member::resolve(&request.remotes).await.unwrap_or_default();
+    if daemon.control.membership().is_none()
+        && let Some(small) = small_mtu::of_all_interfaces(&remotes).await
+    {
+        return Err(ApiError::failed(line(&small)));
+    }
+    let error = match member::join(daemon, request).await {
+        Err(error) if error.code == ErrorCode::Failed => error,
+        outcome => return outcome,
+    };
+    match small_mtu::measured(None, &remotes).await.first() {
+        Some(small) => Err(ApiError::failed(format!("{} ({error})", line(small)))),
+        None => Err(error),
+    }
+}
+
+fn line(small: &SmallMtu) -> String {
+    format!("{}; {}", small.message(), small.remedy())
+}
+
+/// Returns this node's control address, and those of the nodes that do not respond. `None` if nothing points to a
+/// small MTU: reading the host's links and routes for each status would be expensive.
+fn suspected_ends(daemon: &Daemon) -> Option<(IpAddr, Vec<SocketAddr>)> {
+    let control = daemon.control.status();
+    let (this, own) = (control.member?.node, control.addr?.ip());
+    let unreachable = control.peers.iter().filter(|peer| !peer.reachable);
+    let mut silent: BTreeSet<SocketAddr> = unreachable.map(|peer| peer.addr).collect();
+    let is_wide = daemon.control.with_view(|view| {
+        let others = view.nodes.values().filter(|node| node.id != this);
+        let down = others.filter(|node| node.status == NodeStatus::Down);
+        silent.extend(down.map(|node| node.addr));
+        let row = view.nodes.get(&this);
+        row.is_some_and(|row| row.underlay_mtu >= SmallMtu::needed(own))
+    });
+    (!is_wide || !silent.is_empty()).then(|| (own, silent.into_iter().collect()))
+}
+
+/// Returns the small MTUs that these nodes reported for their interfaces before they fell silent.
+fn reported(view: &View, silent: &[SocketAddr]) -> Vec<SmallMtu> {
+    let nodes = view
+        .nodes
+        .values()
+        .filter(|node| silent.contains(&node.addr));
+    let nodes = nodes.filter(|node| node.addr.ip() == node.data_path_addr);
+    nodes
+        .filter_map(|node| small_mtu::of_path(node.addr.ip(), node.underlay_mtu))
+        .collect()
+}
+
+/// Reports peers behind NAT without a route to their own address. The kernel drops decrypted packets from it.
+async fn translated_peers(status: &Status) -> Vec<Problem> {
+    let peers = status.encryption.iter().flat_map(|known| &known.peers);
+    let peers = peers.filter(|peer| peer.remote.is_some_and(|remote| remote.ip() != peer.vtep));
+    let addresses: BTreeSet<IpAddr> = peers.clone().map(|peer| peer.vtep).collect();
+    if addresses.is_empty() {
+        return Vec::new();
+    }
+    let unrouted = host::unrouted(&addresses).await.unwrap_or_default();
+    let peers = peers.filter(|peer| unrouted.contains_key(&peer.vtep));
+    let problems = peers.map(|peer| Problem {
+        object: Problem::ROUTE.to_owned(),
+        message: format!(
+            "encrypted networks have no traffic with {}, which is behind NAT: this host has no route to its own \
+             address {}; add a route to that address through any gateway, or a default route",
+            peer.name, peer.vtep
+        ),
+    });
+    problems.collect()
+}

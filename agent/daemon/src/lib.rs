@@ -1,0 +1,279 @@
+//! The agent: sets up the runtime, the clock and signals, and connects all components.
+
+mod api;
+mod events;
+pub mod health;
+mod health_reasons;
+mod metrics;
+mod node;
+mod problem_events;
+mod removal;
+mod run_lock;
+mod translate;
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+use weft_api::server;
+use weft_api::socket::ApiSocket;
+use weft_base::limits::{self, raise_descriptor_limit};
+use weft_base::supervision::{self, Tasks};
+use weft_base::task::{self, Failures};
+use weft_host::config::Config;
+use weft_host::facts::features;
+use weft_host::files::{SEGMENTS, VIEW_FILE};
+use weft_model::codec;
+use weft_overlay::segment::SegmentReconciler;
+use weft_overlay::{Overlay, OverlayConfig, host};
+use weft_raft::control::{ControlConfig, ControlPlane};
+use weft_runtimes::container;
+use weft_runtimes::runtime::records::Records;
+
+use self::api::daemon::{Daemon, DaemonParts};
+use self::events::EventBroadcaster;
+use self::node::dataplane::Dataplane;
+use self::node::encryption::Encryptor;
+use self::node::health::Health;
+use self::node::names::Names;
+use self::node::reconcile::{Reconciler, ReconcilerParts};
+use self::node::this_host::host_netns;
+use self::node::{pmtu, port_obstacles};
+use self::run_lock::RunClaim;
+use crate::metrics::PageSource;
+
+/// Data directory in the run directory while weft is removed.
+const REMOVAL_DIR: &str = "removal";
+/// Number of threads for the control plane and the API. Packets need none, because they stay in the kernel.
+const WORKER_THREADS: usize = 2;
+/// Name of these threads.
+const THREAD_NAME: &str = "weft";
+
+/// Runs the agent until a termination signal, or until one of its tasks fails. Namespaces, tunnels and
+/// containers remain unchanged.
+pub fn run(config: Config) -> Result<(), anyhow::Error> {
+    if let Some(protocol) = config.protocol {
+        codec::speak_at_most(protocol);
+    }
+    raise_descriptor_limit();
+    limits::disable_core_dumps();
+    supervision::watch_threads(THREAD_NAME.to_owned());
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(WORKER_THREADS)
+        .thread_name(THREAD_NAME)
+        .enable_all()
+        .build()
+        .context("cannot start the runtime")?;
+    let result = runtime.block_on(serve(config, Purpose::Serve));
+    // Blocking tasks need no clean shutdown.
+    runtime.shutdown_background();
+    result
+}
+
+/// Purpose of an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// Its cluster, until a signal.
+    Serve,
+    /// The removal of weft from the host, until nothing is left.
+    Remove,
+}
+
+/// Removes the kernel state, containers and Docker networks that agents have left on this host. An agent
+/// without a cluster does that, so this runs one with an empty data directory.
+pub fn remove(config: Config) -> Result<(), anyhow::Error> {
+    let config = Config {
+        data_dir: config.run_dir.join(REMOVAL_DIR),
+        resync: removal::INTERVAL,
+        metrics: None,
+        log_level: "error".to_owned(),
+        ..config
+    };
+    weft_base::log::init(config.log_format, &config.log_level)?;
+    let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
+    let data_dir = config.data_dir.clone();
+    let result = runtime.block_on(serve(config, Purpose::Remove));
+    runtime.shutdown_background();
+    fs::remove_dir_all(data_dir)?;
+    result
+}
+
+async fn serve(config: Config, purpose: Purpose) -> Result<(), anyhow::Error> {
+    make_dir(&config.run_dir, 0o711)?;
+    make_dir(&config.data_dir, 0o700)?;
+    let containers = container::directory_in(&config.run_dir);
+    for dir in [
+        config.netns_dir(),
+        config.run_dir.join(SEGMENTS),
+        containers,
+    ] {
+        weft_base::files::make_dir(&dir)
+            .with_context(|| format!("cannot create the directory {}", dir.display()))?;
+    }
+    // Lock both directories before any change: the run directory here, the data directory when it is opened.
+    let _claim = RunClaim::acquire(&config.run_dir)?;
+    let mut control_config = ControlConfig::new(&config.data_dir, env!("CARGO_PKG_VERSION"));
+    control_config.timing = config.timing;
+    control_config.view_file = Some(config.run_dir.join(VIEW_FILE));
+    let failures = Failures::subscribe();
+    let control = ControlPlane::open(control_config).await?;
+    let result = with_control(&config, &control, purpose, failures).await;
+    supervision::wind_down(result.is_err(), control.shutdown()).await;
+    result
+}
+
+async fn with_control(
+    config: &Config,
+    control: &ControlPlane,
+    purpose: Purpose,
+    mut failures: Failures,
+) -> Result<(), anyhow::Error> {
+    // Install the handler before the socket exists: a client that sees the socket may already send a signal.
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let socket = ApiSocket::bind(&config.socket, config.socket_group)?;
+    let overlay = Overlay::open(OverlayConfig {
+        netns_dir: config.netns_dir(),
+    })
+    .await?;
+    let segments = SegmentReconciler::open(config.run_dir.join(SEGMENTS))?;
+    let health = Health::start(control.clone(), &config.run_dir);
+    let (reasons, probes) = (health.reasons(), health.counters());
+    let events = EventBroadcaster::new(reasons.clone());
+    let dataplane = Dataplane::start(config);
+    let processes = dataplane.reports();
+    let encryptor = Encryptor::start(config, control, &dataplane);
+    let (protection, esp_tester) = (encryptor.reports(), encryptor.tester());
+    let names = Names::start(config, &dataplane);
+    let (answers, expected) = (names.reports(), names.expected());
+    let features = features(overlay.features());
+    let (reconciler, kernel) = Reconciler::new(ReconcilerParts {
+        control: control.clone(),
+        overlay,
+        segments,
+        host: host::monitor()?,
+        events: events.clone(),
+        health,
+        dataplane,
+        encryptor,
+        names,
+        host_netns: host_netns()?,
+        node_name: config.node_name.clone(),
+        run_dir: config.run_dir.clone(),
+        records: Records::of(&config.socket),
+        netns_dir: config.netns_dir(),
+        resync: config.resync,
+        gateway_subnet: config.gateway_subnet,
+        boot_id: container::boot_id()?,
+    });
+    let problem_tasks = [
+        (
+            control.renewal_trouble(),
+            "cannot renew the node's certificate",
+        ),
+        (control.outage(), "this manager does not vote"),
+    ];
+    let problem_tasks = problem_tasks.map(|(trouble, what)| {
+        let events = events.clone();
+        let publishing = problem_events::publish_problems(control.clone(), events, trouble, what);
+        task::spawn_endless("problem events", publishing)
+    });
+    let parts = DaemonParts {
+        control: control.clone(),
+        kernel,
+        dataplane: processes,
+        encryption: protection,
+        esp_tester,
+        names: answers,
+        expected,
+        passes: reconciler.passes(),
+        events,
+        reasons,
+        probes,
+    };
+    let daemon = Daemon::new(parts, features, config);
+    let kernel = daemon.kernel.clone();
+    control.provide_numbers(Arc::new(daemon.clone()));
+
+    let stop = CancellationToken::new();
+    let mut tasks = Tasks::default();
+    if let Some(addr) = config.metrics {
+        let daemon = daemon.clone();
+        let source: PageSource = Arc::new(move || Box::pin(api::metrics::page(daemon.clone())));
+        let server = metrics::start(addr, source, stop.clone()).await;
+        tasks.adopt("metrics server", server);
+    }
+    tasks.spawn("reconciler", reconciler.run(stop.clone()));
+    let noticing = port_obstacles::keep(
+        control.clone(),
+        daemon.kernel.clone(),
+        config.manage_firewall,
+        stop.clone(),
+    );
+    tasks.spawn("port checks", noticing);
+    let testing = daemon.tunnels.clone().keep(control.clone(), stop.clone());
+    tasks.spawn("tunnel tests", testing);
+    let remembering = daemon.former.clone().keep(control.clone(), stop.clone());
+    tasks.spawn("former addresses", remembering);
+    let expiring = api::idle_services::keep(daemon.clone(), stop.clone());
+    tasks.spawn("idle services", expiring);
+    let naming = api::runtime_containers::keep_names(daemon.clone(), stop.clone());
+    tasks.spawn("missing names", naming);
+    tasks.spawn(
+        "former host ports",
+        api::portmap::take_over(daemon.clone(), stop.clone()),
+    );
+    tasks.spawn("path MTU", pmtu::keep(control.clone(), stop.clone()));
+    // Before the service manager starts Docker, which starts containers at once.
+    let plugin = weft_docker::start(Arc::new(daemon.clone()), config, stop.clone());
+    if let Some(plugin) = plugin {
+        tasks.adopt("Docker plugin", plugin);
+    }
+    let serving = server::serve(socket, Arc::new(daemon), stop.clone().cancelled_owned());
+    tasks.spawn("API server", async {
+        if let Err(error) = serving.await {
+            error!(%error, "cannot serve the local API");
+        }
+    });
+    notify_service_manager(&[sd_notify::NotifyState::Ready]);
+    info!(socket = %config.socket.display(), version = env!("CARGO_PKG_VERSION"), "agent ready");
+
+    let ended = tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+        removed = removal::finished(config, kernel), if purpose == Purpose::Remove => removed,
+        failure = failures.next() => {
+            error!(%failure, "the agent cannot continue; exiting");
+            Err(failure.into())
+        }
+    };
+    notify_service_manager(&[sd_notify::NotifyState::Stopping]);
+    info!("agent stopping; the data plane keeps running");
+    stop.cancel();
+    supervision::wind_down(ended.is_err(), tasks.join()).await;
+    problem_tasks.iter().for_each(JoinHandle::abort);
+    ended
+}
+
+fn make_dir(path: &Path, mode: u32) -> Result<(), anyhow::Error> {
+    if fs::metadata(path).is_ok_and(|found| found.is_dir()) {
+        return Ok(());
+    }
+    DirBuilder::new()
+        .recursive(true)
+        .mode(mode)
+        .create(path)
+        .with_context(|| format!("cannot create the directory {}", path.display()))
+}
+
+fn notify_service_manager(states: &[sd_notify::NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
+        warn!(%error, "cannot notify the service manager");
+    }
+}

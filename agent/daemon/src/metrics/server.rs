@@ -1,0 +1,326 @@
+//! HTTP server of the metrics page.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use super::page;
+
+/// Maximum number of connections. A further one closes the oldest, preferably one without a request.
+const MAX_CONNECTIONS: usize = 32;
+/// Timeout for the request line and headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum lifetime of a connection, including its single response.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a page is cached: to create one, the kernel traverses every flow.
+const FRESH: Duration = Duration::from_secs(1);
+/// Interval between attempts to bind to the address.
+const RETRY: Duration = Duration::from_secs(10);
+/// Pause after running out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Creates the page.
+pub(crate) type PageSource = Arc<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
+
+/// The page's bound port, not served yet.
+#[derive(Debug)]
+struct PageListener {
+    listener: TcpListener,
+    addr: SocketAddr,
+}
+
+/// State shared by all connections.
+struct PageCache {
+    source: PageSource,
+    /// Last page with its creation time. Locked while a page is created: concurrent requests wait for it.
+    last: Mutex<Option<(Instant, Bytes)>>,
+}
+
+impl PageListener {
+    /// Binds to exactly this address.
+    async fn bind(addr: SocketAddr) -> io::Result<Self> {
+        let listener = TcpListener::bind(addr).await?;
+        let addr = listener.local_addr()?;
+        Ok(Self { listener, addr })
+    }
+}
+
+/// Serves `GET /metrics` at `addr` until `stop`. Retries an address that is missing or in use, with one
+/// warning. The first attempt is made before this returns.
+pub(crate) async fn start(
+    addr: SocketAddr,
+    source: PageSource,
+    stop: CancellationToken,
+) -> JoinHandle<()> {
+    retry_start(addr, source, stop, RETRY).await
+}
+
+async fn retry_start(
+    addr: SocketAddr,
+    source: PageSource,
+    stop: CancellationToken,
+    every: Duration,
+) -> JoinHandle<()> {
+    let first = PageListener::bind(addr).await;
+    if let Err(error) = &first {
+        warn!(%addr, %error, "cannot serve metrics; retrying every {every:?}");
+    }
+    weft_base::task::spawn(async move {
+        let mut bound = first;
+        let listener = loop {
+            match bound {
+                Ok(listener) => break listener,
+                Err(_) => tokio::select! {
+                    () = stop.cancelled() => return,
+                    () = sleep(every) => bound = PageListener::bind(addr).await,
+                },
+            }
+        };
+        serve(listener, source, stop).await;
+    })
+}
+
+/// Serves `GET /metrics` until `stop`.
+async fn serve(listener: PageListener, source: PageSource, stop: CancellationToken) {
+    info!(addr = %listener.addr, "serving metrics");
+    let shared = Arc::new(PageCache {
+        source,
+        last: Mutex::new(None),
+    });
+    // Dropping the set closes the remaining connections.
+    let mut connections = JoinSet::new();
+    let mut open = VecDeque::new();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            Some(_) = connections.join_next() => {}
+            stream = accept(&listener.listener) => {
+                make_room(&mut open);
+                let asked = Arc::new(AtomicBool::new(false));
+                let serving = connection(stream, shared.clone(), asked.clone());
+                let task = connections.spawn(serving.boxed());
+                open.push_back(OpenConnection { asked, task });
+            }
+        }
+    }
+}
+
+/// An open connection. The queue is ordered by age, oldest first.
+struct OpenConnection {
+    /// Whether a whole request has arrived.
+    asked: Arc<AtomicBool>,
+    task: AbortHandle,
+}
+
+fn make_room(open: &mut VecDeque<OpenConnection>) {
+    open.retain(|one| !one.task.is_finished());
+    if open.len() < MAX_CONNECTIONS {
+        return;
+    }
+    let silent = |one: &OpenConnection| !one.asked.load(Ordering::Relaxed);
+    let oldest = open.iter().position(silent).unwrap_or(0);
+    if let Some(oldest) = open.remove(oldest) {
+        oldest.task.abort();
+    }
+}
+
+async fn accept(listener: &TcpListener) -> TcpStream {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => return stream,
+            Err(error) => {
+                warn!(%error, "cannot accept connections to the metrics port");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn connection(stream: TcpStream, shared: Arc<PageCache>, asked: Arc<AtomicBool>) {
+    let service = service_fn(|request: Request<Incoming>| {
+        asked.store(true, Ordering::Relaxed);
+        let shared = shared.clone();
+        async move { Ok::<_, Infallible>(answer(&request, &shared).await) }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+    let connection = pin!(connection);
+    match timeout(CONNECTION_TIMEOUT, connection).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => debug!(%error, "metrics connection failed"),
+        Err(_) => debug!("metrics connection timed out"),
+    }
+}
+
+async fn answer(request: &Request<Incoming>, shared: &PageCache) -> Response<Full<Bytes>> {
+    if request.uri().path() != "/metrics" {
+        return refusal(StatusCode::NOT_FOUND, "not found; use /metrics\n");
+    }
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        let mut response = refusal(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method not allowed; use GET\n",
+        );
+        let allowed = HeaderValue::from_static("GET, HEAD");
+        response.headers_mut().insert(ALLOW, allowed);
+        return response;
+    }
+    with_content_type(
+        Response::new(Full::new(shared.page().await)),
+        page::CONTENT_TYPE,
+    )
+}
+
+impl PageCache {
+    async fn page(&self) -> Bytes {
+        let mut last = self.last.lock().await;
+        if let Some((made, page)) = &*last
+            && made.elapsed() < FRESH
+        {
+            return page.clone();
+        }
+        let page = Bytes::from((self.source)().await);
+        *last = Some((Instant::now(), page.clone()));
+        page
+    }
+}
+
+fn refusal(status: StatusCode, why: &'static str) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::from(why));
+    *response.status_mut() = status;
+    with_content_type(response, "text/plain; charset=utf-8")
+}
+
+fn with_content_type(
+    mut response: Response<Full<Bytes>>,
+    kind: &'static str,
+) -> Response<Full<Bytes>> {
+    let kind = HeaderValue::from_static(kind);
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    /// Serves a page that contains the number of times it was created.
+    async fn served() -> (SocketAddr, CancellationToken) {
+        let listener = PageListener::bind("127.0.0.1:0".parse().unwrap())
+            .await
+            .unwrap();
+        let (addr, stop) = (listener.addr, CancellationToken::new());
+        let made = Arc::new(AtomicU64::new(0));
+        let source: PageSource = Arc::new(move || {
+            let made = made.fetch_add(1, Ordering::Relaxed);
+            Box::pin(async move { format!("made {made}\n") })
+        });
+        tokio::spawn(serve(listener, source, stop.clone()));
+        (addr, stop)
+    }
+
+    #[tokio::test]
+    async fn address_in_use_is_retried() {
+        let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (addr, stop) = (other.local_addr().unwrap(), CancellationToken::new());
+        let source: PageSource = Arc::new(|| Box::pin(async { "made\n".to_owned() }));
+        let soon = Duration::from_millis(10);
+        let serving = retry_start(addr, source.clone(), stop.clone(), soon).await;
+        stop.cancel();
+        serving.await.unwrap();
+        let _serving = retry_start(addr, source, CancellationToken::new(), soon).await;
+        drop(other);
+        while TcpStream::connect(addr).await.is_err() {
+            sleep(soon).await;
+        }
+        let page = ask(addr, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
+        assert!(page.ends_with("made\n"), "{page}");
+    }
+
+    async fn ask(addr: SocketAddr, request: &str) -> String {
+        let mut stream = TcpStream::connect(addr).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        answer
+    }
+
+    #[tokio::test]
+    async fn only_metrics_path_is_served() {
+        let (addr, _stop) = served().await;
+        let page = ask(addr, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
+        assert!(page.starts_with("HTTP/1.1 200 OK\r\n"), "{page}");
+        let kind = "content-type: text/plain; version=0.0.4; charset=utf-8\r\n";
+        assert!(page.contains(kind), "{page}");
+        assert!(page.ends_with("\r\n\r\nmade 0\n"), "{page}");
+        let other = ask(addr, "GET / HTTP/1.1\r\nhost: x\r\n\r\n").await;
+        assert!(other.starts_with("HTTP/1.1 404 "), "{other}");
+        let posted = ask(
+            addr,
+            "POST /metrics HTTP/1.1\r\nhost: x\r\ncontent-length: 0\r\n\r\n",
+        )
+        .await;
+        assert!(posted.starts_with("HTTP/1.1 405 "), "{posted}");
+        assert!(posted.contains("allow: GET, HEAD\r\n"), "{posted}");
+        let junk = ask(addr, "\x16\x03\x01 hello\r\n\r\n").await;
+        assert!(
+            junk.is_empty() || junk.starts_with("HTTP/1.1 400 "),
+            "{junk}"
+        );
+    }
+
+    #[tokio::test]
+    async fn silent_connections_make_room() {
+        let (addr, _stop) = served().await;
+        let mut silent = Vec::new();
+        for _ in 0..MAX_CONNECTIONS * 2 {
+            let mut stream = TcpStream::connect(addr).await.unwrap();
+            stream
+                .write_all(b"GET /metrics HTTP/1.1\r\n")
+                .await
+                .unwrap();
+            silent.push(stream);
+        }
+        let page = ask(addr, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n");
+        let page = timeout(HEADER_TIMEOUT / 2, page).await.unwrap();
+        assert!(page.starts_with("HTTP/1.1 200 OK\r\n"), "{page}");
+    }
+
+    #[tokio::test]
+    async fn stop_closes_port() {
+        let (addr, stop) = served().await;
+        stop.cancel();
+        while TcpStream::connect(addr).await.is_ok() {
+            tokio::task::yield_now().await;
+        }
+    }
+}

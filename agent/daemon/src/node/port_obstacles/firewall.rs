@@ -1,0 +1,109 @@
+//! Describes third-party firewall rules that block weft's traffic.
+
+use tracing::debug;
+use weft_encrypt::datapath::ESP_PORT;
+use weft_encrypt::host::TAP;
+use weft_host::facts::MESH_IF;
+use weft_model::Node;
+use weft_netns::Family;
+use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
+use weft_overlay::host::firewall::{
+    Encrypted, FirewallError, Obstacle, RequiredTraffic, Traffic, obstacles,
+};
+use weft_overlay::host::{HostFacts, is_own_link};
+use weft_overlay::router::DEVICE_PREFIX;
+
+/// Returns one line per third-party chain that drops traffic which weft needs. `tunnels` is the port of
+/// unencrypted tunnels; `inner` is the port of tunnels inside ESP, if there are any. `routed`: the cluster has
+/// a `host-gw` network.
+pub(super) async fn lines(
+    facts: HostFacts,
+    row: &Node,
+    tunnels: u16,
+    inner: Option<u16>,
+    routed: bool,
+) -> Vec<String> {
+    let (data_path, control) = (row.data_path_addr, row.addr.port());
+    let underlay = [data_path, row.addr.ip()].map(Family::of);
+    let read = move || {
+        let outside = facts.link_for(data_path);
+        let outside = outside.map_or("", |link| link.name.as_str());
+        let names = facts.links.iter().map(|link| link.name.as_str());
+        let routed: Vec<&str> = names
+            .filter(|name| routed && name.starts_with(DEVICE_PREFIX))
+            .collect();
+        let passing = RequiredTraffic {
+            outside,
+            uplinks: &uplinks(&facts, outside),
+            routed: &routed,
+            mesh: MESH_IF,
+            gateway: GATEWAY_IF,
+            tunnels,
+            control,
+            encrypted: inner.map(|inner| Encrypted {
+                esp: ESP_PORT,
+                inner,
+                device: TAP,
+            }),
+            links: &facts.links,
+        };
+        match obstacles(&passing, &underlay) {
+            Ok(found) => found.iter().map(|one| line(one, &passing)).collect(),
+            Err(FirewallError::Legacy(error)) => vec![format!(
+                "weft cannot read this host's iptables-legacy firewall ({error}); check with \
+                 'iptables-legacy -S FORWARD' that it accepts traffic of {MESH_IF} and {GATEWAY_IF}"
+            )],
+            Err(error) => {
+                debug!(%error, "cannot read the host's packet filter");
+                Vec::new()
+            }
+        }
+    };
+    // Fails only if the closure panics.
+    tokio::task::spawn_blocking(read).await.unwrap_or_default()
+}
+
+/// Returns the devices besides `outside` that have a router. Bridges may lead to another program's containers.
+fn uplinks<'a>(facts: &'a HostFacts, outside: &str) -> Vec<&'a str> {
+    let has_router = |index| facts.routers.iter().any(|hop| hop.ifindex == index);
+    let links = facts.links.iter().filter(|link| has_router(link.index));
+    let links = links.filter(|link| link.kind.as_deref() != Some("bridge"));
+    let names = links.map(|link| link.name.as_str());
+    let names = names.filter(|name| *name != outside && !is_own_link(name));
+    names.collect()
+}
+
+fn line(obstacle: &Obstacle, passing: &RequiredTraffic<'_>) -> String {
+    let what = |traffic: &Traffic| match traffic {
+        Traffic::Published => "connections to published ports".to_owned(),
+        Traffic::Egress => "containers' egress".to_owned(),
+        Traffic::Routed => "host-gw networks".to_owned(),
+        Traffic::Tunnels => format!("tunnels ({}/udp)", passing.tunnels),
+        Traffic::Control => format!("other agents ({}/udp)", passing.control),
+        Traffic::Sealed => format!("encrypted tunnels ({ESP_PORT}/udp)"),
+        Traffic::Opened => format!("decrypted tunnels ({} on {TAP})", inner(passing)),
+    };
+    let what: Vec<String> = obstacle.drops.iter().map(what).collect();
+    let drops = match obstacle.sure {
+        true => "drops",
+        false => "may drop",
+    };
+    let kind = if obstacle.legacy {
+        "iptables-legacy"
+    } else {
+        "nftables"
+    };
+    format!(
+        "this host's firewall {drops} {}: chain {} of {kind} table {} {}; allow them with: {}",
+        what.join(" and "),
+        obstacle.chain,
+        obstacle.family.name(),
+        obstacle.table,
+        obstacle.remedy(passing)
+    )
+}
+
+fn inner(passing: &RequiredTraffic<'_>) -> String {
+    let port = passing.encrypted.map(|by| by.inner);
+    port.map_or_else(String::new, |port| format!("{port}/udp"))
+}

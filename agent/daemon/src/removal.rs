@@ -1,0 +1,85 @@
+//! Detects that an agent without a cluster has removed everything of weft from its host.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::bail;
+use nix::net::if_::if_nameindex;
+use nix::sys::signal::{Signal, kill};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use weft_host::config::Config;
+use weft_host::files::SEGMENTS;
+use weft_netns::EntryState;
+use weft_netns::nft::NftSocket;
+use weft_overlay::host::is_own_link;
+use weft_runtimes::container;
+
+use crate::node::kernel_state::KernelState;
+
+/// Time limit for the removal. Commands of `weft run` have ten seconds to end.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Signals for the supervisors of remaining containers, and their delays. Those of release 0.1.0 do not notice the
+/// removal. A supervisor passes `SIGTERM` on, and its command ends with it.
+const SIGNALS: [(Duration, Signal); 2] = [
+    (Duration::from_secs(3), Signal::SIGTERM),
+    (Duration::from_secs(15), Signal::SIGKILL),
+];
+/// Interval between reconciliations, after each of which the host is checked.
+pub(super) const INTERVAL: Duration = Duration::from_millis(100);
+/// Prefix of the tables that remain while forwarding is enabled.
+const FORWARDING: &str = "weft-forward";
+
+/// Returns once nothing is left.
+///
+/// # Errors
+/// If anything remains after [`TIMEOUT`].
+pub(super) async fn finished(
+    config: &Config,
+    mut kernel: watch::Receiver<Arc<KernelState>>,
+) -> Result<(), anyhow::Error> {
+    let started = Instant::now();
+    let mut signals = SIGNALS.into_iter().peekable();
+    while kernel.changed().await.is_ok() {
+        let left = leftovers(config).await?;
+        if left.is_empty() {
+            return Ok(());
+        }
+        if let Some((_, signal)) = signals.next_if(|(delay, _)| started.elapsed() > *delay) {
+            for supervisor in container::supervisors(&config.run_dir)? {
+                // It may have ended in the meantime.
+                let _ = kill(supervisor, signal);
+            }
+        }
+        if started.elapsed() > TIMEOUT {
+            bail!("cannot remove {}", left.join(", "));
+        }
+    }
+    bail!("the reconciler stopped unexpectedly")
+}
+
+/// Lists the remaining objects of weft.
+async fn leftovers(config: &Config) -> Result<Vec<String>, anyhow::Error> {
+    let mut left = Vec::new();
+    for link in &if_nameindex()? {
+        let name = link.name().to_string_lossy();
+        left.extend(is_own_link(&name).then(|| format!("device {name}")));
+    }
+    let tables = NftSocket::open()?
+        .tables()?
+        .into_iter()
+        .map(|table| table.name);
+    let tables = tables.filter(|name| is_own_link(name) && !name.starts_with(FORWARDING));
+    left.extend(tables.map(|name| format!("nftables table {name}")));
+    let segments = config.run_dir.join(SEGMENTS);
+    for dir in [&config.netns_dir(), &segments, &config.run_dir] {
+        let found = weft_netns::list(dir)?.into_iter();
+        let found = found.filter(|file| file.state == EntryState::Namespace);
+        left.extend(found.map(|file| format!("namespace {}", dir.join(file.name).display())));
+    }
+    let running = container::running(&config.run_dir)?;
+    left.extend((running > 0).then(|| format!("{running} containers of `weft run`")));
+    let networks = weft_docker::unused_networks(config).await.into_iter();
+    left.extend(networks.map(|name| format!("Docker's network {name}")));
+    Ok(left)
+}

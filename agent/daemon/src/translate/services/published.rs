@@ -1,0 +1,421 @@
+//! Translates published ports into kernel state: the ports that a node balances at its own addresses, and
+//! the ingress mesh that forwards connections to nodes with a backend.
+//!
+//! A port is balanced in two steps, which preserves the client's address and limits a change of backends
+//! to their node. The entry node chooses among its own backends and the other nodes, each weighted by its
+//! backends; the chosen node chooses among its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::num::NonZeroU16;
+
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use weft_host::facts::MESH_IF;
+use weft_lb::ingress::IngressSpec;
+use weft_lb::relay::RelaySpec;
+use weft_lb::spec::{self as lb, Family, ServiceKey, Spec};
+use weft_model::{
+    Endpoint, EndpointKind, HostPort, MacAddr, Network, Node, NodeId, Protocol, PublishMode,
+    SourceMode, View, Vni,
+};
+use weft_netns::NamespaceIdentity;
+use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
+use weft_overlay::gateway::{LegAddresses, MeshEntry, MeshSpec, NODE_MAX, SUBNET6, host_addresses};
+use weft_overlay::{LocalEndpoint, NetnsRef, Remote, SandboxSpec, Tunnel};
+
+use self::backends::Backends;
+use super::index::identity;
+use super::{DownBackends, LocalNode, ServiceIndex};
+use crate::translate::{fitting_mtu, mac, netns, vtep, with_prefix};
+
+/// Addresses of nodes on the ingress network over IPv6, with the node's IPv4 address in the low bits. A
+/// unique local prefix (RFC 4193) with one random identifier for all clusters, because the network is never
+/// routed beyond a cluster.
+const MESH6: Ipv6Net =
+    Ipv6Net::new_assert(Ipv6Addr::new(0xfd77, 0x6566, 0x7401, 0, 0, 0, 0, 0), 64);
+
+// `weft_lb` sets the marks that `weft_overlay` routes.
+const _: () = assert!(
+    weft_lb::ingress::MARK_NODES == weft_overlay::gateway::MARK_NODES
+        && weft_lb::ingress::MARK_MESH == weft_overlay::gateway::MARK_MESH
+        && weft_lb::ingress::MARK_OUTSIDE == weft_overlay::gateway::MARK_OUTSIDE
+        && weft_lb::ingress::NODE_MAX == NODE_MAX
+);
+
+/// This node's configuration for published ports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Published {
+    /// Services balanced at this node's addresses.
+    pub(crate) balance: Spec,
+    /// Ingress rules.
+    pub(crate) rules: IngressSpec,
+    /// Ports relayed by the data-plane process.
+    pub(crate) relay: RelaySpec,
+    /// Nodes that are down and have members of a service, as the backends that they would be if they were up.
+    pub(crate) down: DownBackends,
+    /// Keys of `balance` that yield to programs of this host.
+    pub(crate) yielding: BTreeSet<ServiceKey>,
+    /// Those of `yielding` that yield only single addresses, because a runtime may listen on all to reserve the port.
+    pub(crate) reserved: BTreeSet<ServiceKey>,
+}
+
+/// Whether the cluster has any published port, so that this node must answer on it.
+pub(crate) fn is_used(view: &View) -> bool {
+    view.services
+        .values()
+        .any(|service| !service.ports.is_empty())
+}
+
+fn is_meshed(view: &View) -> bool {
+    let mut ports = view.services.values().flat_map(|service| &service.ports);
+    ports.any(|port| port.mode == PublishMode::Ingress)
+}
+
+/// A container of this node with a gateway interface (leg).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GatewayContainer {
+    /// References to its namespace; endpoints may have been attached through different ones.
+    pub(crate) netns: BTreeSet<NetnsRef>,
+    /// Whether published ports lead to it.
+    pub(crate) published: bool,
+    /// Address families for which it has egress.
+    pub(crate) egress: BTreeSet<Family>,
+    /// Its addresses on networks where only the gateway interface connects it to the host.
+    pub(crate) access: BTreeSet<IpAddr>,
+    /// Its addresses on the networks from which it has published ports.
+    pub(crate) listening: BTreeSet<IpAddr>,
+    /// Its own ports that are published over UDP.
+    pub(crate) udp_ports: BTreeSet<u16>,
+}
+
+/// Returns the address families for which an endpoint gives its container egress.
+pub(crate) fn egress(view: &View, row: &Endpoint) -> &'static [Family] {
+    let network = view.networks.get(&row.network);
+    // Shared networks have external routers.
+    let is_open = network.is_some_and(|network| {
+        !network.settings.internal && !network.ingress && !network.driver.is_shared()
+    });
+    match row.kind {
+        _ if !is_open => &[],
+        // Docker sets the default route for IPv4 itself, and would fail if there was one. Its gateway has no IPv6.
+        EndpointKind::Docker { .. } if row.ipv6.is_some() => &[Family::V6],
+        EndpointKind::Docker { .. } => &[],
+        _ => &Family::ALL,
+    }
+}
+
+/// Returns the key of a container's leg.
+pub(crate) fn leg_key(place: NamespaceIdentity) -> String {
+    format!("{:x}-{:x}", place.device, place.inode)
+}
+
+/// Containers of these local endpoints that need a gateway interface: for published ports, egress or host access.
+pub(crate) fn targets<'a>(
+    view: &View,
+    rows: impl Iterator<Item = &'a Endpoint>,
+    here: LocalNode<'_>,
+) -> BTreeMap<NamespaceIdentity, GatewayContainer> {
+    let mut targets: BTreeMap<NamespaceIdentity, GatewayContainer> = BTreeMap::new();
+    for row in rows.filter(|row| row.attachment.boot_id == here.boot_id) {
+        let place = identity(&row.attachment);
+        let service = row.service.and_then(|id| view.services.get(&id));
+        let own: Vec<_> = row.host_ports().flat_map(HostPort::each).collect();
+        let ports = || {
+            service
+                .iter()
+                .flat_map(|service| &service.ports)
+                .chain(&own)
+        };
+        if ports().next().is_some() {
+            let over_udp = ports().filter(|port| port.protocol == Protocol::Udp);
+            let target = targets.entry(place).or_default();
+            target.netns.insert(netns(&row.attachment));
+            target.published = true;
+            target.listening.extend(row.addresses());
+            target.udp_ports.extend(over_udp.map(|port| port.target));
+        }
+        let network = view.networks.get(&row.network);
+        let access = network.is_some_and(|network| network.driver.host_access());
+        let egress = egress(view, row);
+        if place != here.host && (!egress.is_empty() || access) {
+            let target = targets.entry(place).or_default();
+            target.netns.insert(netns(&row.attachment));
+            target.egress.extend(egress);
+            target.access.extend(row.addresses().filter(|_| access));
+        }
+    }
+    targets
+}
+
+/// This host's interfaces in container networks.
+fn own_devices(index: &ServiceIndex, here: LocalNode<'_>) -> BTreeSet<String> {
+    let own = index.endpoints_at((here.node, here.host));
+    own.map(|row| row.ifname.clone()).collect()
+}
+
+/// Subnets that this host routes to weft's interfaces. Outside clients may use them too.
+pub(crate) fn shadowed(
+    view: &View,
+    index: &ServiceIndex,
+    here: LocalNode<'_>,
+    gateway4: Ipv4Net,
+) -> BTreeSet<IpNet> {
+    let own = index.endpoints_at((here.node, here.host));
+    let networks = own.filter_map(|row| view.networks.get(&row.network).map(AsRef::as_ref));
+    // The subnet of a shared network is a real one of the outside.
+    let networks = networks.filter(|network| !network.driver.is_shared());
+    let networks = networks.chain(ingress_network(view));
+    let subnets = networks.flat_map(|network| &network.subnets);
+    let subnets = subnets.map(|subnet| subnet.cidr);
+    let own = [gateway4.into(), SUBNET6.into(), MESH6.into()];
+    subnets.chain(own).collect()
+}
+
+/// Return routes to the entry nodes.
+pub(crate) fn mesh(view: &View, local: NodeId) -> Option<MeshSpec> {
+    let network = ingress_network(view)?;
+    own(view, local).filter(|_| is_meshed(view))?;
+    let entries = others(view, local).filter_map(|node| {
+        let address = node.ingress?;
+        let entry = MeshEntry {
+            via4: Some(address),
+            via6: Some(mesh6(address)),
+        };
+        Some((number(network, address)?, entry))
+    });
+    Some(MeshSpec {
+        ifname: MESH_IF.to_owned(),
+        entries: entries.collect(),
+    })
+}
+
+/// The ingress network's sandbox on this node: it has one endpoint, the host itself.
+pub(crate) fn mesh_sandbox(
+    view: &View,
+    here: LocalNode<'_>,
+    host: &NetnsRef,
+) -> Option<SandboxSpec> {
+    let (local, ipv6) = (here.node, here.ipv6);
+    let network = ingress_network(view)?;
+    let (cluster, row) = (view.cluster.as_ref()?, view.nodes.get(&local)?);
+    let address = own(view, local).filter(|_| is_meshed(view))?;
+    let own6 = Ipv6Net::new(mesh6(address), MESH6.prefix_len()).ok()?;
+    let own6 = ipv6.then_some(IpNet::V6(own6));
+    let endpoint = LocalEndpoint {
+        netns: host.clone(),
+        ifname: MESH_IF.to_owned(),
+        mac: mac(MacAddr::from_ipv4(address)),
+        addresses: [with_prefix(network, address.into())]
+            .into_iter()
+            .chain(own6)
+            .collect(),
+        routes: BTreeSet::new(),
+        forwards: true,
+        any_source: true,
+        handover: weft_overlay::handover::Handover::None,
+    };
+    let remotes = others(view, local).filter_map(|node| {
+        let address = node.ingress?;
+        let address6 = ipv6.then(|| mesh6(address).into());
+        let remote = Remote {
+            addresses: [address.into()].into_iter().chain(address6).collect(),
+            vtep: node.data_path_addr,
+        };
+        Some((mac(MacAddr::from_ipv4(address)), remote))
+    });
+    Some(SandboxSpec {
+        vni: network.vni.map_or(0, Vni::get),
+        mtu: mesh_mtu(view),
+        vtep: vtep(cluster, network, row),
+        tunnel: Tunnel::Vxlan,
+        multicast: false,
+        locals: [(local.to_string(), endpoint)].into(),
+        remotes: remotes.collect(),
+        flood: BTreeSet::new(),
+        reserved: BTreeSet::new(),
+    })
+}
+
+/// Tables in the host's namespace. `legs` are the gateway interface addresses of containers, within
+/// `gateway4`; a backend without one is not ready yet.
+pub(crate) fn published(
+    view: &View,
+    index: &ServiceIndex,
+    here: LocalNode<'_>,
+    gateway4: Ipv4Net,
+    legs: &BTreeMap<NamespaceIdentity, LegAddresses>,
+) -> Published {
+    let local = here.node;
+    let mut balance = Spec::new();
+    let mut rules = rules(view, local, gateway4);
+    rules.networks = own_devices(index, here);
+    rules.shadowed = shadowed(view, index, here, gateway4);
+    let mut relay = RelaySpec::new();
+    let mut yielding = BTreeSet::new();
+    let mut down = DownBackends::new();
+    for service in view.services.values() {
+        let gateway = host_addresses(gateway4, SUBNET6);
+        let backends = Backends::of(view, index, local, service, gateway, legs);
+        for port in service.ports.iter().filter(|port| backends.is_needed(port)) {
+            let Some(published) = NonZeroU16::new(port.published) else {
+                continue;
+            };
+            let name = (protocol(port.protocol), published);
+            if port.source == SourceMode::Snat {
+                rules.snat_ports.insert(name);
+            }
+            if !port.allow_from.is_empty() {
+                let allowed = port.allow_from.iter().copied().collect();
+                rules.allowed.insert(name, allowed);
+            }
+            let families = [Family::V4, Family::V6].into_iter();
+            for family in families.filter(|family| here.ipv6 || *family == Family::V4) {
+                let made = backends.of_port(service, port, family);
+                let own = backends.address(port, family).filter(|_| !port.force);
+                yielding.extend(made.keys().filter(|key| Some(key.address) == own));
+                down.extend(backends.at_down_nodes(port, family));
+                balance.extend(made);
+                relay.extend(backends.listener(view, service, port, family));
+            }
+        }
+    }
+    let host_ports = host_ports::services(index, here, legs);
+    let reserved = host_ports
+        .keys()
+        .filter(|key| matches!(key.address, lb::Address::Local(_)));
+    let reserved: BTreeSet<ServiceKey> = reserved.copied().collect();
+    yielding.extend(&reserved);
+    // Managers of an earlier version may give a container's port to a service, which must not take it.
+    balance.extend(host_ports);
+    Published {
+        balance,
+        rules,
+        relay,
+        down,
+        yielding,
+        reserved,
+    }
+}
+
+/// Rules that do not depend on services. `gateway4` contains the addresses of gateway interfaces.
+fn rules(view: &View, local: NodeId, gateway4: Ipv4Net) -> IngressSpec {
+    let network = ingress_network(view);
+    let own = own(view, local).filter(|_| is_meshed(view));
+    let mut rules = IngressSpec {
+        mesh_if: MESH_IF.to_owned(),
+        gateway_if: GATEWAY_IF.to_owned(),
+        mesh4: own,
+        mesh6: own.map(mesh6),
+        gateway4: Some(gateway4),
+        gateway6: Some(SUBNET6),
+        ..IngressSpec::default()
+    };
+    for node in others(view, local) {
+        let Some(address) = node.ingress else {
+            continue;
+        };
+        if let Some(number) = network.and_then(|network| number(network, address)) {
+            let mac = MacAddr::from_ipv4(address).0;
+            rules.entries.insert(mac, number);
+        }
+        for known in addresses(node) {
+            let peer = match known {
+                IpAddr::V4(_) => address.into(),
+                IpAddr::V6(_) => mesh6(address).into(),
+            };
+            rules.peers.insert(known, peer);
+        }
+        // An outside client may have the node's ingress address, which that node would reject as its own.
+        let mesh = Family::ALL.map(|family| on_mesh(address, family));
+        rules.peers.extend(mesh.map(|own| (own, own)));
+    }
+    // Addresses that this node has too, such as that of a bridge present on every host, do not identify
+    // another node: connections from them are local.
+    for known in view
+        .nodes
+        .get(&local)
+        .into_iter()
+        .flat_map(|node| addresses(node))
+    {
+        rules.peers.remove(&known);
+    }
+    rules
+}
+
+/// Addresses of the node in the cluster's state.
+fn addresses(node: &Node) -> impl Iterator<Item = IpAddr> + '_ {
+    let told = node.addresses.iter().copied();
+    [node.addr.ip(), node.data_path_addr]
+        .into_iter()
+        .chain(told)
+}
+
+fn ingress_network(view: &View) -> Option<&Network> {
+    view.networks
+        .values()
+        .find(|network| network.ingress)
+        .map(AsRef::as_ref)
+}
+
+fn own(view: &View, local: NodeId) -> Option<Ipv4Addr> {
+    view.nodes.get(&local)?.ingress
+}
+
+fn others(view: &View, local: NodeId) -> impl Iterator<Item = &Node> {
+    view.nodes
+        .values()
+        .map(AsRef::as_ref)
+        .filter(move |node| node.id != local)
+}
+
+/// Node number for packet marks: the offset of its address in the subnet, stable as long as the address.
+/// `None` if it does not fit: such a node cannot forward connections.
+fn number(network: &Network, address: Ipv4Addr) -> Option<u16> {
+    let IpNet::V4(subnet) = network.subnet_of(address.into())?.cidr else {
+        return None;
+    };
+    let place = u32::from(address) - u32::from(subnet.network());
+    u16::try_from(place)
+        .ok()
+        .filter(|place| (1..=NODE_MAX).contains(place))
+}
+
+fn mesh6(address: Ipv4Addr) -> Ipv6Addr {
+    Ipv6Addr::from(u128::from(MESH6.addr()) | u128::from(u32::from(address)))
+}
+
+fn on_mesh(address: Ipv4Addr, family: Family) -> IpAddr {
+    match family {
+        Family::V4 => address.into(),
+        Family::V6 => mesh6(address).into(),
+    }
+}
+
+/// MTU of the ingress network in bytes: configured by the operator, or the largest that the tunnels
+/// between all nodes carry.
+pub(crate) fn mesh_mtu(view: &View) -> u32 {
+    let network = ingress_network(view);
+    let encrypted = network.is_some_and(|network| network.settings.encrypted);
+    let nodes: Vec<&Node> = view.nodes.values().map(AsRef::as_ref).collect();
+    let chosen = network.and_then(|network| network.mtu);
+    chosen.unwrap_or_else(|| fitting_mtu(encrypted, &nodes))
+}
+
+/// The nodes at the other ends of the ingress network's tunnels; `None` if this node has none.
+pub(crate) fn mesh_members(view: &View, local: NodeId) -> Option<Vec<&Node>> {
+    own(view, local).filter(|_| is_meshed(view))?;
+    let members = others(view, local).filter(|node| node.ingress.is_some());
+    Some(members.collect())
+}
+
+fn protocol(protocol: Protocol) -> lb::Protocol {
+    match protocol {
+        Protocol::Tcp => lb::Protocol::Tcp,
+        Protocol::Udp => lb::Protocol::Udp,
+    }
+}
+
+mod backends;
+mod host_ports;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,427 @@
+//! Keeps the endpoints of each container as the container's settings and state require.
+//!
+//! Level-triggered: one task per container compares it with its endpoints, after Docker's events about it, after
+//! changes of its rows, and again while something is missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, watch};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{debug, warn};
+use weft_api::plugin::{DockerReport, Findings, is_refusal};
+use weft_api::types::ApiError;
+use weft_base::mutex::lock;
+use weft_engine::objects::{Connection, Container, Event};
+use weft_engine::{EngineError, REQUESTS, TIMEOUT};
+use weft_model::command::EndpointChange;
+use weft_model::protocol::REPLICAS;
+use weft_model::{Endpoint, Hold, NetworkId, Revision};
+
+use crate::driver::Driver;
+use crate::identity::{Identity, Settings, identity};
+use crate::membership::Applicant;
+use crate::networks::DRIVER;
+use crate::service_plan::{Choice, Planner};
+use crate::state::{check_addresses, hold};
+
+/// First and longest pause before another attempt, if nothing changes meanwhile. Each attempt writes to the log.
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// Longest pause while Docker or the cluster is unavailable.
+const UNAVAILABLE_RETRY: Duration = Duration::from_secs(2);
+/// Time for further changes of the cluster to accumulate.
+const SETTLE: Duration = Duration::from_millis(500);
+/// Time after which a container counts as having survived a stop signal. Docker does not report its own limit.
+const STOP_TIME: Duration = Duration::from_secs(300);
+
+/// The tasks of all containers. Clones share them.
+#[derive(Clone)]
+pub(super) struct Followers(Arc<Shared>);
+
+struct Shared {
+    driver: Arc<Driver>,
+    report: watch::Sender<Arc<DockerReport>>,
+    /// By container id.
+    tasks: Mutex<BTreeMap<String, (watch::Sender<Signals>, AbortHandle)>>,
+    /// Notified after changes of the cluster.
+    cluster: watch::Sender<()>,
+    requests: Semaphore,
+}
+
+/// Signals that a container has received since its start, each with the last time.
+type Signals = BTreeMap<i32, Instant>;
+
+impl Followers {
+    pub(super) fn new(driver: Arc<Driver>, report: watch::Sender<Arc<DockerReport>>) -> Self {
+        Self(Arc::new(Shared {
+            driver,
+            report,
+            tasks: Mutex::default(),
+            cluster: watch::Sender::new(()),
+            requests: Semaphore::new(REQUESTS),
+        }))
+    }
+
+    /// Follows a container, unless a task does so already.
+    pub(super) fn add(&self, id: &str) {
+        let mut tasks = lock(&self.0.tasks);
+        if tasks.get(id).is_some_and(|(_, task)| !task.is_finished()) {
+            return;
+        }
+        let (sender, signals) = watch::channel(Signals::new());
+        let follower = Follower {
+            shared: self.0.clone(),
+            id: id.to_owned(),
+            signals,
+            known: None,
+            seen: Vec::new(),
+        };
+        let task = weft_base::task::spawn(weft_base::task::essential(
+            "Docker container",
+            follower.run(),
+        ));
+        tasks.insert(id.to_owned(), (sender, task.abort_handle()));
+    }
+
+    /// Passes an event to the task of its container.
+    pub(super) fn take(&self, event: &Event) {
+        let attribute = |name| event.actor.attributes.get(name);
+        let id = match (event.of.as_str(), attribute("container")) {
+            ("network", Some(id)) => id,
+            _ => &event.actor.id,
+        };
+        let is_ours =
+            event.action == "connect" && attribute("type").is_some_and(|kind| kind == DRIVER);
+        if let Some((signals, _)) = lock(&self.0.tasks).get(id) {
+            signals.send_modify(|signals| match event.action.as_str() {
+                "kill" => {
+                    let signal = attribute("signal").and_then(|number| number.parse().ok());
+                    signals.extend(signal.map(|signal| (signal, Instant::now())));
+                }
+                "die" | "start" => signals.clear(),
+                _ => {}
+            });
+        }
+        if is_ours {
+            self.add(id);
+        }
+    }
+
+    /// Makes the tasks look for changes of their rows.
+    pub(super) fn cluster_changed(&self) {
+        self.0.cluster.send_replace(());
+    }
+
+    /// Ends all tasks, because Docker has stopped.
+    pub(super) fn clear(&self) {
+        for (_, task) in std::mem::take(&mut *lock(&self.0.tasks)).into_values() {
+            task.abort();
+        }
+        self.0
+            .report
+            .send_modify(|report| Arc::make_mut(report).containers.clear());
+    }
+}
+
+/// The task of one container.
+struct Follower {
+    shared: Arc<Shared>,
+    id: String,
+    /// Marked as changed by every event about the container.
+    signals: watch::Receiver<Signals>,
+    /// Result of the last inspection.
+    known: Option<(Container, Identity)>,
+    /// [`Self::revisions`] before the last comparison.
+    seen: Vec<Revision>,
+}
+
+/// Result of comparing a container with its endpoints.
+enum Round {
+    /// It is on no weft network.
+    Gone,
+    /// It lacks what these findings list.
+    Done(Findings),
+    /// Docker or the cluster is unavailable.
+    Failed(Findings),
+}
+
+impl Follower {
+    async fn run(mut self) {
+        let mut cluster = self.shared.cluster.subscribe();
+        let mut pause = RETRY.0;
+        loop {
+            self.signals.mark_unchanged();
+            let (findings, longest) = match self.round().await {
+                Round::Gone if self.end() => return,
+                Round::Gone => continue,
+                Round::Done(findings) => (findings, RETRY.1),
+                Round::Failed(findings) => (findings, UNAVAILABLE_RETRY),
+            };
+            let is_complete = findings.problems.is_empty();
+            self.publish(findings);
+            let now = Instant::now();
+            let retry = (!is_complete).then(|| now + pause.min(longest));
+            pause = if is_complete {
+                RETRY.0
+            } else {
+                (pause * 2).min(RETRY.1)
+            };
+            let signals = self.signals.borrow().clone();
+            let survived = signals
+                .values()
+                .map(|at| *at + STOP_TIME)
+                .filter(|at| *at > now);
+            let wakeup = survived.chain(retry).min();
+            let mut events = self.signals.clone();
+            let rows_changed = async {
+                // A name may become free by the change of any row.
+                while cluster.changed().await.is_ok() {
+                    sleep(if is_complete {
+                        SETTLE
+                    } else {
+                        UNAVAILABLE_RETRY
+                    })
+                    .await;
+                    if !is_complete || self.revisions() != self.seen {
+                        break;
+                    }
+                }
+            };
+            tokio::select! {
+                _ = events.changed() => {}
+                () = rows_changed => {}
+                () = sleep_until(wakeup.unwrap_or(now)), if wakeup.is_some() => {}
+            }
+        }
+    }
+
+    /// Removes this task's entry, unless an event has arrived in the meantime.
+    fn end(&self) -> bool {
+        let mut tasks = lock(&self.shared.tasks);
+        if self.signals.has_changed().unwrap_or(false) {
+            return false;
+        }
+        tasks.remove(&self.id);
+        self.publish(Findings::default());
+        true
+    }
+
+    async fn round(&mut self) -> Round {
+        let is_first = self.known.is_none();
+        let inspected = match self.inspect().await {
+            Err(EngineError::NotFound(_)) => return Round::Gone,
+            inspected => inspected,
+        };
+        if is_first {
+            self.inherit_signal();
+        }
+        self.seen = self.revisions();
+        let signals = self.signals.borrow().clone();
+        let mut findings = Findings {
+            name: self.id.clone(),
+            ..Findings::default()
+        };
+        // A Docker that is stopping answers nothing, but still reports the signals that it sends.
+        let compared = match &self.known {
+            Some((container, identity)) => {
+                findings.name.clone_from(&identity.name);
+                findings.warnings.clone_from(&identity.ignored);
+                let recent = signals.iter().filter(|(_, at)| at.elapsed() < STOP_TIME);
+                let hold = hold(container, &recent.map(|(signal, _)| *signal).collect());
+                self.compare((container, identity), hold, &mut findings.problems)
+                    .await
+            }
+            None => Ok(()),
+        };
+        let failure = match (inspected, compared) {
+            (Ok(()), _) if self.connections().is_empty() => return Round::Gone,
+            (Ok(()), Ok(())) => return Round::Done(findings),
+            (Err(error), _) => error.to_string(),
+            (_, Err(error)) => error.message,
+        };
+        debug!(
+            container = findings.name,
+            failure, "cannot update a container yet"
+        );
+        findings.problems.push(format!(
+            "cannot update its names and service yet: {failure}"
+        ));
+        Round::Failed(findings)
+    }
+
+    /// Keeps a container held whose stop signal an earlier agent has seen.
+    fn inherit_signal(&self) {
+        let is_stopping = self.rows().any(|row| row.hold == Some(Hold::Stopping));
+        if let Some((signals, _)) = lock(&self.shared.tasks)
+            .get(&self.id)
+            .filter(|_| is_stopping)
+        {
+            signals.send_modify(|signals| signals.extend([(libc::SIGTERM, Instant::now())]));
+        }
+    }
+
+    /// Blocks while Docker starts the container.
+    async fn inspect(&mut self) -> Result<(), EngineError> {
+        let (driver, _permit) = (&self.shared.driver, self.shared.requests.acquire().await);
+        let container = driver.engine.container(&self.id).await?;
+        let labels = &container.config.labels;
+        let identity = identity(Settings {
+            id: &container.id,
+            name: &container.name,
+            hostname: &container.config.hostname,
+            labels,
+            image_labels: &driver
+                .image_labels(&container.image, labels, TIMEOUT)
+                .await?,
+        });
+        self.known = Some((container, identity));
+        Ok(())
+    }
+
+    /// Returns the container's connections to weft's networks: Docker's name of the network, and the endpoint.
+    fn connections(&self) -> Vec<(&String, &Connection, Option<Arc<Endpoint>>)> {
+        let driver = &self.shared.driver;
+        let all = self
+            .known
+            .iter()
+            .flat_map(|(container, _)| &container.network_settings.networks);
+        all.filter(|(_, connection)| !connection.endpoint.is_empty())
+            .map(|(name, connection)| (name, connection, driver.endpoint(&connection.endpoint)))
+            .filter(|(_, connection, row)| {
+                row.is_some() || driver.known.of(&connection.network).is_some()
+            })
+            .collect()
+    }
+
+    fn rows(&self) -> impl Iterator<Item = Arc<Endpoint>> {
+        self.connections().into_iter().filter_map(|(_, _, row)| row)
+    }
+
+    fn networks(&self) -> BTreeSet<NetworkId> {
+        self.rows().map(|row| row.network).collect()
+    }
+
+    /// Updates all endpoints, and adds what they still lack to `problems`.
+    async fn compare(
+        &self,
+        (container, identity): (&Container, &Identity),
+        hold: Option<Hold>,
+        problems: &mut Vec<String>,
+    ) -> Result<(), ApiError> {
+        let driver = &*self.shared.driver;
+        if !container.is_started() {
+            return Ok(());
+        }
+        let can_hold = driver.daemon.with_view(|view| view.is_at(REPLICAS));
+        for (network, connection, row) in self.connections() {
+            let Some(row) = row else {
+                problems.push(format!(
+                    "its endpoint on network {network} has been removed; restart it"
+                ));
+                continue;
+            };
+            let mut lacks = Vec::new();
+            let held = EndpointChange {
+                hold: (can_hold && row.service.is_some() && row.hold != hold).then_some(hold),
+                ..EndpointChange::default()
+            };
+            note(driver.daemon.change(&row, held).await, &mut lacks)?;
+            if row.attachment.is_reserved() {
+                let netns = &container.network_settings.sandbox_key;
+                note(driver.daemon.complete(row.id, netns).await, &mut lacks)?;
+            }
+            match &identity.service {
+                Some(Ok(wish)) => {
+                    let (endpoint, networks) = (row.id, &self.networks());
+                    let applicant = Applicant {
+                        daemon: &*driver.daemon,
+                        endpoint,
+                        wish,
+                        networks,
+                        hold,
+                    };
+                    let lack = note(applicant.join().await, &mut lacks)?;
+                    lacks.extend(lack.flatten());
+                }
+                Some(Err(why)) => lacks.push(why.clone()),
+                None => {}
+            }
+            let refused = note(
+                driver
+                    .daemon
+                    .name(row.id, &identity.names(&connection.aliases))
+                    .await,
+                &mut lacks,
+            )?;
+            let refused = refused.into_iter().flatten();
+            lacks.extend(refused.map(|(name, why)| format!("lacks the name {name}: {why}")));
+            lacks.extend(check_addresses(&connection.requested, &row, network).err());
+            problems.extend(
+                lacks
+                    .iter()
+                    .map(|lack| format!("on network {network}: {lack}")),
+            );
+        }
+        driver.correct_hosts(container.hosts_path.clone()).await;
+        Ok(())
+    }
+
+    /// Returns values that change with the rows on which the container's endpoints depend.
+    fn revisions(&self) -> Vec<Revision> {
+        let mut revisions: Vec<Revision> = self.rows().map(|row| row.revision).collect();
+        let wish = self
+            .known
+            .as_ref()
+            .and_then(|(_, identity)| identity.service.as_ref()?.as_ref().ok());
+        let networks = &self.networks();
+        self.shared.driver.daemon.with_index(|view, index| {
+            revisions.push(view.is_at(REPLICAS).into());
+            if let Some(planner) = wish.map(|wish| Planner {
+                view,
+                index,
+                wish,
+                networks,
+            }) && let Choice::Existing(service) = planner.choose()
+            {
+                revisions.push(service.revision);
+                revisions.push(planner.members(&service).count() as Revision);
+            }
+        });
+        revisions
+    }
+
+    fn publish(&self, findings: Findings) {
+        let is_clean = findings.problems.is_empty() && findings.warnings.is_empty();
+        let findings = Some(findings).filter(|_| !is_clean);
+        self.shared.report.send_if_modified(|report| {
+            if report.containers.get(&self.id) == findings.as_ref() {
+                return false;
+            }
+            let all = &mut Arc::make_mut(report).containers;
+            all.remove(&self.id);
+            if let Some(findings) = findings {
+                for problem in &findings.problems {
+                    warn!(
+                        container = findings.name,
+                        problem, "a container is incomplete"
+                    );
+                }
+                all.insert(self.id.clone(), findings);
+            }
+            true
+        });
+    }
+}
+
+/// Adds a refusal to `lacks`. Passes other errors on.
+fn note<T>(result: Result<T, ApiError>, lacks: &mut Vec<String>) -> Result<Option<T>, ApiError> {
+    match result {
+        Err(error) if is_refusal(&error) => {
+            lacks.push(error.message);
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}

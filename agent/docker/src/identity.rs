@@ -1,0 +1,229 @@
+//! Derives the names and the service of a container from its settings.
+#![deny(clippy::disallowed_methods, reason = "a pure conversion")]
+
+use weft_api::plugin::ContainerNames;
+use weft_api::{name, publish};
+use weft_model::name::SHORT_ID;
+use weft_model::{LABEL_PORTS, Labels};
+
+/// Label of a container: the service to join.
+const SERVICE: &str = "weft.service";
+/// Labels that Compose gives its containers.
+const COMPOSE_PROJECT: &str = "com.docker.compose.project";
+const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
+
+/// Settings of a container that determine its identity.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settings<'a> {
+    pub(super) id: &'a str,
+    pub(super) name: &'a str,
+    /// Empty if it is not known yet.
+    pub(super) hostname: &'a str,
+    /// Its labels, which include those of the image.
+    pub(super) labels: &'a Labels,
+    pub(super) image_labels: &'a Labels,
+}
+
+/// Names and service of a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Identity {
+    /// Its own name, as users write it.
+    pub(super) name: String,
+    /// Further names on all of its networks.
+    pub(super) aliases: Vec<String>,
+    /// Its Compose project and service.
+    pub(super) replica_set: Option<String>,
+    /// The service that its labels request, or why they are invalid.
+    pub(super) service: Option<Result<ServiceWish, String>>,
+    /// Labels that have no effect, with the reason.
+    pub(super) ignored: Vec<String>,
+}
+
+impl Identity {
+    /// Returns its names on a network, where it has further `aliases`.
+    pub(super) fn names(&self, aliases: &[String]) -> ContainerNames {
+        ContainerNames {
+            name: self.name.clone(),
+            aliases: [&self.aliases, aliases].concat(),
+            replica_set: self.replica_set.clone(),
+        }
+    }
+}
+
+/// Service that a container's labels request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ServiceWish {
+    /// Name, as users write it.
+    pub(super) name: String,
+    /// Name to use if another Compose project has `name`.
+    pub(super) in_project: Option<String>,
+    /// Valid values of `--publish`. With any, the service is created if necessary.
+    pub(super) ports: Vec<String>,
+    /// See [`Identity::replica_set`].
+    pub(super) replica_set: Option<String>,
+}
+
+/// Whether the identity depends on the labels of the container's image.
+pub(super) fn needs_image(labels: &Labels) -> bool {
+    let keys = [SERVICE, LABEL_PORTS, COMPOSE_SERVICE];
+    keys.iter().any(|key| labels.contains_key(*key))
+}
+
+/// Derives the identity of a container.
+pub(super) fn identity(container: Settings<'_>) -> Identity {
+    let Settings {
+        labels,
+        image_labels,
+        ..
+    } = container;
+    let is_inherited =
+        |key: &str| labels.contains_key(key) && labels.get(key) == image_labels.get(key);
+    let own = |key: &str| labels.get(key).filter(|_| !is_inherited(key));
+    let is_one_off = labels
+        .get(COMPOSE_ONE_OFF)
+        .is_some_and(|value| value == "True");
+    // Images that Compose has built have its project and service as labels too.
+    let of_compose = match own(COMPOSE_ONE_OFF) {
+        Some(_) => labels.get(COMPOSE_SERVICE),
+        None => own(COMPOSE_SERVICE),
+    };
+    let of_compose = of_compose.filter(|_| !is_one_off);
+    let replicas = labels.get(COMPOSE_PROJECT).zip(of_compose);
+    let replica_set = replicas.map(|(project, service)| format!("{project}/{service}"));
+
+    let name = container.name.trim_start_matches('/').to_owned();
+    let ports = own(LABEL_PORTS)
+        .into_iter()
+        .flat_map(|all| all.split_whitespace());
+    let wish = ServiceWish {
+        name: own(SERVICE).or(of_compose).unwrap_or(&name).clone(),
+        in_project: { replicas.filter(|_| own(SERVICE).is_none()) }
+            .map(|(project, service)| format!("{project}_{service}")),
+        ports: ports.map(str::to_owned).collect(),
+        replica_set: replica_set.clone(),
+    };
+    let has_wish = !is_one_off && (own(SERVICE).is_some() || !wish.ports.is_empty());
+    let ignored = [SERVICE, LABEL_PORTS]
+        .into_iter()
+        .filter(|key| is_inherited(key));
+    let short_id = container.id.get(..SHORT_ID);
+    let aliases = [
+        of_compose.map(String::as_str),
+        short_id,
+        Some(container.hostname),
+    ];
+    Identity {
+        name,
+        aliases: aliases.into_iter().flatten().map(str::to_owned).collect(),
+        replica_set,
+        service: has_wish.then(|| check(wish, own(SERVICE))),
+        ignored: { ignored }
+            .map(|key| {
+                format!(
+                    "label {key} is ignored, because the image has it with the same value; set it only on the \
+                     container"
+                )
+            })
+            .collect(),
+    }
+}
+
+fn check(wish: ServiceWish, named: Option<&String>) -> Result<ServiceWish, String> {
+    for text in &wish.ports {
+        publish::parse(text).map_err(|why| format!("label {LABEL_PORTS}={text}: {why}"))?;
+    }
+    if let Some(named) = named {
+        name::check_service(named).map_err(|why| format!("label {SERVICE}: {why}"))?;
+    }
+    Ok(wish)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(crate) fn labels(pairs: &[(&str, &str)]) -> Labels {
+        let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
+        pairs.iter().map(owned).collect()
+    }
+
+    fn of(own: &[(&str, &str)], image: &[(&str, &str)]) -> Identity {
+        identity(Settings {
+            id: "0220104b895f77",
+            name: "/web_1",
+            hostname: "rabbit1",
+            labels: &labels(&[image, own].concat()),
+            image_labels: &labels(image),
+        })
+    }
+
+    fn compose(one_off: &str) -> [(&str, &str); 4] {
+        [
+            (COMPOSE_PROJECT, "shop"),
+            (COMPOSE_SERVICE, "web"),
+            (COMPOSE_ONE_OFF, one_off),
+            (LABEL_PORTS, "80"),
+        ]
+    }
+
+    #[test]
+    fn container_has_the_names_that_docker_resolves() {
+        let found = of(&compose("False"), &[]);
+        assert_eq!(found.name, "web_1");
+        assert_eq!(found.aliases, ["web", "0220104b895f", "rabbit1"]);
+        assert_eq!(found.replica_set.as_deref(), Some("shop/web"));
+    }
+
+    #[test]
+    fn labels_select_a_service() {
+        let wish = |own: &[_]| of(own, &[]).service.map(Result::unwrap);
+        assert_eq!(wish(&[]), None);
+        let joined = wish(&[(SERVICE, "site")]).unwrap();
+        assert_eq!((joined.name.as_str(), joined.ports.len()), ("site", 0));
+        let published = wish(&[(LABEL_PORTS, "8080:80 53:53/udp")]).unwrap();
+        assert_eq!(published.name, "web_1");
+        assert_eq!(published.ports, ["8080:80", "53:53/udp"]);
+        let composed = wish(&compose("False")).unwrap();
+        assert_eq!(composed.name, "web");
+        assert_eq!(composed.in_project.as_deref(), Some("shop_web"));
+    }
+
+    #[test]
+    fn one_off_container_is_no_replica() {
+        let found = of(&compose("True"), &[]);
+        assert_eq!((found.service, found.replica_set), (None, None));
+        assert_eq!(found.aliases, ["0220104b895f", "rabbit1"]);
+    }
+
+    #[test]
+    fn labels_of_the_image_have_no_effect() {
+        let image = [
+            (SERVICE, "db"),
+            (LABEL_PORTS, "22:22"),
+            (COMPOSE_SERVICE, "db"),
+        ];
+        let found = of(&[], &image);
+        assert_eq!((found.service, found.ignored.len()), (None, 2));
+        assert_eq!(found.aliases, ["0220104b895f", "rabbit1"]);
+        let wish = of(&[(LABEL_PORTS, "8080:80")], &image)
+            .service
+            .unwrap()
+            .unwrap();
+        assert_eq!((wish.name.as_str(), wish.ports.len()), ("web_1", 1));
+        let built = [(COMPOSE_PROJECT, "shop"), (COMPOSE_SERVICE, "web")];
+        assert!(of(&compose("False"), &built).replica_set.is_some());
+    }
+
+    #[test]
+    fn invalid_label_is_named() {
+        let of = |label| of(&[label], &[]).service.unwrap().unwrap_err();
+        let port = of((LABEL_PORTS, "http"));
+        assert!(port.starts_with("label weft.publish=http: "), "{port}");
+        let service = of((SERVICE, "my site"));
+        assert!(
+            service.starts_with("label weft.service: `my site`"),
+            "{service}"
+        );
+    }
+}

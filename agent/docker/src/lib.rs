@@ -1,0 +1,135 @@
+//! Docker network plugin: `docker run --network app` connects a container to weft's network `app`.
+//!
+//! ```text
+//! dockerd ── calls ──▶ server ─▶ driver ─┬─▶ daemon      addresses and interfaces for containers
+//!         ◀── API ─── engine ◀── sync    │               Docker's networks
+//!                            ◀── follow ─┘               names, services and health of each container
+//! ```
+//!
+//! [`call`], [`identity`], [`networks`], [`service_plan`] and [`state`] are pure.
+
+mod call;
+mod containers;
+mod driver;
+mod follow;
+mod identity;
+mod known;
+mod membership;
+mod networks;
+mod reservations;
+mod server;
+mod service_plan;
+mod state;
+mod swarm;
+mod sync;
+
+use std::collections::BTreeSet;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::net::UnixListener;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+use weft_api::plugin::{DockerReport, PluginBackend};
+use weft_api::socket::{ApiSocket, SocketError};
+use weft_engine::{Engine, TIMEOUT};
+use weft_host::config::Config;
+
+use self::driver::Driver;
+use self::known::KnownNetworks;
+use self::networks::DRIVER;
+use self::sync::Synchroniser;
+
+pub use self::swarm::Swarm;
+
+/// Socket by which Docker finds the driver `weft`.
+const PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";
+
+/// Serves the plugin until `stop`. Returns once Docker can call it.
+pub fn start(
+    daemon: Arc<dyn PluginBackend>,
+    config: &Config,
+    stop: CancellationToken,
+) -> Option<JoinHandle<()>> {
+    if !config.docker.enabled {
+        return None;
+    }
+    let report = daemon.docker_report();
+    let (socket, listener) = match listen(Path::new(PLUGIN_SOCKET)) {
+        Ok(listening) => listening,
+        Err(SocketError::InUse { .. }) => {
+            info!("another agent serves Docker on this host");
+            return None;
+        }
+        Err(error) => {
+            warn!(%error, "Docker cannot use weft's networks");
+            report.send_replace(Arc::new(DockerReport {
+                error: Some(format!("cannot use weft's networks: {error}")),
+                ..DockerReport::default()
+            }));
+            return None;
+        }
+    };
+    let engine = Engine::new(config.docker.socket.clone());
+    let known = KnownNetworks::open(&config.data_dir);
+    let driver = Arc::new(Driver::new(daemon, engine, known));
+    let synchroniser = Synchroniser::new(driver.clone(), config.docker.networks.clone(), report);
+    Some(weft_base::task::spawn(async move {
+        tokio::select! {
+            () = server::serve(listener, driver, stop) => {}
+            () = synchroniser.run() => {}
+        }
+        drop(socket);
+    }))
+}
+
+/// Returns the names of weft's networks in Docker that no container uses; none if Docker is not running.
+pub async fn unused_networks(config: &Config) -> Vec<String> {
+    let used = networks(config).await.into_iter();
+    let unused = used.filter(|(_, users)| users.is_empty());
+    unused.map(|(network, _)| network).collect()
+}
+
+/// Returns the names of running and stopped containers that use weft's networks; none if Docker is not running.
+pub async fn users(config: &Config) -> BTreeSet<String> {
+    let used = networks(config).await.into_iter();
+    used.flat_map(|(_, users)| users).collect()
+}
+
+/// Returns weft's networks in Docker with the names of their containers.
+async fn networks(config: &Config) -> Vec<(String, Vec<String>)> {
+    let engine = Engine::new(config.docker.socket.clone());
+    let mut found = Vec::new();
+    for network in engine.networks().await.unwrap_or_default() {
+        if config.docker.enabled && network.driver == DRIVER {
+            let users = engine.containers("network", &network.id, TIMEOUT).await;
+            let users = users.unwrap_or_default().into_iter();
+            let names = users.flat_map(|user| user.names);
+            let names = names.map(|name| name.trim_start_matches('/').to_owned());
+            found.push((network.name, names.collect()));
+        }
+    }
+    found
+}
+
+fn listen(path: &Path) -> Result<(ApiSocket, UnixListener), SocketError> {
+    let failed = |source| SocketError::Io {
+        action: "listen at",
+        path: path.to_owned(),
+        source,
+    };
+    if let Some(dir) = path.parent() {
+        // Docker creates /run/docker with this mode.
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        made.map_err(failed)?;
+    }
+    let mut socket = ApiSocket::bind(path, None)?;
+    let listener = socket
+        .take_listener()
+        .ok_or(std::io::ErrorKind::NotConnected.into());
+    let listener = listener.and_then(UnixListener::from_std).map_err(failed)?;
+    Ok((socket, listener))
+}

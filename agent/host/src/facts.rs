@@ -1,0 +1,56 @@
+//! Facts that the status, the doctor and the installation report.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use weft_api::types::{Disk, Feature};
+use weft_overlay::Features;
+
+/// The mesh's interface in the host's namespace.
+pub const MESH_IF: &str = "wf-ingress";
+
+/// Returns the free space of a path's file system.
+pub fn disk(path: &Path) -> Option<Disk> {
+    let found = rustix::fs::statvfs(path).ok()?;
+    Some(Disk {
+        path: path.display().to_string(),
+        free: found.f_bavail.saturating_mul(found.f_frsize),
+    })
+}
+
+/// Lists the probed kernel features.
+pub fn features(features: &Features) -> Vec<Feature> {
+    features
+        .list
+        .iter()
+        .map(|feature| Feature {
+            name: feature.name.to_owned(),
+            present: feature.missing.is_none(),
+            hint: feature.missing.as_ref().map(|why| {
+                format!(
+                    "{why}; without it, {}: use a kernel with {}",
+                    feature.lost, feature.option
+                )
+            }),
+        })
+        .collect()
+}
+
+/// Whether an address may be routed on the internet.
+pub fn is_public(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => {
+            // Shared (RFC 6598) and benchmarking addresses (RFC 2544).
+            let other = matches!(ip.octets(), [100, 64..=127, ..] | [198, 18 | 19, ..]);
+            !other && !ip.is_private() && !ip.is_link_local()
+        }
+        IpAddr::V6(ip) => !ip.is_unique_local(),
+    }
+}
+
+/// Returns the time in milliseconds since the Unix epoch.
+pub fn now_ms() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.map_or(0, |now| i64::try_from(now.as_millis()).unwrap_or(i64::MAX))
+}

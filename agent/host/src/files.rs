@@ -1,0 +1,22 @@
+//! Names of the daemon's files. `weft uninstall` removes no others.
+
+/// Directory in the run directory for the namespaces of networks on interfaces of the host.
+pub const SEGMENTS: &str = "segments";
+
+/// File in the run directory with this node's last view of the cluster.
+pub const VIEW_FILE: &str = "view";
+
+/// File in the run directory that holds the namespace connecting the containers' gateway interfaces.
+pub const GATEWAY_HUB: &str = "gateway";
+
+/// File in the run directory with the revision that the kernel reflects.
+pub const APPLIED_REVISION: &str = "applied";
+
+/// Name of the lock file in a run directory.
+pub const RUN_LOCK: &str = "agent.lock";
+
+/// File in the data directory, with a line for each endpoint: network, revision, addresses, name.
+pub const FORMER_ADDRESSES: &str = "addresses";
+
+/// File in the data directory, with a line for each network: Docker's id, name of the weft network.
+pub const KNOWN_NETWORKS: &str = "docker-networks";

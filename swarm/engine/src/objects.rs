@@ -1,0 +1,208 @@
+//! Objects of Docker's API, reduced to the fields that weft reads.
+#![expect(missing_docs, reason = "Docker documents the fields")]
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Deserializer};
+use weft_model::Labels;
+use weft_model::name::SHORT_ID;
+
+/// A network of Docker.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Network {
+    pub id: String,
+    pub name: String,
+    pub driver: String,
+    #[serde(default)]
+    pub internal: bool,
+    #[serde(default, deserialize_with = "or_default")]
+    pub options: BTreeMap<String, String>,
+    /// Connected containers by id; `ep-` and the endpoint's id while one connects. Only when inspected.
+    #[serde(default, deserialize_with = "or_default")]
+    pub containers: BTreeMap<String, Connected>,
+}
+
+/// A container on a network.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Connected {
+    #[serde(rename = "Name")]
+    pub name: String,
+    #[serde(rename = "EndpointID")]
+    pub endpoint: String,
+}
+
+/// A container in a list.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Listed {
+    pub id: String,
+    /// With leading slashes.
+    #[serde(default, deserialize_with = "or_default")]
+    pub names: Vec<String>,
+    /// `running`, `exited`, ..
+    #[serde(default)]
+    pub state: String,
+    #[serde(default, deserialize_with = "or_default")]
+    pub labels: Labels,
+    #[serde(rename = "ImageID", default)]
+    pub image: String,
+    #[serde(default, deserialize_with = "or_default")]
+    pub host_config: HostConfig,
+    #[serde(default, deserialize_with = "or_default")]
+    pub network_settings: NetworkSettings,
+}
+
+/// An image when inspected.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Image {
+    #[serde(default, deserialize_with = "or_default")]
+    pub config: ContainerConfig,
+}
+
+/// Information about the engine.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Info {
+    #[serde(rename = "DockerRootDir")]
+    pub root: PathBuf,
+}
+
+/// A container when inspected.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Container {
+    pub id: String,
+    /// With a leading slash.
+    pub name: String,
+    /// Id of its image.
+    pub image: String,
+    /// The file that it sees as `/etc/hosts`.
+    pub hosts_path: PathBuf,
+    pub config: ContainerConfig,
+    pub state: ContainerState,
+    pub host_config: HostConfig,
+    pub network_settings: NetworkSettings,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ContainerConfig {
+    pub hostname: String,
+    /// Name or number; empty for `SIGTERM`.
+    #[serde(deserialize_with = "or_default")]
+    pub stop_signal: String,
+    /// Includes those of the image.
+    #[serde(deserialize_with = "or_default")]
+    pub labels: Labels,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ContainerState {
+    /// `running`, `paused`, `restarting`, `exited`, ..
+    pub status: String,
+    /// Why it could not be started; empty otherwise.
+    pub error: String,
+    #[serde(deserialize_with = "or_default")]
+    pub health: Health,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Health {
+    /// `starting`, `healthy` or `unhealthy`; empty or `none` without a health check.
+    pub status: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct HostConfig {
+    /// `container:` and a name or id, if it uses the namespace of another container.
+    pub network_mode: String,
+    /// Only when inspected.
+    pub restart_policy: RestartPolicy,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RestartPolicy {
+    pub name: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NetworkSettings {
+    /// Path of the network namespace; empty while the container is stopped.
+    pub sandbox_key: PathBuf,
+    /// By the network's name, or by its id until the first start.
+    #[serde(deserialize_with = "or_default")]
+    pub networks: BTreeMap<String, Connection>,
+}
+
+/// A container's connection to a network.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Connection {
+    #[serde(rename = "NetworkID")]
+    pub network: String,
+    /// Empty while the container is stopped.
+    #[serde(rename = "EndpointID")]
+    pub endpoint: String,
+    #[serde(rename = "Aliases", deserialize_with = "or_default")]
+    pub aliases: Vec<String>,
+    #[serde(rename = "DriverOpts", deserialize_with = "or_default")]
+    pub options: BTreeMap<String, String>,
+    #[serde(rename = "IPAMConfig", deserialize_with = "or_default")]
+    pub requested: RequestedAddresses,
+}
+
+/// Values of `--ip` and `--ip6`; empty without them.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct RequestedAddresses {
+    #[serde(rename = "IPv4Address")]
+    pub ipv4: String,
+    #[serde(rename = "IPv6Address")]
+    pub ipv6: String,
+}
+
+impl Network {
+    /// Whether a key of [`NetworkSettings::networks`] means this network.
+    pub fn is_called(&self, key: &str) -> bool {
+        self.name == key || (key.len() >= SHORT_ID && self.id.starts_with(key))
+    }
+}
+
+impl Container {
+    /// Whether its processes exist.
+    pub fn is_started(&self) -> bool {
+        matches!(self.state.status.as_str(), "running" | "paused")
+    }
+}
+
+/// A change that Docker reports.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Event {
+    #[serde(rename = "Type")]
+    pub of: String,
+    pub action: String,
+    pub actor: Actor,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Actor {
+    #[serde(rename = "ID")]
+    pub id: String,
+    #[serde(rename = "Attributes", default, deserialize_with = "or_default")]
+    pub attributes: BTreeMap<String, String>,
+}
+
+/// Go encodes empty maps and lists as `null`.
+fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    source: D,
+) -> Result<T, D::Error> {
+    Ok(Option::deserialize(source)?.unwrap_or_default())
+}
