@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use weft_netns::Netns;
 use weft_netns::engine::{Kind, Link, LinkView, Place, Session, Setting};
 
+use crate::names;
 use crate::plan::interface::LOOPBACK;
-use crate::plan::names;
 
 /// Interval of looking for an interface. The container's program starts shortly after it arrives.
 const POLL: Duration = Duration::from_millis(1);

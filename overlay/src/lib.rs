@@ -13,6 +13,7 @@ pub mod handover;
 pub mod host;
 mod job;
 mod kernel;
+pub mod names;
 pub mod plan;
 pub mod reach;
 pub mod router;

@@ -44,7 +44,7 @@ pub enum Tunnel {
     Closed,
     /// A VXLAN device of the kernel.
     Vxlan,
-    /// A program that opens the TAP device [`TAP`](crate::plan::names::TAP) in the sandbox and takes over the
+    /// A program that opens the TAP device [`TAP`](crate::names::TAP) in the sandbox and takes over the
     /// work of a VXLAN device: it answers for remote endpoints and copies flooded frames. While the device is
     /// missing, this is equivalent to [`Closed`](Self::Closed).
     Port,

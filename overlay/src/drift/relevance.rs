@@ -12,7 +12,7 @@ use weft_netns::nft::notifications::changed_tables;
 
 use super::{DriftLocation, HOST_PROTOCOLS};
 use crate::host::{is_own_link, link_name};
-use crate::plan::names;
+use crate::names;
 
 /// Prefix of the names of weft's nf_tables tables.
 const TABLE_PREFIX: &str = "weft";

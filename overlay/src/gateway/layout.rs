@@ -154,7 +154,7 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::names;
+    use crate::names;
 
     #[test]
     fn port_names_are_valid_and_distinct() {

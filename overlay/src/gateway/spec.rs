@@ -8,7 +8,7 @@ use weft_netns::Family;
 
 use super::layout::{self, NODE_MAX};
 use super::sources::MarkedRule;
-use crate::plan::names;
+use crate::names;
 use crate::spec::{Mac, NetnsRef};
 
 /// Desired state of this node's gateway. Complete: objects with the gateway's mark that are not listed

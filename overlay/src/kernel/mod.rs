@@ -17,7 +17,8 @@ use weft_netns::engine::{
 use weft_netns::{Netns, NetnsError};
 
 use self::network::Network;
-use crate::plan::{ObservedNetwork, names, network_fault};
+use crate::names;
+use crate::plan::{ObservedNetwork, network_fault};
 use crate::sources::FilterTable;
 use crate::spec::SandboxSpec;
 use crate::{ApplyError, ReconcileReport};

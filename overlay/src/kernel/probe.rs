@@ -8,7 +8,7 @@ use weft_netns::rtnl::{Rtnl, RtnlError};
 
 use super::test_device;
 use crate::gateway::plan::switches::FORWARD6;
-use crate::plan::names;
+use crate::names;
 use crate::spec::Vtep;
 use crate::{Feature, Features, IPV6, SOURCE_FILTER, sources};
 

@@ -5,7 +5,7 @@ use weft_netns::rtnl::Rtnl;
 use weft_netns::{EntryState, Family, Netns};
 
 use super::network::OverlayContext;
-use crate::plan::names;
+use crate::names;
 use crate::spec::Vtep;
 use crate::tunnels::{
     TunnelPorts, UNPRIVILEGED_DEFAULT, UNPRIVILEGED_FROM, are_privileged, source_ports,

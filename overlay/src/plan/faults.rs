@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::names;
+use crate::names;
 use crate::spec::{LocalEndpoint, SandboxSpec, Tunnel};
 
 /// Minimum MTU of IPv4 (RFC 791).

@@ -3,8 +3,8 @@
 use weft_netns::engine::{Kind, Link, Objects, Setting};
 use weft_netns::objects::Route;
 
-use super::names;
 use crate::handover::Handover;
+use crate::names;
 use crate::spec::LocalEndpoint;
 
 /// `rtm_protocol` of an endpoint's routes in its container. Routes of the gateway interface use

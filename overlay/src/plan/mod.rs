@@ -3,7 +3,6 @@
 
 mod faults;
 pub(crate) mod interface;
-pub mod names;
 pub(crate) mod sandbox;
 #[cfg(test)]
 mod tests;
@@ -18,6 +17,7 @@ use crate::change::SandboxChange;
 use crate::sources::{FilterStep, SourceFilter, sources};
 use crate::spec::{Mac, SandboxSpec};
 
+pub use crate::names;
 pub(crate) use faults::{endpoint_faults, network_fault};
 
 /// Observed state of one network.

@@ -7,8 +7,9 @@ use weft_netns::engine::{Kind, Link, Objects, Place, Setting, State, Unavailable
 use weft_netns::objects::Forward;
 use weft_netns::{EntryState, Family};
 
-use super::{ObservedNetwork, interface, names};
+use super::{ObservedNetwork, interface};
 use crate::handover::{self, Handover};
+use crate::names;
 use crate::spec::{LocalEndpoint, Mac, Remote, SandboxSpec, Tunnel};
 
 /// Sysctls below `/proc/sys/net` of a namespace that contains a bridge, with their values.

@@ -16,7 +16,8 @@ use super::plan::{self, ObservedSegment, Parent};
 use super::{SegmentDevice, SegmentSpec};
 use crate::handover::{self, Handover};
 use crate::kernel::{self, read};
-use crate::plan::{endpoint_faults, names};
+use crate::names;
+use crate::plan::endpoint_faults;
 use crate::spec::LocalEndpoint;
 use crate::{ApplyError, ReconcileReport};
 

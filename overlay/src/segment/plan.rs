@@ -11,7 +11,8 @@ use weft_netns::engine::{Kind, Link, Objects, Place, Setting, State, Unavailable
 
 use super::spec::SegmentSpec;
 use crate::handover::{self, Handover};
-use crate::plan::{interface, names, sandbox};
+use crate::names;
+use crate::plan::{interface, sandbox};
 use crate::spec::LocalEndpoint;
 
 /// Observed state of one segment.

@@ -15,7 +15,7 @@ use crate::spec::Mac;
 /// Number of frames that a source filter has dropped since its creation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForgedFrames {
-    /// Frames by port name, see [`names::port`](crate::plan::names::port).
+    /// Frames by port name, see [`names::port`](crate::names::port).
     pub ports: BTreeMap<String, u64>,
     /// Frames from other ports.
     pub others: u64,

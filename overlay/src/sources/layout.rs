@@ -4,7 +4,7 @@ use weft_netns::nft::{
 };
 
 use super::{SourceSet, TABLE};
-use crate::plan::names;
+use crate::names;
 
 /// `NF_BR_PRI_NAT_DST_BRIDGED`: before filters and bridge netfilter.
 const PRIORITY: i32 = -300;

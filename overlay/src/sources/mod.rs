@@ -55,7 +55,7 @@ use std::net::IpAddr;
 use weft_netns::nft::{device_key, device_name};
 use weft_netns::octets;
 
-use crate::plan::names;
+use crate::names;
 use crate::spec::{LocalEndpoint, Mac, SandboxSpec};
 
 pub(crate) use kernel::{FilterTable, probe};

@@ -19,7 +19,7 @@ use crate::gateway::record::Record;
 use crate::gateway::spec::{GatewaySpec, address_of, mac};
 use crate::host::is_own_link;
 use crate::kernel::read::{self, Links};
-use crate::plan::names;
+use crate::names;
 use crate::sources::{FilterTable, SourceFilter};
 
 /// Reads the gateway. With `keys`, reads only those legs of an existing one.

@@ -22,7 +22,8 @@ use weft_netns::{EntryState, Family};
 use super::layout::{self, HOST_END, LEG, UPLINK};
 use super::record::Record;
 use super::spec::{GatewaySpec, LegAddresses, mac};
-use crate::plan::{names, sandbox};
+use crate::names;
+use crate::plan::sandbox;
 use crate::sources::{self, FilterStep, SourceFilter, Sources};
 
 pub(super) use assign::{Assigned, assign};
