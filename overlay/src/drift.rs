@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::listeners::Listeners;
 use crate::NetnsRef;
-use crate::gateway::layout::PROTOCOL;
+use crate::names::PROTOCOL;
 
 /// `rtm_protocol` and `FRA_PROTOCOL` of weft's routes and rules in the host's namespace: the gateway's,
 /// then those for encrypted networks.

@@ -8,28 +8,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use weft_netns::Netns;
 use weft_netns::engine::{Kind, Link, LinkView, Place, Session, Setting};
 
-use crate::names;
-use crate::plan::interface::LOOPBACK;
+use crate::names::{self, LOOPBACK};
+pub use crate::spec::Handover;
 
 /// Interval of looking for an interface. The container's program starts shortly after it arrives.
 const POLL: Duration = Duration::from_millis(1);
-
-/// How an endpoint's interface gets into its container.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Handover {
-    /// weft creates it there.
-    #[default]
-    None,
-    /// It waits in the host's namespace under the name [`names::offer`], or the runtime is moving it. The
-    /// endpoint's namespace is not known yet.
-    Offered,
-    /// The runtime has moved, named and configured it.
-    Delivered,
-}
 
 /// Returns an offered interface. The runtime adds the addresses and sets it up.
 pub(crate) fn offered(id: &str, kind: Kind, settings: impl IntoIterator<Item = Setting>) -> Link {

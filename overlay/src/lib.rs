@@ -5,6 +5,7 @@
 //! [`weft_netns::engine`] applies the difference.
 
 mod change;
+mod checksum;
 pub mod diff;
 pub mod drift;
 pub mod gateway;

@@ -1,6 +1,6 @@
-//! Link names and aliases, by which weft recognises its own links.
+//! Names and numbers of kernel objects that several modules share. weft recognises its own objects by them.
 
-use weft_netns::{IFNAME_MAX, fnv1a};
+use weft_netns::{Family, IFNAME_MAX, fnv1a};
 
 /// Name prefix of all our interfaces outside containers.
 pub const PREFIX: &str = "wf";
@@ -16,6 +16,19 @@ pub const VXLAN: &str = "vxlan0";
 
 /// TAP device of a sandbox, created by the program that carries the network's frames.
 pub const TAP: &str = "esp0";
+
+/// Name of the loopback device.
+pub(crate) const LOOPBACK: &str = "lo";
+
+/// Gateway interface of the host.
+pub const HOST_END: &str = "weft-gw";
+
+/// `rtm_protocol` and `FRA_PROTOCOL` of the gateway's routes and rules in the host's namespace. Not assigned
+/// in iproute2's `rt_protos`, and not used by the routing daemons that we know.
+pub const PROTOCOL: u8 = 119;
+
+/// Sysctl of IPv6 forwarding. Absent on a kernel without IPv6.
+pub(crate) const FORWARD6: &str = "ipv6/conf/all/forwarding";
 
 /// Number of characters of an endpoint id that fit in an interface name after [`PREFIX`]: `IFNAMSIZ` is 16
 /// including the terminating zero. 13 characters of base32 are 65 bits.
@@ -76,6 +89,14 @@ pub fn is_host_vxlan(name: &str) -> bool {
         .is_some_and(|hash| {
             hash.len() == HASH_DIGITS && hash.bytes().all(|b| b.is_ascii_hexdigit())
         })
+}
+
+/// Returns the name of the table that exists while forwarding is on because of weft.
+pub(crate) const fn forwarding_table(family: Family) -> &'static str {
+    match family {
+        Family::V4 => "weft-forward4",
+        Family::V6 => "weft-forward6",
+    }
 }
 
 /// Whether an id is valid in names of files and interfaces.

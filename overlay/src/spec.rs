@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 pub use weft_netns::engine::NetnsRef;
 pub use weft_netns::objects::Mac;
 
-use crate::handover::Handover;
-
 /// Desired state of all networks on this node, by network id. Complete: kernel objects with our mark that are
 /// missing here are removed.
 pub type Spec = BTreeMap<String, SandboxSpec>;
@@ -79,6 +77,19 @@ pub struct LocalEndpoint {
     pub any_source: bool,
     /// How the interface gets into the container.
     pub handover: Handover,
+}
+
+/// How an endpoint's interface gets into its container.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Handover {
+    /// weft creates it there.
+    #[default]
+    None,
+    /// It waits in the host's namespace under the name [`crate::names::offer`], or the runtime is moving it. The
+    /// endpoint's namespace is not known yet.
+    Offered,
+    /// The runtime has moved, named and configured it.
+    Delivered,
 }
 
 /// An additional route of an endpoint's interface, beside those that follow from its addresses.

@@ -4,8 +4,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::Ipv6Net;
 
-/// Gateway interface of the host.
-pub const HOST_END: &str = "weft-gw";
+pub use crate::names::{HOST_END, PROTOCOL};
 
 /// Name of a leg's interface in its container.
 pub const LEG: &str = "wfgw";
@@ -17,10 +16,6 @@ pub const UPLINK: &str = "uplink";
 /// spell "weft".
 pub const SUBNET6: Ipv6Net =
     Ipv6Net::new_assert(Ipv6Addr::new(0xfd77, 0x6566, 0x7400, 0, 0, 0, 0, 0), 64);
-
-/// `rtm_protocol` and `FRA_PROTOCOL` of weft's routes and rules in the host's namespace. Not assigned
-/// in iproute2's `rt_protos`, and not used by the routing daemons that we know.
-pub const PROTOCOL: u8 = 119;
 
 /// Like [`PROTOCOL`], in a container. The numbers differ because a container that runs weft itself is
 /// both a container of the outer weft and the host of the inner one.

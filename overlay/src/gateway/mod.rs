@@ -32,7 +32,7 @@
 mod forwarding;
 mod kernel;
 pub mod layout;
-pub(crate) mod plan;
+mod plan;
 mod record;
 mod sources;
 mod spec;
@@ -46,7 +46,6 @@ use std::sync::Arc;
 pub use weft_netns::Family;
 use weft_netns::Netns;
 
-pub(crate) use forwarding::table as forwarding_table;
 pub use forwarding::{Forwarding, ForwardingReport, ForwardingWatch, restore_forwarding};
 pub use layout::{MARK_MESH, MARK_NODES, MARK_OUTSIDE, NODE_MAX, SUBNET6, mark};
 pub use plan::switches::names as switches;

@@ -7,6 +7,8 @@ use rustix::net::sockopt::{
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 
+use crate::checksum::checksum;
+
 /// Length of an IPv4 header without options (RFC 791). Raw sockets return this header with received packets.
 const IPV4_HEADER: usize = 20;
 /// Length of an IPv6 header (RFC 8200). Raw sockets do not return this one.
@@ -111,15 +113,4 @@ impl EchoSocket {
 pub(crate) fn send_probe(socket: &UdpSocket, packet: &[u8], peer: IpAddr) {
     // tokio's `try_send_to` sends nothing until the runtime has polled a new socket.
     let _ = SockRef::from(socket).send_to(packet, &SocketAddr::new(peer, 0).into());
-}
-
-/// Computes the internet checksum (RFC 1071).
-pub(crate) fn checksum(packet: &[u8]) -> u16 {
-    let mut sum: u32 = 0;
-    for pair in packet.chunks(2) {
-        let word = [pair[0], pair.get(1).copied().unwrap_or(0)];
-        sum += u32::from(u16::from_be_bytes(word));
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    !(sum as u16)
 }

@@ -18,7 +18,7 @@ mod search;
 mod vxlan;
 
 pub use echo::EchoSocket;
-pub(crate) use echo::{checksum, send_probe};
+pub(crate) use echo::send_probe;
 pub use facts::{HostAddress, HostError, HostFacts, HostLink, RouteNextHop, is_own_link};
 pub(crate) use monitor::link_name;
 pub use monitor::{HostMonitor, monitor};

@@ -12,7 +12,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use tokio::time::{Instant, timeout_at};
 
 use super::facts::{HostError, is_own_link};
-use crate::gateway::layout::PROTOCOL;
+use crate::names::PROTOCOL;
 
 /// `RTMGRP_LINK`, `RTMGRP_IPV4_IFADDR`, `RTMGRP_IPV4_ROUTE`, `RTMGRP_IPV6_IFADDR` and
 /// `RTMGRP_IPV6_ROUTE` (linux/rtnetlink.h).

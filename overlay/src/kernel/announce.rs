@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_netns::{FrameSender, Netns};
 
-use crate::host::checksum;
+use crate::checksum::checksum;
 use crate::spec::Mac;
 
 const BROADCAST: [u8; 6] = [0xff; 6];

@@ -7,8 +7,7 @@ use weft_netns::engine::{Kind, Link, requests};
 use weft_netns::rtnl::{Rtnl, RtnlError};
 
 use super::test_device;
-use crate::gateway::plan::switches::FORWARD6;
-use crate::names;
+use crate::names::{self, FORWARD6};
 use crate::spec::Vtep;
 use crate::{Feature, Features, IPV6, SOURCE_FILTER, sources};
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use weft_netns::engine::{Kind, LinkView, Objects, Place, Session, Unavailable};
 use weft_netns::objects::{MAIN_TABLE, Route};
 
-use crate::names;
-use crate::plan::interface::{LOOPBACK, ROUTE_METRIC, ROUTE_PROTOCOL};
+use crate::names::{self, LOOPBACK};
+use crate::plan::interface::{ROUTE_METRIC, ROUTE_PROTOCOL};
 use crate::plan::sandbox::{self, SYSCTLS};
 use crate::spec::{LocalEndpoint, NetnsRef};
 

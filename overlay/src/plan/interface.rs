@@ -4,7 +4,7 @@ use weft_netns::engine::{Kind, Link, Objects, Setting};
 use weft_netns::objects::Route;
 
 use crate::handover::Handover;
-use crate::names;
+use crate::names::{self, LOOPBACK};
 use crate::spec::LocalEndpoint;
 
 /// `rtm_protocol` of an endpoint's routes in its container. Routes of the gateway interface use
@@ -14,9 +14,6 @@ pub(crate) const ROUTE_PROTOCOL: u8 = 121;
 /// Metric of an endpoint's routes: after the container's own routes without a metric, before the default
 /// route through the gateway interface ([`EGRESS_METRIC`](crate::gateway::layout::EGRESS_METRIC)).
 pub(crate) const ROUTE_METRIC: u32 = 121;
-
-/// Name of the loopback device.
-pub(crate) const LOOPBACK: &str = "lo";
 
 /// Returns the objects of an endpoint's container. `interface` has the kind and settings that depend on the type of
 /// network.

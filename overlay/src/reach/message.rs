@@ -4,7 +4,7 @@
 use socket2::SockFilter;
 use weft_netns::Family;
 
-use crate::host::checksum;
+use crate::checksum::checksum;
 
 pub(super) const DAY_MS: u32 = 86_400_000;
 /// Size of an IPv4 header without options, which raw sockets include in received packets.

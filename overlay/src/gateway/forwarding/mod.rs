@@ -33,6 +33,7 @@ use weft_netns::{Netns, Sysctls};
 use super::Family;
 use crate::ApplyError;
 use crate::host::firewall::exposed_bridges;
+use crate::names::forwarding_table;
 pub use restore::restore_forwarding;
 use rules::Interfaces;
 
@@ -46,18 +47,10 @@ const fn names(family: Family) -> &'static [&'static str] {
     }
 }
 
-/// Returns the name of the table that exists while forwarding is on because of weft.
-pub(crate) const fn table(family: Family) -> &'static str {
-    match family {
-        Family::V4 => "weft-forward4",
-        Family::V6 => "weft-forward6",
-    }
-}
-
 /// Enables forwarding after installing the filter.
 pub(super) fn enable(host: &Netns, family: Family) -> Result<(), String> {
     let before = settings::read(host, family)?;
-    let mut table = OwnedTable::open_in(host, table(family)).map_err(text)?;
+    let mut table = OwnedTable::open_in(host, forwarding_table(family)).map_err(text)?;
     match table.head() {
         // The agent owns it.
         Ok(Some(_)) | Err(TableError::Owned { .. }) => {}
@@ -134,7 +127,7 @@ fn keep(
 ) -> Result<(), TableError> {
     let (mut table, remembered) = match held.take() {
         Some(held) => (held.table, Some(held.interfaces)),
-        None => (OwnedTable::open(table(family))?, None),
+        None => (OwnedTable::open(forwarding_table(family))?, None),
     };
     let found = table.content()?;
     if !wanted {

@@ -6,9 +6,10 @@ use weft_netns::nft::OwnedTable;
 use weft_netns::rtnl::Rtnl;
 
 use super::rules::Interfaces;
-use super::{Family, settings, table, text};
+use super::{Family, settings, text};
 use crate::ApplyError;
 use crate::host::{is_own_link, link_name};
+use crate::names::forwarding_table;
 
 /// Disables forwarding where weft has enabled it, and removes the filter. Returns the interfaces for which
 /// both stay: other programs have created them since and may rely on forwarding. Blocks for some milliseconds.
@@ -28,7 +29,7 @@ pub fn restore_forwarding() -> Result<Vec<String>, ApplyError> {
 }
 
 fn restore(host: &Netns, family: Family) -> Result<Vec<String>, String> {
-    let mut table = OwnedTable::open(table(family)).map_err(text)?;
+    let mut table = OwnedTable::open(forwarding_table(family)).map_err(text)?;
     let Some(content) = table.content().map_err(text)? else {
         // Forwarding was on before weft, or another program has taken it over.
         return Ok(Vec::new());

@@ -8,8 +8,9 @@ use weft_netns::nft::{
     TableContent, device_key, device_name, priority, set_elements,
 };
 
-use super::{Family, table};
+use super::Family;
 use crate::host::firewall::{DOCKER_PREFIXES, device_bytes};
+use crate::names::forwarding_table;
 
 /// After source NAT: a translated packet shows that another program forwards it.
 const PRIORITY: i32 = priority::SOURCE_NAT + 50;
@@ -83,7 +84,7 @@ pub(super) fn content(
     interfaces: &Interfaces,
     exposed: Option<&BTreeSet<String>>,
 ) -> TableContent {
-    let table = table(family);
+    let table = forwarding_table(family);
     let rule = |chain: &str, exprs| Rule::new(table, chain, exprs);
     let accept = |mut exprs: Vec<Expr>| {
         exprs.push(Expr::ACCEPT);

@@ -45,7 +45,7 @@ pub(super) fn observe(
         None => reader.host(mesh.map(|mesh| mesh.ifname.as_str()))?,
         Some(_) => {
             let host = reader.session.netns(&Place::Host)?;
-            let forwarding = host.sysctl(switches::FORWARD6);
+            let forwarding = host.sysctl(names::FORWARD6);
             reader.observed.ipv6 = forwarding.is_ok_and(|value| value.is_some());
         }
     }
@@ -156,7 +156,7 @@ impl Reader<'_> {
         let values = self.session.netns(&place)?.sysctls(&borrowed);
         let found = paths.into_iter().zip(values.map_err(|e| e.to_string())?);
         host.sysctls = { found.filter_map(|(path, value)| Some((path, value?))) }.collect();
-        self.observed.ipv6 = host.sysctls.contains_key(switches::FORWARD6);
+        self.observed.ipv6 = host.sysctls.contains_key(names::FORWARD6);
         *self.observed.state.at(place) = host;
         Ok(())
     }

@@ -5,7 +5,7 @@ mod assign;
 mod legs;
 mod outside;
 mod routing;
-pub(crate) mod switches;
+pub(super) mod switches;
 #[cfg(test)]
 mod tests;
 

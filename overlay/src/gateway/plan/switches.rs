@@ -5,6 +5,7 @@ use weft_netns::engine::Place;
 
 use super::Gateway;
 use crate::gateway::layout::HOST_END;
+use crate::names::FORWARD6;
 
 const ON: &str = "1";
 const OFF: &str = "0";
@@ -12,8 +13,6 @@ const OFF: &str = "0";
 const STRICT: &str = "1";
 const LOOSE: &str = "2";
 pub(super) const FORWARD4: &str = "ipv4/ip_forward";
-/// Absent on a kernel without IPv6.
-pub(crate) const FORWARD6: &str = "ipv6/conf/all/forwarding";
 
 /// Returns the sysctls of the host's namespace that affect the gateway, by path below `/proc/sys/net`;
 /// `mesh` is the device that connects the other nodes.

@@ -6,10 +6,11 @@ use proptest::option;
 use proptest::prelude::*;
 use weft_netns::objects::{MAIN_TABLE, RouteKind, RoutingRule, RuleAction, RuleSelector};
 
-use super::switches::{FORWARD4, FORWARD6};
+use super::switches::FORWARD4;
 use super::*;
 use crate::gateway::layout::{LEG_TABLE, NODE_MAX, mark};
 use crate::gateway::spec::{LegAddresses, MeshEntry, MeshSpec};
+use crate::names::FORWARD6;
 use crate::spec::{Mac, NetnsRef};
 
 const MESH: &str = "wf-ingress";

@@ -11,8 +11,7 @@ use super::chain::{ChainSpec, plan};
 use super::filter::Filter;
 use super::firewalld::{self, Firewalld};
 use super::{FirewallError, legacy};
-use crate::gateway::forwarding_table;
-use crate::gateway::layout::HOST_END;
+use crate::names::{HOST_END, forwarding_table};
 use crate::router::DEVICE_PREFIX;
 
 /// Attempts to change a table while other transactions intervene.
