@@ -14,8 +14,7 @@ use weft_netns::Netns;
 use weft_netns::conntrack::{Conntrack, Flow, Match};
 use weft_netns::nft::{FailureCause, NftError};
 
-use crate::layout::protocol_number;
-use crate::spec::{Address, Backend, Family, Protocol, ServiceKey, ServicePorts};
+use crate::spec::{Address, Backend, Family, Protocol, ServiceKey, ServicePorts, protocol_number};
 
 /// Most backends for which one request each costs less than reading all flows.
 const SINGLE_MAX: usize = 16;
@@ -224,7 +223,7 @@ fn failed(action: &'static str) -> impl Fn(NftError) -> FlowsError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{all_ports, backend, key, local};
+    use crate::spec::testing::{all_ports, backend, key, local};
 
     #[test]
     fn backend_without_port_matches_all_ports() {

@@ -7,8 +7,7 @@ use std::str::FromStr;
 
 use weft_netns::nft::{FlowState, Timeout};
 
-use crate::layout::protocol_number;
-use crate::spec::{Protocol, ServiceKey, ServicePorts, VirtualService};
+use crate::spec::{Protocol, ServiceKey, ServicePorts, VirtualService, protocol_number};
 
 /// Minimum timeout for connections through a service without an idle timeout: five days, the kernel's default
 /// unless an administrator lowered it (`nf_conntrack_tcp_timeout_established`). A lower value is harmless for
@@ -117,7 +116,7 @@ mod tests {
 
     use super::*;
     use crate::spec::Scheduler;
-    use crate::testing::{all_ports, key, service};
+    use crate::spec::testing::{all_ports, key, service};
 
     const USUAL: ConntrackSupport = ConntrackSupport {
         possible: true,

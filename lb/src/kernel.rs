@@ -9,9 +9,9 @@ use crate::error::BalancerError;
 use crate::idle::{ConntrackSupport, SYSCTL_ESTABLISHED, USUAL_ESTABLISHED};
 use crate::layout::TableMap;
 use crate::observed::{ObservedServices, Raw};
-use crate::plan::{ServiceTableOp, ServiceTablePlan};
+use crate::plan::ServiceTablePlan;
 use crate::spec::{self, Changes, ServiceKey, Spec};
-use crate::transaction::{Transaction, TransactionStart};
+use crate::transaction::{ServiceTableOp, Transaction, TransactionStart};
 
 /// Manages load balancing in one network namespace.
 ///

@@ -8,7 +8,9 @@ use weft_netns::{from_octets, octets};
 
 use crate::chain_pool::NumberedClass;
 use crate::idle::Idle;
-use crate::spec::{Address, Backend, CLIENTS_MAX, Family, Protocol, ServiceKey, ServicePorts};
+use crate::spec::{
+    Address, Backend, CLIENTS_MAX, Family, Protocol, ServiceKey, ServicePorts, protocol_number,
+};
 
 /// A map of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -280,18 +282,10 @@ pub(crate) fn padded(bytes: &[u8]) -> [u8; 4] {
     slot
 }
 
-/// `IPPROTO_TCP`, `IPPROTO_UDP`.
-pub(crate) const fn protocol_number(protocol: Protocol) -> u8 {
-    match protocol {
-        Protocol::Tcp => 6,
-        Protocol::Udp => 17,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{all_ports, backend, key, port};
+    use crate::spec::testing::{all_ports, backend, key, port};
 
     #[test]
     fn elements_round_trip() {

@@ -114,7 +114,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::backend;
+    use crate::spec::testing::backend;
 
     fn host(number: u16) -> Backend {
         backend("10.0.0.2", number)

@@ -159,8 +159,6 @@ pub mod relay;
 mod sockets;
 pub mod spec;
 pub mod stats;
-#[cfg(test)]
-mod testing;
 mod transaction;
 mod weight_slots;
 

@@ -76,7 +76,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::testing::backend;
+    use crate::spec::testing::backend;
 
     fn pool(count: u16) -> Vec<(Backend, u16)> {
         (1..=count)

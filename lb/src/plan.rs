@@ -8,56 +8,14 @@
 mod content;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU32;
 
 use content::ServiceEntries;
 
-use crate::chain_pool::{ClassChange, ClassDraft, NumberedClass};
-use crate::class::Class;
+use crate::chain_pool::{ClassChange, ClassDraft};
 use crate::idle::{ConntrackSupport, Idle};
 use crate::observed::{ObservedService, ObservedServices};
-use crate::spec::{Backend, Changes, Protocol, ServiceKey, Spec, VirtualService};
-
-/// One change of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ServiceTableOp {
-    /// Adds a class's chain.
-    AddClass(ClassChange),
-    /// Removes the chain of a class without services.
-    RemoveClass(ClassChange),
-    /// Changes the backend of a slot or number; `None` means no slot.
-    SetBackend {
-        key: ServiceKey,
-        slot: u32,
-        old: Option<Backend>,
-        new: Option<Backend>,
-    },
-    /// Changes the backend number of a slot; `None` means no slot.
-    SetPick {
-        key: ServiceKey,
-        slot: u32,
-        old: Option<u32>,
-        new: Option<u32>,
-    },
-    /// Changes the class of a service; `None` means no service.
-    SetClass {
-        key: ServiceKey,
-        old: Option<Class>,
-        new: Option<NumberedClass>,
-    },
-    /// Adds a timeout policy.
-    AddIdle(Idle),
-    /// Removes an unused timeout policy.
-    RemoveIdle(Idle),
-    /// Changes the timeout, in seconds, of a service's flows of a protocol; `None` means the kernel's
-    /// timeout.
-    SetIdle {
-        key: ServiceKey,
-        protocol: Protocol,
-        old: Option<NonZeroU32>,
-        new: Option<NonZeroU32>,
-    },
-}
+use crate::spec::{Changes, ServiceKey, Spec, VirtualService};
+use crate::transaction::ServiceTableOp;
 
 /// Changes in stages, each of which must be visible before the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,8 @@
 //! Desired content of one namespace's table, in kernel terms.
 
 mod error;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -41,6 +43,14 @@ pub enum Protocol {
     Tcp,
     /// UDP.
     Udp,
+}
+
+/// `IPPROTO_TCP`, `IPPROTO_UDP`.
+pub(crate) const fn protocol_number(protocol: Protocol) -> u8 {
+    match protocol {
+        Protocol::Tcp => 6,
+        Protocol::Udp => 17,
+    }
 }
 
 /// Destination address of a service.
@@ -286,7 +296,7 @@ impl fmt::Display for Backend {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{all_ports, backend, key, service};
+    use crate::spec::testing::{all_ports, backend, key, service};
 
     #[test]
     fn invalid_spec_is_rejected() {

@@ -1,14 +1,57 @@
 //! Converts changes to the elements and chains of one transaction.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use weft_netns::nft::{MapElement, NftBatch, Table, TableFlags};
 
-use crate::chain_pool::{ClassChange, Classes};
+use crate::chain_pool::{ClassChange, Classes, NumberedClass};
 use crate::chains::{self, ServiceChain};
+use crate::class::Class;
 use crate::idle::Idle;
 use crate::layout::{self, TableMap};
-use crate::plan::ServiceTableOp;
+use crate::spec::{Backend, Protocol, ServiceKey};
+
+/// One change of the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ServiceTableOp {
+    /// Adds a class's chain.
+    AddClass(ClassChange),
+    /// Removes the chain of a class without services.
+    RemoveClass(ClassChange),
+    /// Changes the backend of a slot or number; `None` means no slot.
+    SetBackend {
+        key: ServiceKey,
+        slot: u32,
+        old: Option<Backend>,
+        new: Option<Backend>,
+    },
+    /// Changes the backend number of a slot; `None` means no slot.
+    SetPick {
+        key: ServiceKey,
+        slot: u32,
+        old: Option<u32>,
+        new: Option<u32>,
+    },
+    /// Changes the class of a service; `None` means no service.
+    SetClass {
+        key: ServiceKey,
+        old: Option<Class>,
+        new: Option<NumberedClass>,
+    },
+    /// Adds a timeout policy.
+    AddIdle(Idle),
+    /// Removes an unused timeout policy.
+    RemoveIdle(Idle),
+    /// Changes the timeout, in seconds, of a service's flows of a protocol; `None` means the kernel's
+    /// timeout.
+    SetIdle {
+        key: ServiceKey,
+        protocol: Protocol,
+        old: Option<NonZeroU32>,
+        new: Option<NonZeroU32>,
+    },
+}
 
 /// Atomic changes, applied in the order of the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

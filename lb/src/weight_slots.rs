@@ -129,7 +129,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::backend;
+    use crate::spec::testing::backend;
 
     #[test]
     fn equal_weights_need_one_slot_each() {

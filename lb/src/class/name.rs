@@ -145,7 +145,7 @@ mod tests {
     use std::num::NonZeroU32;
 
     use super::*;
-    use crate::testing::{all_ports, key, local};
+    use crate::spec::testing::{all_ports, key, local};
 
     #[test]
     fn class_names_round_trip() {

@@ -7,12 +7,12 @@ use weft_netns::nft::{MapData, MapElement, Verdict};
 use super::*;
 use crate::chain_pool::{CHAINS_MAX, Classes};
 use crate::chains::{self, ServiceChain};
-use crate::class::Pick;
+use crate::class::{Class, Pick};
 use crate::idle::ConntrackSupport;
 use crate::layout::{self, TableMap};
 use crate::observed::Raw;
-use crate::spec::{Address, Family, MaglevSize, Protocol, Scheduler, ServicePorts};
-use crate::testing::{backend, key, port, service};
+use crate::spec::testing::{backend, key, port, service};
+use crate::spec::{Address, Backend, Family, MaglevSize, Protocol, Scheduler, ServicePorts};
 use crate::transaction::Transaction;
 
 const TABLE: &str = "weft-lb";
