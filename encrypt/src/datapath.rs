@@ -16,7 +16,8 @@ use crate::offload::RejectionCounters;
 use crate::rotation::KeyId;
 use crate::{InboundCounters, OutboundCounters};
 
-pub use port::{PortSpec, PortState, RemoteSpec, Remotes};
+pub use crate::forwarding::RemoteSpec;
+pub use port::{PortSpec, PortState, Remotes};
 
 /// UDP port of ESP in UDP (RFC 3948 section 2).
 pub const ESP_PORT: u16 = 4500;

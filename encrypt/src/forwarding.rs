@@ -21,9 +21,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use serde::{Deserialize, Serialize};
+
 pub use dropped::{DropCounters, FrameDropReason};
 
-use crate::datapath::RemoteSpec;
 use crate::offload::frame::Frame;
 
 /// MAC address.
@@ -38,6 +39,15 @@ pub const MAX_FLOOD: usize = 8192;
 /// Length of the longest answer: Ethernet, IPv6, neighbour advertisement with one option.
 pub const ANSWER: usize = 14 + 40 + 24 + 8;
 const ETHERNET: usize = 14;
+
+/// An endpoint on another node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteSpec {
+    /// Addresses for which ARP and neighbour discovery are answered.
+    pub addresses: Vec<IpAddr>,
+    /// VTEP address of its node.
+    pub vtep: IpAddr,
+}
 
 /// Forwarding table of one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -169,12 +169,25 @@ impl KeyType for KeyMaterial {
     }
 }
 
+/// Returns a session secret of the bytes `first`, `first + 1`, ...
+#[cfg(test)]
+pub(crate) fn secret(first: u8) -> SessionSecret {
+    SessionSecret::export(|out, _, _| {
+        assert_eq!(out.len(), EXPORTER_SECRET);
+        for (index, byte) in (0u8..).zip(out) {
+            *byte = first.wrapping_add(index);
+        }
+        Ok::<(), ()>(())
+    })
+    .unwrap()
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::test_util::{hex, secret};
+    use crate::test_util::hex;
 
     const CONTEXT: KeyContext = KeyContext {
         sender: Party([0xa0; 10]),

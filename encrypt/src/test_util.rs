@@ -1,7 +1,5 @@
 //! Helpers for several tests.
 
-use crate::keys::{EXPORTER_SECRET, SessionSecret};
-
 /// Parses hexadecimal digits, and ignores white space between them.
 pub(crate) fn hex(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text
@@ -14,16 +12,4 @@ pub(crate) fn hex(text: &str) -> Vec<u8> {
         .chunks(2)
         .map(|pair| u8::try_from(pair[0] * 16 + pair[1]).unwrap())
         .collect()
-}
-
-/// Returns a session secret of the bytes `first`, `first + 1`, ...
-pub(crate) fn secret(first: u8) -> SessionSecret {
-    SessionSecret::export(|out, _, _| {
-        assert_eq!(out.len(), EXPORTER_SECRET);
-        for (index, byte) in (0u8..).zip(out) {
-            *byte = first.wrapping_add(index);
-        }
-        Ok::<(), ()>(())
-    })
-    .unwrap()
 }

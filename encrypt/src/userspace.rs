@@ -45,7 +45,7 @@ mod transmit;
 pub use error::{PathError, StartError};
 pub use hand_over::{HandedOver, HandedOverState};
 pub use probe::probe_form;
-pub use tap::{IFNAME, PORT_IFNAME};
+pub use tap::{IFNAME, PORT_IFNAME, TAP_QUEUE};
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::forwarding::{DropCounters, Mac};
+use crate::forwarding::{DropCounters, Mac, RemoteSpec};
 
 /// Specification of one encrypted network's port: a device in its sandbox. The sandbox's owner attaches the
 /// device to the network's bridge.
@@ -28,15 +28,6 @@ pub struct PortSpec {
 
 /// Endpoints on other nodes, by MAC address.
 pub type Remotes = BTreeMap<Mac, RemoteSpec>;
-
-/// An endpoint on another node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemoteSpec {
-    /// Addresses for which ARP and neighbour discovery are answered.
-    pub addresses: Vec<IpAddr>,
-    /// VTEP address of its node.
-    pub vtep: IpAddr,
-}
 
 /// State of one encrypted network's port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -63,6 +63,7 @@ use weft_netns::Netns;
 use weft_netns::engine::{self, ApplyError, Session};
 use weft_netns::nft::{OwnedTable, TableError};
 
+pub use crate::userspace::TAP_QUEUE;
 use guard::GuardCounters;
 use kernel::Routing;
 pub use spec::{ALLOWED_MAX, HostSpec, Mode};
@@ -72,10 +73,6 @@ pub use spec::{ALLOWED_MAX, HostSpec, Mode};
 pub const TAP: &str = crate::userspace::IFNAME;
 /// Address of the device, if VTEPs use IPv4.
 pub const TAP_ADDRESS: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 119, 102, 1);
-/// Length of the device's queue, in packets. Filled with GSO packets it holds 3 MB, which one core forwards
-/// in 3 ms. Half of the round trips beside a bulk flow took 2.7 ms with a queue of 128, and 1.1 ms with 32.
-/// The queue must hold a burst of small packets, and packets that arrive while the process waits for a core.
-pub const TAP_QUEUE: u32 = 48;
 /// Name of the guard's nftables table.
 pub const TABLE: &str = "weft-esp";
 /// Priority of the routing rule.

@@ -6,8 +6,8 @@ use super::*;
 use crate::PacketRefusal;
 use crate::esp::{HEADROOM, Spi, TAILROOM};
 use crate::inner::{InnerHeaders, Vni};
-use crate::keys::{Epoch, KeyContext, NetworkClass, Party, SaKey, derive};
-use crate::test_util::{hex, secret};
+use crate::keys::{Epoch, KeyContext, NetworkClass, Party, SaKey, derive, secret};
+use crate::test_util::hex;
 
 /// Outer IPv4 and UDP header of the vector.
 const OUTER: usize = 28;

@@ -13,10 +13,9 @@ use weft_netns::{NamespaceIdentity, Netns};
 
 use crate::datapath::{PortSpec, PortState};
 use crate::forwarding::{DropCounters, ForwardingTable, FrameDropReason, TableError};
-use crate::host::TAP_QUEUE;
 
 use super::sys::Epoll;
-use super::tap::{PORT_IFNAME, Tap};
+use super::tap::{PORT_IFNAME, TAP_QUEUE, Tap};
 
 /// The port of one network, open or not.
 #[derive(Debug, Default)]

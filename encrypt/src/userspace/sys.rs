@@ -1,8 +1,8 @@
-//! System calls and CPU instructions without a safe interface. The only file of the crate with `unsafe`.
+//! System calls without a safe interface.
 
 #![expect(
     unsafe_code,
-    reason = "ioctl, poll, epoll and processor-specific code have no safe interface here"
+    reason = "ioctl, poll and epoll have no safe interface here"
 )]
 
 use std::ffi::c_int;
@@ -10,8 +10,6 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::time::Duration;
-
-use crate::offload::checksum;
 
 /// Flags of `TUNSETIFF` (linux/if_tun.h).
 pub(super) mod flags {
@@ -153,22 +151,6 @@ pub(crate) fn take_esp_in_udp(socket: &std::net::UdpSocket) -> io::Result<()> {
             length,
         )
     })
-}
-
-/// Like [`checksum::words`], with 32-byte vectors if the CPU has them: a third less time.
-pub(crate) fn sum_words(bytes: &[u8]) -> u64 {
-    #[cfg(target_arch = "x86_64")]
-    {
-        #[target_feature(enable = "avx2")]
-        fn wide(bytes: &[u8]) -> u64 {
-            checksum::words(bytes)
-        }
-        if std::arch::is_x86_feature_detected!("avx2") {
-            // SAFETY: the CPU supports the instructions of this function.
-            return unsafe { wide(bytes) };
-        }
-    }
-    checksum::words(bytes)
 }
 
 /// Set of numbered descriptors that reports the readable ones (epoll(7)). A closed descriptor leaves the set.
