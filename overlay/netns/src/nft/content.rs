@@ -6,8 +6,9 @@ use super::batch::NftBatch;
 use super::expr::{Counter, Expr, Verdict};
 use super::map::{Map, MapData, MapElement, MapTarget};
 use super::object::{Chain, Rule};
-use super::owned_tables::{OwnedTable, TableError, TableOwnership};
+use super::owned_tables::{OwnedTable, TableOwnership};
 use super::socket::NftSocket;
+use super::table_error::TableError;
 use crate::nfnetlink::NftError;
 
 /// Elements of a set or map: keys and values.

@@ -24,6 +24,7 @@ pub mod notifications;
 pub mod object;
 pub mod owned_tables;
 pub mod socket;
+mod table_error;
 pub mod timeout;
 
 pub use batch::{NftBatch, OwnedFamily};
@@ -36,8 +37,9 @@ pub use expr::{
 pub use foreign_tables::{ForeignSet, RuleStep, TableFamily};
 pub use map::{Map, MapData, MapElement, MapTarget};
 pub use object::{BaseChain, Chain, Hook, KeyType, Rule, Set, Table, TableFlags};
-pub use owned_tables::{OwnedTable, TableError, TableOwnership};
+pub use owned_tables::{OwnedTable, TableOwnership};
 pub use socket::{NftSocket, Reading};
+pub use table_error::TableError;
 pub use timeout::{FlowState, Timeout};
 
 pub use crate::nfnetlink::{FailureCause, NetlinkRefusal, NftError};
