@@ -1,65 +1,30 @@
-use weft_netns::nft::{NftError, TableError};
+use weft_netns::nft::{TableError, TableWording};
 
 use super::spec::IngressSpecError;
+
+const WORDING: TableWording = TableWording {
+    subject: "the ingress table",
+    unsupported: "the ingress mesh needs nf_tables for inet with ct, nat, masq and fib: use a kernel with \
+         CONFIG_NF_TABLES_INET, CONFIG_NFT_CT, CONFIG_NFT_NAT, CONFIG_NFT_MASQ and \
+         CONFIG_NFT_FIB_INET, or load these modules",
+    not_permitted: "the ingress mesh needs CAP_NET_ADMIN in the host's network namespace",
+};
 
 /// Reason why the ingress table cannot be read or changed. Without the table, published ports only work on
 /// nodes that have a backend, and `allowed` is not enforced.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IngressError {
-    /// The kernel lacks a required feature.
-    #[error(
-        "the ingress mesh needs nf_tables for inet with ct, nat, masq and fib: use a kernel with \
-         CONFIG_NF_TABLES_INET, CONFIG_NFT_CT, CONFIG_NFT_NAT, CONFIG_NFT_MASQ and \
-         CONFIG_NFT_FIB_INET, or load these modules ({0})"
-    )]
-    Unsupported(#[source] NftError),
-    /// The process lacks CAP_NET_ADMIN.
-    #[error("the ingress mesh needs CAP_NET_ADMIN in the host's network namespace ({0})")]
-    NotPermitted(#[source] NftError),
-    /// Another process owns the table.
-    #[error(
-        "nftables table `{table}` belongs to another running process ({owner}); stop that process \
-         first"
-    )]
-    Owned {
-        /// Name of the table.
-        table: String,
-        /// Description of the owner.
-        owner: String,
-    },
-    /// The name is invalid for a table of weft.
-    #[error(
-        "nftables table `{table}` refused: its name must start with `weft` and have at most \
-         {max} letters, digits, `-` or `_`"
-    )]
-    BadName {
-        /// The name.
-        table: String,
-        /// Maximum length.
-        max: usize,
-    },
+    /// The table cannot be opened, read or changed.
+    #[error("{}", .0.message(&WORDING))]
+    Table(TableError),
     /// The spec is invalid.
     #[error(transparent)]
     Spec(#[from] IngressSpecError),
-    /// A request failed for any other reason.
-    #[error("cannot {action} the ingress table: {source}")]
-    Nft {
-        /// `read` or `change`.
-        action: &'static str,
-        /// Cause of the failure.
-        source: NftError,
-    },
 }
 
 impl From<TableError> for IngressError {
     fn from(error: TableError) -> Self {
-        match error {
-            TableError::Unsupported(source) => Self::Unsupported(source),
-            TableError::NotPermitted(source) => Self::NotPermitted(source),
-            TableError::Owned { table, owner } => Self::Owned { table, owner },
-            TableError::BadName { table, max } => Self::BadName { table, max },
-            TableError::Nft { action, source } => Self::Nft { action, source },
-        }
+        Self::Table(error)
     }
 }

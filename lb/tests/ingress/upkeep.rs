@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use weft_lb::ingress::{Ingress, IngressError, IngressReport, IngressSpecError};
 use weft_lb::spec::Protocol;
-use weft_netns::nft::{Chain, NftBatch, NftSocket, Table, TableFlags};
+use weft_netns::nft::{Chain, NftBatch, NftSocket, Table, TableError, TableFlags};
 
 use super::host::{Host, TABLE, nft};
 use super::lab::{Lab, PORT, ways};
@@ -231,11 +231,14 @@ fn second_agent_is_rejected() {
     let mut second = Ingress::open(&host.ns.0, TABLE).unwrap();
     let error = second.reconcile(&host.spec).unwrap_err();
     assert!(
-        matches!(&error, IngressError::Owned { table, .. } if table == TABLE),
+        matches!(&error, IngressError::Table(TableError::Owned { table, .. }) if table == TABLE),
         "{error}"
     );
     let error = second.remove().unwrap_err();
-    assert!(matches!(error, IngressError::Owned { .. }), "{error}");
+    assert!(
+        matches!(error, IngressError::Table(TableError::Owned { .. })),
+        "{error}"
+    );
     settled(host.reconcile());
 }
 
@@ -256,7 +259,10 @@ fn bad_input_changes_nothing() {
     settled(host.reconcile());
     for name in ["other", "weft ingress", &"weft".repeat(9)] {
         let error = Ingress::open(&host.ns.0, name).unwrap_err();
-        assert!(matches!(error, IngressError::BadName { .. }));
+        assert!(matches!(
+            error,
+            IngressError::Table(TableError::BadName { .. })
+        ));
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use weft_lb::spec::{Changes, Protocol, Scheduler, ServiceKey, Spec, SpecError, VirtualService};
 use weft_lb::{Balancer, BalancerError};
-use weft_netns::nft::{Chain, NftBatch, NftSocket, Table, TableFlags};
+use weft_netns::nft::{Chain, NftBatch, NftSocket, Table, TableError, TableFlags};
 
 use super::lab::{
     BACKENDS4, CLIENT4, Lab, TABLE, VIP4, address_of, all_of, ask, assert_settled, backend,
@@ -284,7 +284,7 @@ fn second_agent_is_rejected() {
     first.reconcile(&many(1, 1)).unwrap();
     let error = balancer(&ns).reconcile(&Spec::new()).unwrap_err();
     assert!(
-        matches!(&error, BalancerError::Owned { table, .. } if table == TABLE),
+        matches!(&error, BalancerError::Table(TableError::Owned { table, .. }) if table == TABLE),
         "{error}"
     );
     assert_settled(first.reconcile(&many(1, 1)).unwrap());
@@ -328,7 +328,10 @@ fn bad_input_changes_nothing() {
     assert_settled(balancer.reconcile(&many(2, 2)).unwrap());
     for name in ["other", "weft lb", &"weft".repeat(9)] {
         let error = Balancer::open(&ns.0, name).unwrap_err();
-        assert!(matches!(error, BalancerError::BadName { .. }));
+        assert!(matches!(
+            error,
+            BalancerError::Table(TableError::BadName { .. })
+        ));
     }
 }
 

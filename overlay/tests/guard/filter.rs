@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use nix::sched::{CloneFlags, unshare};
-use weft_netns::nft::{Chain, NftBatch, NftSocket, Set, Table, TableFlags};
+use weft_netns::nft::{Chain, NftBatch, NftSocket, Set, Table, TableError, TableFlags};
 use weft_overlay::guard::{Guard, GuardError, GuardReport, GuardSpec, MEMBERS_MAX};
 
 use super::ns::{DEADLINE, Ns, await_release, ip, join};
@@ -489,7 +489,10 @@ fn second_agent_is_rejected() {
     let (pair, mut first, _) = Pair::guarded();
     let mut second = pair.guard();
     let error = second.reconcile(&GuardSpec::default()).unwrap_err();
-    assert!(matches!(error, GuardError::Owned { .. }), "{error}");
+    assert!(
+        matches!(error, GuardError::Table(TableError::Owned { .. })),
+        "{error}"
+    );
     assert!(
         error
             .to_string()
@@ -596,7 +599,7 @@ fn invalid_table_name_is_rejected() {
     ] {
         let error = Guard::open(name).unwrap_err();
         assert!(
-            matches!(error, GuardError::BadName { .. }),
+            matches!(error, GuardError::Table(TableError::BadName { .. })),
             "{name}: {error}"
         );
     }

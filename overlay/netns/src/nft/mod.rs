@@ -39,7 +39,7 @@ pub use map::{Map, MapData, MapElement, MapTarget};
 pub use object::{BaseChain, Chain, Hook, KeyType, Rule, Set, Table, TableFlags};
 pub use owned_tables::{OwnedTable, TableOwnership};
 pub use socket::{NftSocket, Reading};
-pub use table_error::TableError;
+pub use table_error::{TableError, TableWording};
 pub use timeout::{FlowState, Timeout};
 
 pub use crate::nfnetlink::{FailureCause, NetlinkRefusal, NftError};

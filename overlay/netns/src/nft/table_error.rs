@@ -43,7 +43,31 @@ pub enum TableError {
     },
 }
 
+/// The parts of a [`TableError`]'s message that depend on the table's purpose.
+#[derive(Debug)]
+pub struct TableWording {
+    /// Follows "cannot read" and "cannot change".
+    pub subject: &'static str,
+    /// Names the kernel features that the table needs.
+    pub unsupported: &'static str,
+    /// Names the namespace in which the table needs CAP_NET_ADMIN.
+    pub not_permitted: &'static str,
+}
+
 impl TableError {
+    /// Returns the message for a particular table. An error with this message must not have `self` as its
+    /// source, or a printed chain would report the failure twice.
+    pub fn message(&self, wording: &TableWording) -> String {
+        match self {
+            Self::Unsupported(source) => format!("{} ({source})", wording.unsupported),
+            Self::NotPermitted(source) => format!("{} ({source})", wording.not_permitted),
+            Self::Nft { action, source } => {
+                format!("cannot {action} {}: {source}", wording.subject)
+            }
+            Self::Owned { .. } | Self::BadName { .. } => self.to_string(),
+        }
+    }
+
     /// Classifies a failure of the first request.
     pub(super) fn unavailable(source: NftError) -> Self {
         match source.first_cause() {
@@ -85,7 +109,7 @@ impl TableError {
     }
 
     /// Whether the error can result from an unsupported table flag.
-    pub(super) fn is_of_flags(&self) -> bool {
+    pub fn is_of_flags(&self) -> bool {
         match self {
             Self::Unsupported(source) | Self::Nft { source, .. } => source.is_of_flags(),
             _ => false,
