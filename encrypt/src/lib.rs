@@ -39,6 +39,7 @@ pub mod offload;
 pub mod replay;
 pub mod rotation;
 pub mod sa;
+mod sys;
 pub mod userspace;
 
 #[cfg(test)]

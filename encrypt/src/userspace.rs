@@ -37,7 +37,6 @@ mod ports;
 mod probe;
 mod receive;
 mod socket;
-pub(crate) mod sys;
 mod tables;
 mod tap;
 mod transmit;

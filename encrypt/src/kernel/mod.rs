@@ -45,19 +45,18 @@ use crate::datapath::{
 use crate::esp::Spi;
 use crate::keys::SaKey;
 use crate::sa::KeyLimits;
-use crate::userspace::sys;
-use crate::{InboundCounters, OutboundCounters};
-
-pub use self::ledger::FILE as LEDGER_FILE;
+use crate::{InboundCounters, OutboundCounters, sys};
 use ledger::{Ledger, RecordedSa};
-pub use link::XfrmError;
 use link::{Mappings, XfrmSocket};
 use message::{
     Direction, Mapping, Policy, SeenState, Selector, Template, XfrmMessage, XfrmState, kind,
 };
-pub use probe::{ProbeError, probe};
 use translation::Translation;
 use watch::Watch;
+
+pub use ledger::FILE as LEDGER_FILE;
+pub use link::XfrmError;
+pub use probe::{ProbeError, probe};
 
 /// Request ID that marks our states and templates; its digits are ASCII "wfes".
 const REQID: u32 = 0x7766_6573;

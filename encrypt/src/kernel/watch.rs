@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use super::KernelPathState;
 use super::link::Mappings;
-use crate::userspace::{keepalive, sys};
+use crate::sys;
+use crate::userspace::keepalive;
 
 /// Interval of the check for peers that need a keepalive.
 const TICK: Duration = Duration::from_secs(1);

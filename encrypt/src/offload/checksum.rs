@@ -3,6 +3,8 @@
 //! Sums are folded to 16 bits, from words in network byte order, and not complemented. Zero and 0xffff
 //! represent the same number; a sum is zero only if everything added is zero.
 
+use crate::sys;
+
 /// Shorter inputs do not justify the choice between CPU-specific functions.
 const SHORT: usize = 64;
 
@@ -13,26 +15,13 @@ pub fn sum(bytes: &[u8]) -> u16 {
     let total = if bytes.len() < SHORT {
         words(bytes)
     } else {
-        sum_words(bytes)
+        // A third less time.
+        sys::with_wide_vectors(
+            #[inline(always)]
+            || words(bytes),
+        )
     };
     u16::from_be_bytes(fold(total).to_ne_bytes())
-}
-
-/// Like [`words`], with 32-byte vectors if the CPU has them: a third less time.
-fn sum_words(bytes: &[u8]) -> u64 {
-    #[cfg(target_arch = "x86_64")]
-    #[expect(unsafe_code, reason = "processor-specific code has no safe interface")]
-    {
-        #[target_feature(enable = "avx2")]
-        fn wide(bytes: &[u8]) -> u64 {
-            words(bytes)
-        }
-        if std::arch::is_x86_feature_detected!("avx2") {
-            // SAFETY: the CPU supports the instructions of this function.
-            return unsafe { wide(bytes) };
-        }
-    }
-    words(bytes)
 }
 
 /// Returns the sum of the 32-bit words in the machine's byte order, with the last one padded by zeros.

@@ -2,19 +2,19 @@
 
 use std::io::{self, PipeReader};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::offload::MergeConfig;
-
 use super::receive::{self, Receive};
 use super::socket::EspSocket;
-use super::sys::{self, Epoll};
 use super::tables::DatapathTables;
 use super::tap::{IFNAME, Tap};
 use super::transmit::Transmit;
+use crate::offload::MergeConfig;
+use crate::sys::{self, Epoll};
 
 /// Interval of periodic work.
 const TICK: Duration = Duration::from_secs(1);

@@ -3,7 +3,8 @@
 use std::io::IoSlice;
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
 use netlink_packet_route::RouteNetlinkMessage;
@@ -11,11 +12,10 @@ use netlink_packet_route::link::{LinkAttribute, LinkMessage};
 use weft_netns::rtnl::{Rtnl, RtnlRequest};
 use weft_netns::{NamespaceIdentity, Netns};
 
+use super::tap::{PORT_IFNAME, TAP_QUEUE, Tap};
 use crate::datapath::{PortSpec, PortState};
 use crate::forwarding::{DropCounters, ForwardingTable, FrameDropReason, TableError};
-
-use super::sys::Epoll;
-use super::tap::{PORT_IFNAME, TAP_QUEUE, Tap};
+use crate::sys::Epoll;
 
 /// The port of one network, open or not.
 #[derive(Debug, Default)]

@@ -8,12 +8,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use weft_netns::NamespaceIdentity;
 
+use super::port::{self, NetworkPort, PortDevice};
+use super::tap::{PORT_IFNAME, Tap};
 use crate::datapath::{PortSpec, PortState};
 use crate::forwarding::{DropCounters, ForwardingTable};
-
-use super::port::{self, NetworkPort, PortDevice};
-use super::sys::Epoll;
-use super::tap::{PORT_IFNAME, Tap};
+use crate::sys::Epoll;
 
 /// Ports by VNI. Empty in the VXLAN form.
 #[derive(Debug, Default)]

@@ -14,15 +14,14 @@ use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, L
 use weft_netns::Netns;
 use weft_netns::rtnl::{Rtnl, RtnlRequest};
 
+use super::port;
+use super::tap::{LONGEST_READ, Tap};
 use crate::datapath::DeviceForm;
 use crate::inner::{self, InnerHeaders, Vni};
 use crate::offload::outer::{Outer, Wrapper};
 use crate::offload::vnet::{Vnet, VnetLayout};
 use crate::offload::{self, Coalescer, MergeConfig, OpenedPayload, SegmentedPacket, checksum};
-
-use super::port;
-use super::sys;
-use super::tap::{LONGEST_READ, Tap};
+use crate::sys;
 
 const PORTS: [&str; 2] = ["probe0", "probe1"];
 const BRIDGE: &str = "probe";

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quinn_udp::{EcnCodepoint, RecvMeta, Transmit, UdpSocketState};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::sys;
+use crate::sys;
 
 /// Receive buffer in bytes: about 0.5 ms of 10 Gbit/s in packets of 1,500 bytes, as the kernel counts them
 /// (it also doubles the requested size). Queued packets are already sealed and delay later ones, so an excess

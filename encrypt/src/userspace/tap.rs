@@ -7,8 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 
 use crate::offload::vnet::VnetLayout;
-
-use super::sys::{self, flags};
+use crate::sys::{self, flags};
 
 /// Name of the tunnel device.
 pub const IFNAME: &str = "wf-esp";

@@ -3,17 +3,16 @@
 use std::io::IoSlice;
 use std::net::IpAddr;
 
+use super::super::port::NetworkPort;
+use super::super::socket::EspSocket;
+use super::super::tables::DatapathTables;
+use super::super::tap::PORT_LAYOUT;
+use super::{SendBatch, Transmit, seal, spread};
 use crate::forwarding::{ANSWER, ForwardingDecision, FrameDropReason, ecn, source_port};
 use crate::inner::{InnerHeaders, Vni};
 use crate::offload::vnet::{Vnet, VnetLayout};
 use crate::offload::{Rejection, SegmentedPacket};
-
-use super::super::port::NetworkPort;
-use super::super::socket::EspSocket;
-use super::super::sys::Epoll;
-use super::super::tables::DatapathTables;
-use super::super::tap::PORT_LAYOUT;
-use super::{SendBatch, Transmit, seal, spread};
+use crate::sys::Epoll;
 
 /// Limit for ports served in one turn.
 const PORTS: usize = 16;

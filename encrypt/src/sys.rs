@@ -1,8 +1,8 @@
-//! System calls without a safe interface.
+//! System calls and CPU instructions without a safe interface. The only file of the crate with `unsafe`.
 
 #![expect(
     unsafe_code,
-    reason = "ioctl, poll and epoll have no safe interface here"
+    reason = "ioctl, poll, epoll and processor-specific code have no safe interface here"
 )]
 
 use std::ffi::c_int;
@@ -12,7 +12,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 
 /// Flags of `TUNSETIFF` (linux/if_tun.h).
-pub(super) mod flags {
+pub(crate) mod flags {
     pub(crate) const TAP: u16 = 0x0002;
     pub(crate) const MULTI_QUEUE: u16 = 0x0100;
     pub(crate) const NO_PI: u16 = 0x1000;
@@ -41,7 +41,7 @@ fn request() -> libc::ifreq {
 }
 
 /// Attaches a newly opened `/dev/net/tun` to the named device, as one of its queues.
-pub(super) fn attach(tun: &File, ifname: &str, flags: u16) -> io::Result<()> {
+pub(crate) fn attach(tun: &File, ifname: &str, flags: u16) -> io::Result<()> {
     let mut ifr = request();
     // The last byte stays zero, as terminator.
     let room = ifr.ifr_name.len() - 1;
@@ -57,7 +57,7 @@ pub(super) fn attach(tun: &File, ifname: &str, flags: u16) -> io::Result<()> {
 }
 
 /// Returns the name of the queue's device; `EBADFD` if the device is gone.
-pub(super) fn ifname(tap: &File) -> io::Result<String> {
+pub(crate) fn ifname(tap: &File) -> io::Result<String> {
     let mut ifr = request();
     // SAFETY: TUNGETIFF writes an ifreq, which lives until the call returns.
     result(unsafe { libc::ioctl(tap.as_raw_fd(), TUNGETIFF, &raw mut ifr) })?;
@@ -66,7 +66,7 @@ pub(super) fn ifname(tap: &File) -> io::Result<String> {
 }
 
 /// Returns the hardware address of the queue's device.
-pub(super) fn hardware_address(tap: &File) -> io::Result<[u8; 6]> {
+pub(crate) fn hardware_address(tap: &File) -> io::Result<[u8; 6]> {
     let mut ifr = request();
     // SAFETY: SIOCGIFHWADDR writes an ifreq, which lives until the call returns.
     result(unsafe {
@@ -83,7 +83,7 @@ pub(super) fn hardware_address(tap: &File) -> io::Result<[u8; 6]> {
 }
 
 /// Sets the length of the header before every frame, and its byte order to little endian.
-pub(super) fn set_vnet_header(tap: &File, length: c_int) -> io::Result<()> {
+pub(crate) fn set_vnet_header(tap: &File, length: c_int) -> io::Result<()> {
     let little: c_int = 1;
     // SAFETY: both read an int, which lives until the call returns.
     result(unsafe { libc::ioctl(tap.as_raw_fd(), TUNSETVNETHDRSZ, &raw const length) })?;
@@ -92,13 +92,13 @@ pub(super) fn set_vnet_header(tap: &File, length: c_int) -> io::Result<()> {
 }
 
 /// Sets the offloads (`TUN_F_*`) that the kernel may leave to the reader of its frames.
-pub(super) fn set_offload(tap: &File, offload: libc::c_ulong) -> io::Result<()> {
+pub(crate) fn set_offload(tap: &File, offload: libc::c_ulong) -> io::Result<()> {
     // SAFETY: TUNSETOFFLOAD takes its argument by value.
     result(unsafe { libc::ioctl(tap.as_raw_fd(), TUNSETOFFLOAD, offload) })
 }
 
 /// Sets a buffer size of a socket by `SO_RCVBUFFORCE` or `SO_SNDBUFFORCE`, which no sysctl limits.
-pub(super) fn force_buffer(socket: BorrowedFd<'_>, option: c_int, bytes: c_int) -> io::Result<()> {
+pub(crate) fn force_buffer(socket: BorrowedFd<'_>, option: c_int, bytes: c_int) -> io::Result<()> {
     let length = size_of::<c_int>() as libc::socklen_t;
     // SAFETY: the option is an int of that length, which lives until the call returns.
     result(unsafe {
@@ -155,10 +155,10 @@ pub(crate) fn take_esp_in_udp(socket: &std::net::UdpSocket) -> io::Result<()> {
 
 /// Set of numbered descriptors that reports the readable ones (epoll(7)). A closed descriptor leaves the set.
 #[derive(Debug)]
-pub(super) struct Epoll(OwnedFd);
+pub(crate) struct Epoll(OwnedFd);
 
 impl Epoll {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         // SAFETY: epoll_create1 takes its argument by value.
         let fd = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
         result(fd)?;
@@ -166,7 +166,7 @@ impl Epoll {
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
-    pub(super) fn add(&self, fd: BorrowedFd<'_>, number: u32) -> io::Result<()> {
+    pub(crate) fn add(&self, fd: BorrowedFd<'_>, number: u32) -> io::Result<()> {
         let mut event = libc::epoll_event {
             events: libc::EPOLLIN as u32,
             u64: number.into(),
@@ -176,7 +176,7 @@ impl Epoll {
         result(unsafe { libc::epoll_ctl(epoll, libc::EPOLL_CTL_ADD, fd, &raw mut event) })
     }
 
-    pub(super) fn remove(&self, fd: BorrowedFd<'_>) -> io::Result<()> {
+    pub(crate) fn remove(&self, fd: BorrowedFd<'_>) -> io::Result<()> {
         let (epoll, fd) = (self.0.as_raw_fd(), fd.as_raw_fd());
         let none = std::ptr::null_mut();
         // SAFETY: a removal reads no event (Linux 2.6.9 and later).
@@ -185,7 +185,7 @@ impl Epoll {
 
     /// Returns the numbers of readable or broken descriptors. If there are more than `N`, the next call
     /// returns the remaining ones first.
-    pub(super) fn ready<'n, const N: usize>(&self, numbers: &'n mut [u32; N]) -> &'n [u32] {
+    pub(crate) fn ready<'n, const N: usize>(&self, numbers: &'n mut [u32; N]) -> &'n [u32] {
         let mut events = [libc::epoll_event { events: 0, u64: 0 }; N];
         let (room, epoll) = (N as c_int, self.0.as_raw_fd());
         // SAFETY: the array has that many entries and lives until the call returns.
@@ -203,4 +203,20 @@ impl AsFd for Epoll {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
+}
+
+/// Runs `work` with 32-byte vectors if the CPU has them. Only code that is inlined here uses them.
+pub(crate) fn with_wide_vectors<T>(work: impl FnOnce() -> T) -> T {
+    #[cfg(target_arch = "x86_64")]
+    {
+        #[target_feature(enable = "avx2")]
+        fn wide<T>(work: impl FnOnce() -> T) -> T {
+            work()
+        }
+        if std::arch::is_x86_feature_detected!("avx2") {
+            // SAFETY: the CPU supports the instructions of this function.
+            return unsafe { wide(work) };
+        }
+    }
+    work()
 }
