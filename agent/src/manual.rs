@@ -21,7 +21,7 @@ fn documented(section: &str) -> BTreeSet<&'static str> {
     names.collect()
 }
 
-/// The agent's sources without their tests.
+/// The agent's sources without their tests, and without the log's targets, which look like metrics.
 fn sources() -> String {
     let mut text = String::new();
     let mut folders = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR"))];
@@ -29,7 +29,9 @@ fn sources() -> String {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.extend(Some(path).filter(|path| !path.ends_with("tests")));
+                folders.extend(
+                    Some(path).filter(|path| !path.ends_with("tests") && !path.ends_with("log")),
+                );
             } else if path.extension().is_some_and(|ending| ending == "rs")
                 && !["tests.rs", "manual.rs", "released.rs"]
                     .iter()

@@ -13,6 +13,23 @@ const RAFT_TASKS: [&str; 4] = [
     "openraft::replication::stream_state",
 ];
 
+/// Targets of releases 0.1.0 and 0.2.0, each with the target that its code has now. Filters accept both.
+const MOVED: [(&str, &str); 13] = [
+    ("weft_agent", "weft_base"),
+    ("weft_agent::api", "weft_api"),
+    ("weft_agent::cli", "weft_cli"),
+    ("weft_agent::config", "weft_host"),
+    ("weft_agent::container", "weft_runtimes::container"),
+    ("weft_agent::daemon", "weft_daemon"),
+    ("weft_agent::dataplane", "weft_dataplane"),
+    ("weft_agent::docker", "weft_docker"),
+    ("weft_agent::docker::engine", "weft_engine"),
+    ("weft_agent::health", "weft_daemon::health"),
+    ("weft_agent::lab", "weft_lab"),
+    ("weft_agent::metrics", "weft_daemon::metrics"),
+    ("weft_agent::translate", "weft_daemon::translate"),
+];
+
 /// Parses `--log-level`. A bare level applies to weft; libraries then log only warnings and errors. The Raft
 /// library logs only errors unless the level is `debug` or `trace`, because it warns about every message to an
 /// unreachable manager.
@@ -31,9 +48,25 @@ pub fn parse(text: &str) -> Result<Targets, String> {
             RAFT => filter
                 .with_target(RAFT, level)
                 .with_targets(RAFT_TASKS.map(|task| (task, level))),
-            _ => filter.with_target(target, level),
+            _ => filter
+                .with_targets(moved(target).map(|now| (now, level)))
+                .with_target(target, level),
         });
     Ok(filter)
+}
+
+/// Returns the current targets that a target of an earlier release selects.
+fn moved(target: &str) -> impl Iterator<Item = String> {
+    // `weft` selects them anyway.
+    let all = MOVED
+        .into_iter()
+        .filter(move |_| target.starts_with("weft_agent"));
+    all.filter_map(move |(before, now)| {
+        let module = target
+            .strip_prefix(before)
+            .or(before.starts_with(target).then_some(""))?;
+        Some(format!("{now}{module}"))
+    })
 }
 
 /// Parses one part of the filter to a target, which is empty for a bare level, and its level.
@@ -135,6 +168,31 @@ mod tests {
         assert_eq!(enabled("info, weft_raft=DEBUG"), [debug, warn]);
         assert_eq!(enabled("warning,weft_raft::store=debug")[0], debug);
         assert_eq!(enabled("weft_raft"), [Some(Level::TRACE), None]);
+    }
+
+    #[test]
+    fn targets_of_releases_still_select() {
+        let targets = [
+            "weft_daemon::node::names",
+            "weft_daemon::api",
+            "weft_docker::sync",
+        ];
+        for (text, shown) in [
+            ("info,weft_agent=debug", [true, true, true]),
+            ("info,weft_agent::daemon::node=debug", [true, false, false]),
+            (
+                "weft_agent::daemon=warn,weft_agent=debug",
+                [false, false, true],
+            ),
+            ("weft_docker=warn,weft_agent=debug", [true, true, false]),
+        ] {
+            let filter = parse(text).unwrap();
+            assert_eq!(
+                targets.map(|target| filter.would_enable(target, &Level::DEBUG)),
+                shown,
+                "{text}"
+            );
+        }
     }
 
     #[test]
