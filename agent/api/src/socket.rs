@@ -5,9 +5,9 @@
 //! and replaces it. Any other file at that path is left alone.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
@@ -174,15 +174,7 @@ fn refuse_foreign_kind(path: &Path) -> Result<(), SocketError> {
 
 fn take_lock(path: &Path) -> Result<Flock<File>, SocketError> {
     let lock_path = suffixed(path, LOCK);
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .custom_flags(libc::O_NOFOLLOW)
-        .open(&lock_path)
-        .map_err(failed("open", &lock_path))?;
+    let file = weft_base::lock::open(&lock_path).map_err(failed("open", &lock_path))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| {
         if errno == nix::errno::Errno::EWOULDBLOCK {
             SocketError::InUse {

@@ -1,5 +1,7 @@
 //! HTTP/1.1 requests over Unix sockets, with one connection each.
 
+pub mod server;
+
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;

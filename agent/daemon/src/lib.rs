@@ -8,7 +8,6 @@ mod metrics;
 mod node;
 mod problem_events;
 mod removal;
-mod run_lock;
 mod translate;
 
 use std::fs::{self, DirBuilder};
@@ -24,6 +23,7 @@ use tracing::{error, info, warn};
 use weft_api::server;
 use weft_api::socket::ApiSocket;
 use weft_base::limits::{self, raise_descriptor_limit};
+use weft_base::lock::DirLock;
 use weft_base::supervision::{self, Tasks};
 use weft_base::task::{self, Failures};
 use weft_host::config::Config;
@@ -45,7 +45,6 @@ use self::node::names::Names;
 use self::node::reconcile::{Reconciler, ReconcilerParts};
 use self::node::this_host::host_netns;
 use self::node::{pmtu, port_obstacles};
-use self::run_lock::RunClaim;
 use crate::metrics::PageSource;
 
 /// Data directory in the run directory while weft is removed.
@@ -117,7 +116,8 @@ async fn serve(config: Config, purpose: Purpose) -> Result<(), anyhow::Error> {
             .with_context(|| format!("cannot create the directory {}", dir.display()))?;
     }
     // Lock both directories before any change: the run directory here, the data directory when it is opened.
-    let _claim = RunClaim::acquire(&config.run_dir)?;
+    // Two agents would remove each other's sandboxes.
+    let _claim = DirLock::acquire(&config.run_dir)?;
     let mut control_config = ControlConfig::new(&config.data_dir, env!("CARGO_PKG_VERSION"));
     control_config.timing = config.timing;
     control_config.view_file = Some(config.run_dir.join(VIEW_FILE));

@@ -6,11 +6,12 @@ mod test_packets;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
+use weft_base::mutex;
 use weft_encrypt::datapath::{PathSpec, PathState, SaName};
 use weft_encrypt::esp::Spi;
 use weft_encrypt::kernel::{self, KernelPath};
@@ -246,7 +247,7 @@ impl Esp {
 
     fn inner(&self) -> MutexGuard<'_, EspState> {
         // Every change leaves the state consistent, so a poisoned lock is usable.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.inner)
     }
 }
 

@@ -1,12 +1,14 @@
 //! Sockets and lock of the data-plane processes in the agent's run directory.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
+use weft_base::files::{remove, replace_with};
+use weft_base::lock;
 
 /// Symbolic link to the socket of the current process.
 const CURRENT: &str = "dataplane.sock";
@@ -65,13 +67,7 @@ impl DataplanePaths {
 
     /// Waits for the takeover lock.
     pub(super) fn lock(&self) -> io::Result<Flock<File>> {
-        let file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(MODE)
-            .custom_flags(libc::O_NOFOLLOW)
-            .open(self.dir.join(LOCK))?;
+        let file = lock::open(&self.dir.join(LOCK))?;
         Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno.into())
     }
 
@@ -89,12 +85,10 @@ impl DataplanePaths {
     /// Makes this process the current one.
     pub(super) fn make_current(&self) -> io::Result<()> {
         let new = self.dir.join(format!("{CURRENT}.new"));
-        remove(&new)?;
-        symlink(
-            self.of(std::process::id()).file_name().unwrap_or_default(),
-            &new,
-        )?;
-        fs::rename(&new, self.current())
+        let own = self.of(std::process::id());
+        replace_with(&self.current(), &new, |new| {
+            symlink(own.file_name().unwrap_or_default(), new)
+        })
     }
 
     /// Removes this process's files. The caller must hold the lock.
@@ -104,20 +98,13 @@ impl DataplanePaths {
         if leads.as_deref().map(Path::as_os_str) == own.file_name() {
             remove(&self.current())?;
         }
-        remove(&own)
+        remove(&own).map(drop)
     }
 
     /// Removes the socket of a process that has ended.
     pub fn forget(path: &Path) {
         // If this fails, the next check finds the socket again.
         let _ = fs::remove_file(path);
-    }
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }
 

@@ -9,7 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpStream};
@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
+use weft_base::mutex;
 use weft_lb::relay::{
     self, BackendSelector, ListenerBackend, PortQuotas, RelayBackend, RelaySpec, RelaySpecError,
 };
@@ -330,12 +331,12 @@ impl Relay {
 
     fn places(&self) -> MutexGuard<'_, PortQuotas> {
         // Every change leaves the state consistent, so a poisoned lock is usable.
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.places)
     }
 
     fn inner(&self) -> MutexGuard<'_, RelayState> {
         // Every change leaves the state consistent, so a poisoned lock is usable.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.inner)
     }
 }
 

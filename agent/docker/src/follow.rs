@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
 use weft_api::plugin::{DockerReport, Findings, is_refusal};
 use weft_api::types::ApiError;
+use weft_base::backoff::Backoff;
 use weft_base::mutex::lock;
 use weft_engine::objects::{Connection, Container, Event};
 use weft_engine::{EngineError, REQUESTS, TIMEOUT};
@@ -28,7 +29,7 @@ use crate::service_plan::{Choice, Planner};
 use crate::state::{check_addresses, hold};
 
 /// First and longest pause before another attempt, if nothing changes meanwhile. Each attempt writes to the log.
-const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// Longest pause while Docker or the cluster is unavailable.
 const UNAVAILABLE_RETRY: Duration = Duration::from_secs(2);
 /// Time for further changes of the cluster to accumulate.
@@ -150,13 +151,13 @@ enum Round {
 impl Follower {
     async fn run(mut self) {
         let mut cluster = self.shared.cluster.subscribe();
-        let mut pause = RETRY.0;
+        let mut pause = RETRY.first;
         loop {
             self.signals.mark_unchanged();
             let (findings, longest) = match self.round().await {
                 Round::Gone if self.end() => return,
                 Round::Gone => continue,
-                Round::Done(findings) => (findings, RETRY.1),
+                Round::Done(findings) => (findings, RETRY.longest),
                 Round::Failed(findings) => (findings, UNAVAILABLE_RETRY),
             };
             let is_complete = findings.problems.is_empty();
@@ -164,9 +165,9 @@ impl Follower {
             let now = Instant::now();
             let retry = (!is_complete).then(|| now + pause.min(longest));
             pause = if is_complete {
-                RETRY.0
+                RETRY.first
             } else {
-                (pause * 2).min(RETRY.1)
+                RETRY.after(pause)
             };
             let signals = self.signals.borrow().clone();
             let survived = signals

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use tracing::warn;
-use weft_base::files;
+use weft_base::{files, mutex};
 use weft_host::files::KNOWN_NETWORKS;
 
 /// Names of weft networks by Docker's network ids.
@@ -33,7 +33,7 @@ impl KnownNetworks {
 
     /// Returns the name of the weft network.
     pub(super) fn of(&self, id: &str) -> Option<String> {
-        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = mutex::lock(&self.names);
         names.get(id).cloned()
     }
 
@@ -50,14 +50,14 @@ impl KnownNetworks {
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<String, String>)) {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = mutex::lock(&self.names);
         let before = names.clone();
         change(&mut names);
         if *names == before {
             return;
         }
         let lines = names.iter().map(|(id, name)| format!("{id} {name}\n"));
-        if let Err(error) = files::replace_file(&self.path, &lines.collect::<String>()) {
+        if let Err(error) = files::replace(&self.path, lines.collect::<String>()) {
             warn!(path = %self.path.display(), %error, "cannot save the names of Docker's networks");
         }
     }

@@ -18,7 +18,8 @@ use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
+use weft_base::http::server::{Clients, Server};
 
 use crate::call::{Call, Refused};
 
@@ -26,8 +27,14 @@ use crate::call::{Call, Refused};
 pub(super) const REFUSAL: &str = "weft: ";
 /// Time limit of a call.
 const LIMIT: Duration = Duration::from_secs(18);
-/// Time for open calls to finish when the agent stops.
-const STOP_GRACE: Duration = Duration::from_secs(2);
+const SERVER: Server = Server {
+    name: "Docker plugin",
+    // Docker needs one for each container that is starting or stopping.
+    connections: 4096,
+    // Closing an idle connection would race with Docker's next call.
+    header_timeout: None,
+    clients: Clients::Trusted,
+};
 /// Maximum size of a request. Each published port takes about 100 bytes.
 const MAX_BODY_BYTES: usize = 8 << 20;
 /// Content type of answers, which contains the version of the protocol.
@@ -48,18 +55,9 @@ pub(super) async fn serve<H: Handler>(
     stop: CancellationToken,
 ) {
     let router = router(handler, LIMIT);
-    let ended = stop.clone().cancelled_owned();
-    let serving = axum::serve(listener, router).with_graceful_shutdown(ended);
-    let grace = async {
-        stop.cancelled().await;
-        tokio::time::sleep(STOP_GRACE).await;
-    };
-    tokio::select! {
-        ended = async { serving.await } => if let Err(error) = ended {
-            warn!(%error, "the Docker plugin stopped");
-        },
-        () = grace => {}
-    }
+    SERVER
+        .serve(move |cx| listener.poll_accept(cx), router, stop.cancelled())
+        .await;
 }
 
 fn router<H: Handler>(handler: Arc<H>, limit: Duration) -> Router {

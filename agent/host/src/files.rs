@@ -12,9 +12,6 @@ pub const GATEWAY_HUB: &str = "gateway";
 /// File in the run directory with the revision that the kernel reflects.
 pub const APPLIED_REVISION: &str = "applied";
 
-/// Name of the lock file in a run directory.
-pub const RUN_LOCK: &str = "agent.lock";
-
 /// File in the data directory, with a line for each endpoint: network, revision, addresses, name.
 pub const FORMER_ADDRESSES: &str = "addresses";
 

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -85,12 +84,8 @@ impl Ledger {
 
     fn write(&self) -> io::Result<()> {
         let text = serde_json::to_vec(&self.entries)?;
-        let new = self.path.with_extension("new");
-        let mut options = fs::OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        options.open(&new)?.write_all(&text)?;
         // No sync: the file must survive this process, but not the kernel, which holds the SAs.
-        fs::rename(&new, &self.path)
+        weft_base::files::replace(&self.path, text)
     }
 }
 

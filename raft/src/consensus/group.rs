@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use openraft::{
     ChangeMembers, Instant as _, RaftMetrics, RaftNetworkFactory as _, RaftNetworkV2 as _,
     ReadPolicy,
 };
+use weft_base::mutex;
 use weft_model::command::{Outcome, Proposal};
 use weft_model::timing::Timing;
 use weft_model::{Node, NodeId, Revision, Role, codec};
@@ -419,7 +420,7 @@ impl RaftGroup {
     /// answers until then, whose log the leader would take for the new one's, and count its vote.
     async fn has_started(&self, id: RaftId, peer: &RaftMember) -> bool {
         let since = {
-            let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut awaited = mutex::lock(&self.awaited);
             match *awaited {
                 Some((awaited, since)) if awaited == id => since,
                 _ => awaited.insert((id, Instant::now())).1,

@@ -8,6 +8,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
+use weft_base::mutex;
 use weft_model::state::State;
 use weft_model::{Revision, codec};
 
@@ -101,12 +102,12 @@ impl Replica {
     }
 
     pub(super) fn note_contact(&self) {
-        *self.contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *mutex::lock(&self.contact) = Some(Instant::now());
     }
 
     /// Returns when this manager last led a quorum or accepted a message of a leader.
     pub(crate) fn last_contact(&self) -> Option<Instant> {
-        *self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+        *mutex::lock(&self.contact)
     }
 
     /// Whether [`Self::last_contact`] is younger than `age`.

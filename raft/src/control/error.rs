@@ -3,12 +3,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use weft_base::lock::LockError;
 use weft_model::command::Refusal;
 use weft_model::{ClusterId, NodeId, Revision, Role};
 
 use crate::consensus::LEFT_BEHIND;
 use crate::identity::IdentityError;
-use crate::store::{LockError, StoreError};
+use crate::store::StoreError;
 use crate::transport::{BindError, CallError};
 use crate::wire::Quorum;
 

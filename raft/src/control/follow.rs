@@ -7,6 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use weft_base::backoff::Backoff;
 use weft_model::{NodeId, Revision, View, codec};
 
 use self::updates::{ENDED, WatchSession};
@@ -29,8 +30,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Sessions shorter than this count as failed attempts and are retried after a pause.
 const SHORT: Duration = Duration::from_millis(1400);
 /// Pause between attempts to find a manager: doubled after each failure, up to the maximum.
-const PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// Interval at which a node checks whether a manager that it prefers is back: the minimum, plus a share
 /// of the spread derived from the node ID, so that nodes do not all move at once.
 const HOME_PERIOD: Duration = Duration::from_secs(5);
@@ -77,7 +77,7 @@ impl ActiveMembership {
         };
         let caught_up = async {
             while group.replica().with(|state| state.view().revision) < self.hub.revision() {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(PAUSE.first).await;
             }
         };
         tokio::select! {
@@ -132,14 +132,14 @@ impl ActiveMembership {
     /// Follows the state, switching managers whenever a session ends.
     async fn keep_following(&self, target: WatchTarget<'_>) {
         let mut turn: usize = 0;
-        let (mut pause, mut timeout) = (PAUSE, OPEN_TIMEOUT);
+        let (mut pause, mut timeout) = (PAUSE.first, OPEN_TIMEOUT);
         // Managers of an older version, which only support watching the complete state.
         let mut older = BTreeSet::new();
         loop {
             let managers = self.managers_by_choice();
-            let place = self.next_choice(&managers, turn, pause == LONGEST_PAUSE);
+            let place = self.next_choice(&managers, turn, pause == PAUSE.longest);
             let Some((node, addr)) = managers.get(place).copied() else {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(PAUSE.first).await;
                 continue;
             };
             let began = Instant::now();
@@ -164,13 +164,13 @@ impl ActiveMembership {
             match ended {
                 Ok(reason) if began.elapsed() > SHORT => {
                     tracing::info!(manager = %node, %addr, %reason, "watch session ended");
-                    pause = PAUSE;
+                    pause = PAUSE.first;
                     tokio::time::sleep(self.own_turn()).await;
                 }
                 Ok(reason) | Err(reason) => {
                     tracing::debug!(manager = %node, %addr, %reason, "cannot open a watch session");
                     tokio::time::sleep(pause + self.own_turn()).await;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
+                    pause = PAUSE.after(pause);
                 }
             }
         }

@@ -57,6 +57,8 @@ use futures_util::future::BoxFuture;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use weft_base::lock::DirLock;
+use weft_base::mutex;
 use weft_model::command::{Command, CommandResult, JoinSecret, Proposal};
 use weft_model::{
     BackupFile, CaDigest, ClusterId, Endpoint, EndpointIndex, NodeId, NumbersOf, Revision, Role,
@@ -65,7 +67,6 @@ use weft_model::{
 
 use crate::identity::{JoinToken, UnlockKey};
 use crate::peering::Peering;
-use crate::store::DirLock;
 use crate::transport::Locator;
 use crate::watch::{Subscription, WatchHub};
 use crate::wire::{Failure, ProposalOrigin, Request, Response, Secret};
@@ -75,7 +76,7 @@ use running::{ActiveMembership, PersistentError};
 use unlock::Vault;
 
 pub use crate::consensus::{Compaction, StoreStatus};
-pub use crate::store::{LockError, StoreError};
+pub use crate::store::StoreError;
 pub use crate::wire::Quorum;
 pub use backup::BackupError;
 pub use enter::DEFAULT_POOL;
@@ -93,6 +94,7 @@ pub use types::{
     RequestCounters,
 };
 pub use unlock::UnlockError;
+pub use weft_base::lock::LockError;
 
 /// Largest encoded command. A node with a thousand routes takes about 10 KiB.
 const MAX_PROPOSAL: usize = 128 << 10;
@@ -153,10 +155,7 @@ impl Inner {
     }
 
     fn claim(&self) -> Option<Arc<DirLock>> {
-        self.claim
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        mutex::lock(&self.claim).clone()
     }
 
     fn member(&self) -> Result<Arc<ActiveMembership>, ProposeError> {
@@ -556,11 +555,7 @@ impl ControlPlane {
                 self.inner.set_running(None);
                 running.stop().await;
             }
-            self.inner
-                .claim
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take();
+            mutex::lock(&self.inner.claim).take();
         })
     }
 }

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
+use weft_base::mutex;
 use weft_model::{
     BackendNumbers, EndpointId, Node, NodeId, NodeStatus, NumbersOf, Role, ServiceId, codec,
 };
@@ -54,11 +55,11 @@ pub(super) struct SourceSlot(Arc<Mutex<Option<Arc<dyn NumbersSource>>>>);
 
 impl SourceSlot {
     pub(super) fn set(&self, source: Option<Arc<dyn NumbersSource>>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = source;
+        *mutex::lock(&self.0) = source;
     }
 
     fn get(&self) -> Option<Arc<dyn NumbersSource>> {
-        let source = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let source = mutex::lock(&self.0);
         source.clone()
     }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
+use weft_base::mutex;
 use weft_model::{NodeId, NodeStatus, Role};
 
 use super::running::ActiveMembership;
@@ -107,7 +108,7 @@ impl Peers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, ManagerHealth>> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.health)
     }
 }
 

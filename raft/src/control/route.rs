@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
+use weft_base::backoff::Backoff;
 use weft_model::NodeId;
 
 use super::ProposeError;
@@ -10,8 +11,7 @@ use crate::wire::{Failure, Leader, Request, Response};
 
 /// First and longest pause between attempts while there is no leader; doubled after each. A leadership
 /// transfer takes milliseconds, an election some hundred.
-const PAUSE: Duration = Duration::from_millis(1);
-const LONGEST_PAUSE: Duration = Duration::from_millis(25);
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(25));
 /// First and longest wait for an answer from the presumed leader; doubled after each timeout. Includes the
 /// disk writes of a quorum.
 const FIRST_WAIT: Duration = Duration::from_millis(800);
@@ -62,7 +62,7 @@ impl ActiveMembership {
             silent: None,
         };
         let mut answered = true;
-        let mut pause = PAUSE;
+        let mut pause = PAUSE.first;
         while Instant::now() < deadline {
             let miss = match self.attempt(request, &mut search).await {
                 Ok(response) => return Ok(response),
@@ -74,7 +74,7 @@ impl ActiveMembership {
                 AttemptFailure::Silent => answered = false,
             }
             sleep_until(deadline.min(Instant::now() + pause)).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            pause = PAUSE.after(pause);
         }
         if self.group().is_none() {
             self.probe_all().await;

@@ -3,9 +3,7 @@
 //! A worker that restarts while no manager runs continues with it. After the cluster's history has changed, it
 //! names the endpoints that still run.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -53,11 +51,7 @@ impl SavedView {
     /// Replaces the file without a flush: it need not survive the host.
     fn write(&self, path: &Path) -> io::Result<()> {
         let bytes = codec::encode(self).map_err(io::Error::other)?;
-        let beside = path.with_extension("new");
-        let mut options = OpenOptions::new();
-        let options = options.write(true).create(true).truncate(true).mode(0o600);
-        options.open(&beside)?.write_all(&bytes)?;
-        fs::rename(beside, path)
+        weft_base::files::replace(path, bytes)
     }
 }
 

@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::Notify;
+use weft_base::mutex;
 use weft_model::NodeId;
 
 /// Scope of a watch session.
@@ -48,7 +49,7 @@ impl Sessions {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(NodeId, SessionScope), Arc<Notify>>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.current)
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use weft_base::lock::DirLock;
 use weft_model::Role;
 
 use super::enter::without_identity;
 use super::{Member, OpenError, local};
 use crate::identity::Identity;
-use crate::store::{DirLock, Padlock, Store, files};
+use crate::store::{Padlock, Store, files};
 
 /// The data directory of an agent, which may be running.
 #[derive(Clone, Copy, Debug)]

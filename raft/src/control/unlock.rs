@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use weft_base::mutex;
 use weft_model::command::{Command, CommandResult, UnlockSecret};
 use weft_model::{ClusterId, Revision};
 
@@ -121,7 +122,7 @@ impl Vault {
     }
 
     fn held(&self) -> MutexGuard<'_, Option<Arc<Padlock>>> {
-        self.padlock.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.padlock)
     }
 }
 

@@ -1,17 +1,17 @@
 //! Atomic writes of small files that only their owner may read.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use weft_base::files;
 use zeroize::Zeroizing;
 
 use super::IdentityError;
 
 /// Keys and certificates are under 2 KiB; larger files are invalid.
 const MAX_LEN: u64 = 64 << 10;
-const OWNER_ONLY_FILE: u32 = 0o600;
 const OWNER_ONLY_DIR: u32 = 0o700;
 const OTHERS: u32 = 0o077;
 
@@ -57,28 +57,16 @@ pub(super) fn make_dir(dir: &Path) -> Result<(), IdentityError> {
 
 /// Replaces a file atomically: after a crash it has the old or the new contents.
 pub(super) fn replace(path: &Path, contents: &[u8]) -> Result<(), IdentityError> {
-    let partial = partial_path(path);
-    let write = || -> io::Result<()> {
-        remove_if_there(&partial)?;
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(OWNER_ONLY_FILE)
-            .open(&partial)?;
-        file.write_all(contents)?;
-        file.sync_all()?;
-        fs::rename(&partial, path)?;
-        sync_dir_of(path)
-    };
-    write().map_err(|e| failed(path, "cannot be written", &e))
+    files::replace_durably(path, &partial_path(path), contents, files::PRIVATE)
+        .map_err(|e| failed(path, "cannot be written", &e))
 }
 
 /// Removes a file and the remains of an interrupted [`replace`]. Missing files are no error.
 pub(super) fn remove(path: &Path) -> Result<(), IdentityError> {
     let gone = || -> io::Result<()> {
-        let partly = remove_if_there(&partial_path(path))?;
-        if remove_if_there(path)? || partly {
-            sync_dir_of(path)?;
+        let partly = files::remove(&partial_path(path))?;
+        if files::remove(path)? || partly {
+            files::flush_directory_of(path)?;
         }
         Ok(())
     };
@@ -87,22 +75,6 @@ pub(super) fn remove(path: &Path) -> Result<(), IdentityError> {
 
 fn partial_path(path: &Path) -> PathBuf {
     path.with_added_extension("partial")
-}
-
-fn remove_if_there(path: &Path) -> io::Result<bool> {
-    match fs::remove_file(path) {
-        Ok(()) => Ok(true),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(e) => Err(e),
-    }
-}
-
-/// A rename is durable only after its directory is synced.
-fn sync_dir_of(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => File::open(dir)?.sync_all(),
-        _ => File::open(".")?.sync_all(),
-    }
 }
 
 fn failed(path: &Path, failure: &str, error: &io::Error) -> IdentityError {

@@ -2,12 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use weft_base::backoff::Backoff;
+
 /// Start and end of the renewal window, in percent of the certificate's lifetime.
 const EARLIEST: u64 = 50;
 const LATEST: u64 = 80;
 /// First and longest pause between attempts; doubled after each failure.
-const PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(3600));
 /// Minimum number of attempts in the remaining lifetime, however long it is.
 const ATTEMPTS: u32 = 16;
 
@@ -45,8 +46,9 @@ fn percent(life: Duration, part: u64) -> Duration {
 /// Returns the pause after `failures` consecutive failures. `left` is the time until the certificate expires;
 /// zero if it has.
 pub(crate) fn pause(failures: u32, left: Duration) -> Duration {
-    let doubled = PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(31));
-    doubled.min(LONGEST_PAUSE).min((left / ATTEMPTS).max(PAUSE))
+    PAUSE
+        .nth(failures.saturating_sub(1))
+        .min((left / ATTEMPTS).max(PAUSE.first))
 }
 
 #[cfg(test)]

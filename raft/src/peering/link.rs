@@ -8,6 +8,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use weft_base::backoff::Backoff;
+
 /// Number of a connection or of a dial that may become one; assigned by this node.
 pub(super) type Number = u64;
 
@@ -220,9 +222,9 @@ impl PeerLink {
 
     /// Counts a failed dial, and returns the pause before the next one.
     fn pause(&mut self) -> Duration {
-        let pause = PAUSE * (1 << self.failures.min(8));
+        let pause = Backoff::new(PAUSE, LONGEST_PAUSE).nth(self.failures);
         self.failures = self.failures.saturating_add(1);
-        pause.min(LONGEST_PAUSE)
+        pause
     }
 
     fn abandon(&mut self) -> Vec<LinkEffect> {

@@ -13,10 +13,11 @@ mod session_task;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, watch};
+use weft_base::mutex;
 use weft_model::NodeId;
 
 use outbox::Outbox;
@@ -132,7 +133,7 @@ impl fmt::Debug for Peering {
 
 impl PeeringRequests {
     fn lock_renewals(&self) -> std::sync::MutexGuard<'_, BTreeSet<NodeId>> {
-        self.renewals.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.renewals)
     }
 }
 

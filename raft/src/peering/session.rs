@@ -1,9 +1,10 @@
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use weft_base::mutex;
 use weft_model::NodeId;
 
 use super::outbox::push_bounded;
@@ -122,6 +123,6 @@ impl SendQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, SessionQueue> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.state)
     }
 }

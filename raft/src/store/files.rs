@@ -1,11 +1,11 @@
-//! Atomic file writes: write a temporary file, sync it, then rename it.
+//! Small files in the data directory.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 
 use ring::rand::{SecureRandom, SystemRandom};
+use weft_base::files::{PRIVATE, flush_directory_of, replace_durably};
 
 /// Free space that a disk needs before a store that ran out of space resumes, so that it does not fail again
 /// at once.
@@ -17,18 +17,7 @@ pub(crate) const ROOM_FILE: &str = "room";
 /// Replaces `path` with `bytes`, readable by its owner only. After a crash at any point the file has either
 /// the old or the new contents.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension("new");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    drop(file);
-    fs::rename(&beside, path)?;
-    flush_directory_of(path)
+    replace_durably(path, &path.with_extension("new"), bytes, PRIVATE)
 }
 
 /// Tests whether the disk of `dir` accepts writes, with a temporary file.
@@ -45,17 +34,10 @@ pub(crate) fn try_room(dir: &Path) -> io::Result<()> {
 
 /// Removes `path` if it exists, and syncs the removal to disk.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Ok(()) => flush_directory_of(path),
-        // A read-only file system refuses the call before it looks for the file.
-        Err(_)
-            if fs::symlink_metadata(path)
-                .is_err_and(|error| error.kind() == io::ErrorKind::NotFound) =>
-        {
-            Ok(())
-        }
-        Err(error) => Err(error),
+    if weft_base::files::remove(path)? {
+        flush_directory_of(path)?;
     }
+    Ok(())
 }
 
 /// Reads `path`; `None` if it does not exist. More than `limit` bytes are an error.
@@ -70,12 +52,4 @@ pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     fs::read(path).map(Some)
-}
-
-/// Makes a rename or removal in the directory of `path` durable.
-pub(crate) fn flush_directory_of(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(directory) => File::open(directory)?.sync_all(),
-        None => Ok(()),
-    }
 }

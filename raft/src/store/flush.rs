@@ -1,7 +1,9 @@
 //! Measures how long the disk takes to flush.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use weft_base::mutex;
 
 /// Flushes per transaction, because of redb's two-phase commit.
 pub(crate) const FLUSHES_PER_WRITE: u32 = 2;
@@ -54,6 +56,6 @@ impl FlushMeter {
     }
 
     fn lock(&self) -> MutexGuard<'_, Transactions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0)
     }
 }

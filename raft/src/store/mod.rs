@@ -7,7 +7,6 @@
 mod damage;
 pub(crate) mod files;
 mod flush;
-mod lock;
 mod log;
 mod opening;
 mod padlock;
@@ -24,6 +23,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use redb::{Database, Durability};
 use serde::{Deserialize, Serialize};
+use weft_base::lock::DirLock;
 use weft_model::{ClusterId, NodeId, codec};
 
 use crate::log::{RaftId, SnapshotMeta, Vote, frozen};
@@ -34,8 +34,6 @@ use tables::meta;
 use thread::{StoreJob, StoreQueue};
 
 pub(crate) use flush::{FLUSHES_PER_WRITE, FlushTimes};
-pub(crate) use lock::DirLock;
-pub use lock::LockError;
 pub(crate) use log::LogStore;
 pub(crate) use padlock::{Padlock, PadlockError, reveal, settle};
 
@@ -150,7 +148,7 @@ impl Store {
             .map_err(|error| failed(io::Error::other(error)))?;
         let store = Self::begin(path.clone(), header, (database, sealer, claim))?;
         private(&path)
-            .and_then(|()| files::flush_directory_of(&path))
+            .and_then(|()| weft_base::files::flush_directory_of(&path))
             .map_err(failed)?;
         Ok(store)
     }

@@ -2,11 +2,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
+use weft_base::mutex;
 use zeroize::Zeroizing;
 
 use super::files;
@@ -104,7 +105,7 @@ impl Sealer {
     pub(crate) fn seal(&self, table: &str, index: u64, plain: &[u8]) -> io::Result<Vec<u8>> {
         let mut nonce = [0; NONCE_LEN];
         self.random.fill(&mut nonce).map_err(|_| no_randomness())?;
-        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = mutex::lock(&self.keys);
         if keys.left == 0 {
             keys.current = fresh_key(&self.master, &self.random)?;
             keys.left = RECORDS_PER_KEY;
@@ -140,7 +141,7 @@ impl Sealer {
         let (nonce, sealed) = rest
             .split_first_chunk::<NONCE_LEN>()
             .ok_or(DecryptionError)?;
-        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = mutex::lock(&self.keys);
         if keys.current.0 != *salt && !keys.known.contains_key(salt) {
             if keys.known.len() >= KNOWN_KEYS {
                 keys.known.pop_first();

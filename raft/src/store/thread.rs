@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use openraft::storage::IOFlushed;
 use redb::{Database, Durability, ReadableDatabase, WriteTransaction};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use weft_base::lock::DirLock;
 
 use super::flush::FlushMeter;
-use super::lock::DirLock;
 use super::seal::Sealer;
 use super::tables::{LOG, META, RawSnapshot, SNAPSHOT, SNAPSHOT_CHUNK, meta};
 use crate::log::TypeConfig;

@@ -1,9 +1,10 @@
 //! Table of incoming connections.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quinn::Connection;
+use weft_base::mutex;
 use weft_model::NodeId;
 
 use super::strangers::Strangers;
@@ -133,7 +134,7 @@ impl Inbound {
     }
 
     fn table(&self) -> MutexGuard<'_, InboundConnections> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.table)
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use weft_base::mutex;
 use weft_model::{NodeId, limits};
 
 /// Current addresses of members whose address in the cluster's state is outdated. Only addresses
@@ -42,7 +43,7 @@ impl Locator {
     }
 
     fn lock(&self) -> MutexGuard<'_, KnownAddresses> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.table)
     }
 }
 

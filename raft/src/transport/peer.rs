@@ -13,6 +13,7 @@ use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, VarInt};
 use thiserror::Error;
 use tokio::time::timeout;
+use weft_base::mutex;
 use weft_model::NodeId;
 
 use super::counters::Counters;
@@ -255,13 +256,13 @@ impl PeerPlaces {
     }
 
     pub(super) fn count(&self) -> usize {
-        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let held = mutex::lock(&self.held);
         held.values().sum()
     }
 
     /// Reserves a slot; `None` at the limit.
     pub(super) fn enter(&self, node: NodeId) -> Option<PeerPlace<'_>> {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = mutex::lock(&self.held);
         let own = held.get(&node).copied().unwrap_or_default();
         let all: usize = held.values().sum();
         if own >= self.limits.max_peerings_per_node || all >= self.limits.max_peerings {

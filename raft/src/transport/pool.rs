@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, Shared};
 use quinn::Connection;
+use weft_base::mutex;
 use weft_model::NodeId;
 
 use super::{CallError, ConnectionInfo, code};
@@ -143,7 +144,7 @@ impl Pool {
     }
 
     fn table(&self) -> MutexGuard<'_, PoolSlots> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.table)
     }
 }
 

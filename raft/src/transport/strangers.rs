@@ -3,7 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use weft_base::mutex;
 
 use super::TransportLimits;
 
@@ -145,7 +147,7 @@ impl SourceQuotas {
     }
 
     fn held(&self) -> MutexGuard<'_, BTreeMap<SourcePrefix, usize>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.held)
     }
 }
 

@@ -12,8 +12,8 @@ mod unlock;
 
 use std::future::Future;
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -22,18 +22,12 @@ use axum::http::{self, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
-use futures_util::FutureExt;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::info;
+use weft_base::http::server::{Clients, Server};
 
 use crate::socket::ApiSocket;
 use crate::types::{ApiError, ErrorCode};
@@ -55,10 +49,6 @@ const MAX_CONNECTIONS: usize = 512;
 const MAX_REQUESTS: usize = 128;
 /// Maximum number of concurrent waits, detaches and event streams.
 const MAX_WAITERS: usize = 256;
-/// Time for open requests to finish when the agent stops.
-const STOP_GRACE: Duration = Duration::from_secs(2);
-/// Pause after running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Client process according to the kernel (SO_PEERCRED, unix(7)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,31 +85,29 @@ pub async fn serve(
     let listener = UnixListener::from_std(listener)?;
     let api = Api::new(backend);
     let router = limited(&api);
-    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let mut tasks = JoinSet::new();
-    let mut shutdown = pin!(shutdown);
+    let accept = move |cx: &mut Context<'_>| {
+        let (stream, _) = ready!(listener.poll_accept(cx))?;
+        let cred = stream.peer_cred()?;
+        let caller = ClientProcess {
+            uid: cred.uid(),
+            gid: cred.gid(),
+            pid: cred.pid(),
+        };
+        Poll::Ready(Ok((stream, caller)))
+    };
     info!(socket = %socket.path().display(), "local API ready");
-    loop {
-        tokio::select! {
-            () = &mut shutdown => break,
-            Some(_) = tasks.join_next() => {}
-            stream = accept(&listener, &connections) => {
-                let (stream, permit) = stream;
-                let (router, stop) = (router.clone(), api.stop.clone());
-                let serving = async move {
-                    connection(stream, router, stop).await;
-                    drop(permit);
-                };
-                tasks.spawn(serving.boxed());
-            }
-        }
-    }
-    drop((listener, socket));
-    api.stop.cancel();
-    let _ = timeout(STOP_GRACE, async {
-        while tasks.join_next().await.is_some() {}
-    })
-    .await;
+    let shutdown = async {
+        shutdown.await;
+        drop(socket);
+        api.stop.cancel();
+    };
+    let server = Server {
+        name: "local API",
+        connections: MAX_CONNECTIONS,
+        header_timeout: Some(HEADER_TIMEOUT),
+        clients: Clients::Trusted,
+    };
+    server.serve(accept, router, shutdown).await;
     Ok(())
 }
 
@@ -133,9 +121,7 @@ impl Api {
             stop: CancellationToken::new(),
         }
     }
-}
 
-impl Api {
     /// Reads the complete body of a request.
     async fn receive(
         &self,
@@ -160,62 +146,6 @@ fn limited(api: &Api) -> Router {
         .layer(middleware::from_fn_with_state(api.clone(), gate))
         // `gate` has its own limits.
         .layer(DefaultBodyLimit::disable())
-}
-
-/// Accepts a connection only if there is capacity; excess connections wait in the kernel's queue.
-async fn accept(
-    listener: &UnixListener,
-    connections: &Arc<Semaphore>,
-) -> (UnixStream, tokio::sync::OwnedSemaphorePermit) {
-    loop {
-        let Ok(permit) = connections.clone().acquire_owned().await else {
-            // The semaphore is never closed.
-            std::future::pending::<()>().await;
-            continue;
-        };
-        match listener.accept().await {
-            Ok((stream, _)) => return (stream, permit),
-            Err(error) => {
-                warn!(%error, "cannot accept connections to the local API");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
-
-async fn connection(stream: UnixStream, router: Router, stop: CancellationToken) {
-    let caller = match stream.peer_cred() {
-        Ok(cred) => ClientProcess {
-            uid: cred.uid(),
-            gid: cred.gid(),
-            pid: cred.pid(),
-        },
-        Err(error) => {
-            warn!(%error, "local API connection rejected: no peer credentials");
-            return;
-        }
-    };
-    // The router is shared. A layer for each connection would copy all routes.
-    let api = TowerToHyperService::new(router);
-    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-        request.extensions_mut().insert(caller);
-        api.call(request)
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), service);
-    let mut connection = pin!(connection);
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
-        () = stop.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-    };
-    if let Err(error) = ended {
-        debug!(%error, "local API connection failed");
-    }
 }
 
 /// Limits the number and duration of requests, and logs changes with their caller. A request counts only

@@ -4,11 +4,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use weft_base::lock::DirLock;
 use weft_dataplane::DataplanePaths;
 use weft_encrypt::kernel::LEDGER_FILE;
 use weft_host::config::Config;
 use weft_host::files::{
-    APPLIED_REVISION, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS, RUN_LOCK, SEGMENTS, VIEW_FILE,
+    APPLIED_REVISION, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS, SEGMENTS, VIEW_FILE,
 };
 use weft_raft::control::DataDir;
 use weft_runtimes::container;
@@ -28,7 +29,7 @@ pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
     Records::of(&config.socket).clear()?;
     let names = [
         APPLIED_REVISION,
-        RUN_LOCK,
+        DirLock::FILE,
         GATEWAY_HUB,
         VIEW_FILE,
         LEDGER_FILE,

@@ -1,47 +1,30 @@
 //! Replaces files atomically, and compares them.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead, BufReader, Read};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use ring::digest::{Context, SHA256};
-use weft_base::files::remove;
+use weft_base::files::{flush_directory_of, replace_durably, replace_with};
 use weft_base::mutex::lock;
 
 /// Device, inode and time of the last change.
 type FileVersion = (u64, u64, i64, i64);
 
 /// Replaces a file in one step; a reader sees the old or the new content.
-pub(super) fn put(path: &Path, mut content: impl Read, mode: u32) -> io::Result<()> {
-    replace(path, |new| {
-        let mut options = OpenOptions::new();
-        let mut file = options.write(true).create_new(true).mode(mode).open(new)?;
-        io::copy(&mut content, &mut file)?;
-        // Regardless of the umask.
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.sync_all()
-    })
+pub(super) fn put(path: &Path, content: impl Read, mode: u32) -> io::Result<()> {
+    make_dir(path.parent().unwrap_or(path))?;
+    replace_durably(path, &temporary(path), content, mode)
 }
 
 /// Makes `path` another name of the file or symbolic link `original`.
 pub(super) fn link(original: &Path, path: &Path) -> io::Result<()> {
-    replace(path, |new| fs::hard_link(original, new))
-}
-
-fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(path);
-    make_dir(dir)?;
-    let new = temporary(path);
-    // Left by an interrupted installation.
-    remove(&new)?;
-    let replaced = create(&new).and_then(|()| fs::rename(&new, path));
-    // It also remains if both are names of one file.
-    let _ = fs::remove_file(&new);
-    replaced?;
-    File::open(dir)?.sync_all()
+    make_dir(path.parent().unwrap_or(path))?;
+    replace_with(path, &temporary(path), |new| fs::hard_link(original, new))?;
+    flush_directory_of(path)
 }
 
 /// Returns the name of a new file before it is complete.
@@ -92,6 +75,8 @@ pub(super) fn digest_of(mut content: impl BufRead) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use weft_base::files::remove;
+
     use super::*;
 
     #[test]

@@ -1,7 +1,7 @@
 //! Lets only one command at a time change the installation of a host.
 
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -25,10 +25,8 @@ impl InstallLock {
     /// Waits for the lock.
     pub(crate) fn acquire() -> Result<Self, CliError> {
         let deadline = Instant::now() + TIMEOUT;
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).mode(0o600);
         while Instant::now() < deadline {
-            let file = options.open(FILE).map_err(changing(Path::new(FILE)))?;
+            let file = weft_base::lock::open(Path::new(FILE)).map_err(changing(Path::new(FILE)))?;
             // The previous owner may have removed this file.
             let inode = file.metadata()?.ino();
             if file.try_lock().is_ok() && fs::metadata(FILE).is_ok_and(|now| now.ino() == inode) {

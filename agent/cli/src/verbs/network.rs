@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write};
+use std::io::Write;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{Network, NetworkCreateRequest, NetworkUpdateRequest};
+use weft_base::files::replace_with;
 use weft_host::config;
 use weft_model::{Driver, NetworkSettings, NetworkSettingsChange};
 
@@ -188,18 +189,11 @@ pub(super) async fn cni(
     };
     let mut text = Vec::new();
     read::json(&config, &mut text)?;
-    replace(file, &text)
-        .map_err(|error| CliError::failed(format!("cannot write {}: {error}", file.display())))
-}
-
-/// Replaces a file as a whole: runtimes read it as soon as it changes.
-fn replace(file: &Path, content: &[u8]) -> io::Result<()> {
-    let mut new = file.as_os_str().to_owned();
-    new.push(".new");
-    fs::write(&new, content)?;
-    fs::rename(&new, file).inspect_err(|_| {
-        let _ = fs::remove_file(&new);
+    // Runtimes read the file as soon as it changes.
+    replace_with(file, &file.with_added_extension("new"), |new| {
+        fs::write(new, &text)
     })
+    .map_err(|error| CliError::failed(format!("cannot write {}: {error}", file.display())))
 }
 
 /// Continues after an error, like `rm`; the first error determines the exit status.

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use tracing::warn;
 use weft_api::plugin::ContainerNames;
 use weft_api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Warning};
+use weft_base::backoff::Backoff;
 use weft_model::command::{Command, EndpointSpec, RefusalKind};
 use weft_model::{BackendState, EndpointId, NetworkId, NodeId, Revision};
 use weft_raft::control::ProposeError;
@@ -29,7 +30,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// already works towards all others.
 const PEERS_TIMEOUT: Duration = Duration::from_millis(250);
 /// First and longest pause between progress requests to the leader.
-const PEERS_POLL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
+const PEERS_POLL: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(4));
 
 /// Attaches a namespace. Responds when this node's kernel has the endpoint, and usually those of the
 /// network's other nodes too. A failure leaves no endpoint behind.
@@ -291,7 +292,7 @@ pub(super) async fn wait_for_peers(daemon: &Daemon, row: &weft_model::Endpoint) 
         return;
     }
     let deadline = Instant::now() + PEERS_TIMEOUT;
-    let mut pause = PEERS_POLL.0;
+    let mut pause = PEERS_POLL.first;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         // The response omits nodes that are down, so there is no wait for them.
@@ -303,7 +304,7 @@ pub(super) async fn wait_for_peers(daemon: &Daemon, row: &weft_model::Endpoint) 
             return;
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PEERS_POLL.1);
+        pause = PEERS_POLL.after(pause);
     }
 }
 

@@ -7,13 +7,13 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
-use weft_base::files::replace_file;
+use weft_base::{files, mutex};
 use weft_host::files::FORMER_ADDRESSES;
 use weft_model::{Change, Endpoint, NetworkId, NodeId, Revision, WatchItem};
 use weft_raft::control::ControlPlane;
@@ -117,14 +117,14 @@ impl FormerAddresses {
 
     async fn save(&self) {
         let (text, path) = (self.table().text(), self.path.clone());
-        let written = tokio::task::spawn_blocking(move || replace_file(&path, &text)).await;
+        let written = tokio::task::spawn_blocking(move || files::replace(&path, &text)).await;
         if let Err(error) = written.map_err(io::Error::other).flatten() {
             warn!(path = %self.path.display(), %error, "cannot save the addresses of endpoints");
         }
     }
 
     fn table(&self) -> MutexGuard<'_, AddressHistory> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.table)
     }
 }
 
@@ -208,7 +208,7 @@ mod tests {
         let one = EndpointAddresses { ipv6: None, ..both };
         former.table().insert((web, "api".to_owned()), (7, both));
         former.table().insert((db, "api".to_owned()), (9, one));
-        replace_file(&former.path, &former.table().text()).unwrap();
+        files::replace(&former.path, former.table().text()).unwrap();
         let later = FormerAddresses::open(dir.path());
         assert_eq!(later.of(web, "api"), Some(both));
         assert_eq!(later.of(db, "api"), Some(one));

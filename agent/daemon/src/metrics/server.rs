@@ -1,30 +1,24 @@
 //! HTTP server of the metrics page.
 
-use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use axum::Router;
+use axum::extract::State;
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body_util::Full;
-use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
+use hyper::{Method, Response, StatusCode, Uri};
+use tokio::net::TcpListener;
 use tokio::sync::Mutex;
-use tokio::task::{AbortHandle, JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
+use weft_base::http::server::{Clients, Server};
 
 use super::page;
 
@@ -38,8 +32,6 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 const FRESH: Duration = Duration::from_secs(1);
 /// Interval between attempts to bind to the address.
 const RETRY: Duration = Duration::from_secs(10);
-/// Pause after running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Creates the page.
 pub(crate) type PageSource = Arc<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
@@ -109,79 +101,31 @@ async fn serve(listener: PageListener, source: PageSource, stop: CancellationTok
         source,
         last: Mutex::new(None),
     });
-    // Dropping the set closes the remaining connections.
-    let mut connections = JoinSet::new();
-    let mut open = VecDeque::new();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            Some(_) = connections.join_next() => {}
-            stream = accept(&listener.listener) => {
-                make_room(&mut open);
-                let asked = Arc::new(AtomicBool::new(false));
-                let serving = connection(stream, shared.clone(), asked.clone());
-                let task = connections.spawn(serving.boxed());
-                open.push_back(OpenConnection { asked, task });
-            }
-        }
-    }
+    let router = Router::new().fallback(answer).with_state(shared);
+    let server = Server {
+        name: "metrics port",
+        connections: MAX_CONNECTIONS,
+        header_timeout: Some(HEADER_TIMEOUT),
+        clients: Clients::Anyone(CONNECTION_TIMEOUT),
+    };
+    server
+        .serve(
+            move |cx| listener.listener.poll_accept(cx),
+            router,
+            stop.cancelled(),
+        )
+        .await;
 }
 
-/// An open connection. The queue is ordered by age, oldest first.
-struct OpenConnection {
-    /// Whether a whole request has arrived.
-    asked: Arc<AtomicBool>,
-    task: AbortHandle,
-}
-
-fn make_room(open: &mut VecDeque<OpenConnection>) {
-    open.retain(|one| !one.task.is_finished());
-    if open.len() < MAX_CONNECTIONS {
-        return;
-    }
-    let silent = |one: &OpenConnection| !one.asked.load(Ordering::Relaxed);
-    let oldest = open.iter().position(silent).unwrap_or(0);
-    if let Some(oldest) = open.remove(oldest) {
-        oldest.task.abort();
-    }
-}
-
-async fn accept(listener: &TcpListener) -> TcpStream {
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => return stream,
-            Err(error) => {
-                warn!(%error, "cannot accept connections to the metrics port");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
-
-async fn connection(stream: TcpStream, shared: Arc<PageCache>, asked: Arc<AtomicBool>) {
-    let service = service_fn(|request: Request<Incoming>| {
-        asked.store(true, Ordering::Relaxed);
-        let shared = shared.clone();
-        async move { Ok::<_, Infallible>(answer(&request, &shared).await) }
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), service);
-    let connection = pin!(connection);
-    match timeout(CONNECTION_TIMEOUT, connection).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => debug!(%error, "metrics connection failed"),
-        Err(_) => debug!("metrics connection timed out"),
-    }
-}
-
-async fn answer(request: &Request<Incoming>, shared: &PageCache) -> Response<Full<Bytes>> {
-    if request.uri().path() != "/metrics" {
+async fn answer(
+    State(shared): State<Arc<PageCache>>,
+    method: Method,
+    uri: Uri,
+) -> Response<Full<Bytes>> {
+    if uri.path() != "/metrics" {
         return refusal(StatusCode::NOT_FOUND, "not found; use /metrics\n");
     }
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+    if !matches!(method, Method::GET | Method::HEAD) {
         let mut response = refusal(
             StatusCode::METHOD_NOT_ALLOWED,
             "method not allowed; use GET\n",
@@ -230,6 +174,8 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+    use tokio::time::timeout;
 
     use super::*;
 

@@ -2,7 +2,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use tracing::warn;
-use weft_base::files::replace_file;
+use weft_base::files;
 use weft_host::files::APPLIED_REVISION;
 use weft_model::{ClusterId, Revision};
 
@@ -38,7 +38,7 @@ impl Marker {
             return;
         }
         self.reached = Some((cluster, revision));
-        let written = replace_file(&self.path, &format!("{cluster} {revision}\n"));
+        let written = files::replace(&self.path, format!("{cluster} {revision}\n"));
         if let Err(error) = written {
             warn!(path = %self.path.display(), %error, "cannot save the applied revision");
         }

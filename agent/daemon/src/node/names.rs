@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, warn};
+use weft_base::backoff::Backoff;
 use weft_dataplane::DataplanePaths;
 use weft_dataplane::client::DataplaneClient;
 use weft_dataplane::dns::{self as dns_server, DnsSpec, DnsState, PlaceSpec};
@@ -29,7 +30,7 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// Interval between checks of the process without any change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// First and longest pause before a retry.
-const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// Maximum wait for the names of new containers.
 const PATIENCE: Duration = Duration::from_secs(3);
 
@@ -84,7 +85,7 @@ impl Names {
             last_update: None,
             numbers: 0,
             next_check: Instant::now(),
-            pause: RETRY.0,
+            pause: RETRY.first,
         };
         Self {
             wanted,
@@ -294,9 +295,9 @@ impl DnsConfigTask {
         let failed = state.as_ref().is_some_and(|state| !state.failed.is_empty());
         if error.is_some() || failed {
             self.next_check = Instant::now() + self.pause;
-            self.pause = (self.pause * 2).min(RETRY.1);
+            self.pause = RETRY.after(self.pause);
         } else {
-            self.pause = RETRY.0;
+            self.pause = RETRY.first;
         }
         self.log_failure(error.as_ref());
         let report = Arc::new(NamesReport {
@@ -339,7 +340,7 @@ impl DnsConfigTask {
     fn log_failure(&self, error: Option<&String>) {
         let known = self.report.borrow().error.clone();
         if let Some(error) = error.filter(|error| known.as_ref() == Some(error))
-            && self.pause == RETRY.1
+            && self.pause == RETRY.longest
         {
             warn!(error, "DNS does not work in containers");
         }

@@ -21,19 +21,21 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, UdpSocket};
 use tracing::{debug, info, warn};
+use weft_base::mutex;
 use weft_lb::dns::{OWN_ADDRESS, Zone, has_legacy_nat, remove_leftovers};
 use weft_netns::{NamespaceIdentity, Netns};
 
-use self::recent::RecentNames;
-use self::server::{DnsContext, DnsServer, Serving};
-use self::sites::{Site, Sites};
-use self::sockets::Sockets;
+use recent::RecentNames;
+use server::{DnsContext, DnsServer, Serving};
+use sites::{Site, Sites};
+use sockets::Sockets;
+
 pub use counts::DnsCounts;
 pub use spec::{DnsSpec, DnsUpdate, PlaceSpec};
 
@@ -282,7 +284,7 @@ impl Dns {
 
     fn inner(&self) -> MutexGuard<'_, DnsServerState> {
         // Every change leaves the state consistent, so a poisoned lock is usable.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.inner)
     }
 }
 

@@ -1,10 +1,11 @@
 //! Queries to a container's other DNS server, Docker's.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use socket2::{Domain, Socket, Type};
 use tokio::task::block_in_place;
+use weft_base::mutex;
 use weft_lb::dns::{ForwardedQuery, MARK, QueryKey};
 use weft_netns::Netns;
 
@@ -57,7 +58,7 @@ impl OtherServer {
 
     fn sent(&self) -> MutexGuard<'_, Vec<QueryKey>> {
         // Every change leaves the list consistent, so a poisoned lock is usable.
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.sent)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds a container's private networks: those of Docker's other drivers, except Swarm's overlays.
 
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
@@ -9,6 +9,7 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressScope};
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::sys::Socket;
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
+use weft_base::mutex;
 use weft_lb::dns::ContainerZones;
 use weft_netns::Netns;
 use weft_netns::rtnl::{Rtnl, RtnlError};
@@ -142,7 +143,7 @@ impl HostChanges {
         let Some(socket) = &self.notifications else {
             return Instant::now();
         };
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = mutex::lock(&self.last);
         for _ in 0..READS_MAX {
             // Content and other errors do not matter: an overflow of the buffer is a change, too.
             let read = socket.recv(&mut &mut [0_u8][..], 0);

@@ -16,6 +16,7 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
+use weft_base::mutex;
 use weft_lb::dns::{
     Budget, ContainerZones, Datagrams, DnsTransport, ForwardedQuery, QUERY_MAX, QueryOutcome,
     resolve,
@@ -368,7 +369,7 @@ impl DnsServer {
     /// Returns permits for a forwarded query, or `None` if a limit is reached.
     fn admit(&self) -> Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)> {
         let now = self.shared.started.elapsed();
-        let mut budget = self.budget.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budget = mutex::lock(&self.budget);
         let admitted = budget
             .take(now)
             .then_some(())

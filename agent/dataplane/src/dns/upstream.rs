@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket as StdUdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use nix::net::if_::if_nametoindex;
@@ -16,6 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
 use tracing::debug;
+use weft_base::mutex;
 use weft_lb::dns::{
     DnsTransport, Exchange, ExchangeStep, ForwardedQuery, NameServer, OWN_ADDRESS, PORT,
     ResolvConf, RetryPolicy, UDP_MAX,
@@ -243,7 +244,7 @@ impl Upstreams {
 
     fn inner(&self) -> MutexGuard<'_, ResolverState> {
         // Every change leaves the state consistent, so a poisoned lock is usable.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.inner)
     }
 }
 

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Kind};
+use weft_base::backoff::Backoff;
 use weft_base::terminal::tell;
 
 use super::directory::Directory;
@@ -22,8 +23,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for detaching while a user or systemd waits. An agent that was not running removes endpoints without
 /// a namespace when it starts.
 const AWAITED_DETACH_LIMIT: Duration = Duration::from_secs(3);
-const DETACH_BACKOFF_MIN: Duration = Duration::from_millis(100);
-const DETACH_BACKOFF_MAX: Duration = Duration::from_secs(5);
+const DETACH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// A container's endpoints, as returned by the agent.
 #[derive(Debug)]
@@ -175,7 +175,7 @@ impl Endpoints {
 
     async fn detach(&self, left: &mut Vec<String>, awaited: bool, directory: &Directory) {
         let deadline = Instant::now() + AWAITED_DETACH_LIMIT;
-        let mut backoff = DETACH_BACKOFF_MIN;
+        let mut backoff = DETACH_BACKOFF.first;
         loop {
             let attempt = self.detach_once(left);
             let last = if awaited {
@@ -194,7 +194,7 @@ impl Endpoints {
                 return;
             }
             sleep(backoff).await;
-            backoff = (backoff * 2).min(DETACH_BACKOFF_MAX);
+            backoff = DETACH_BACKOFF.after(backoff);
         }
     }
 

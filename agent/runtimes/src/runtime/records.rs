@@ -107,7 +107,7 @@ impl Records {
             };
             let file = self.file(container, &row.ifname);
             files::make_dir(&self.attached)?;
-            files::replace_file(&file, &serde_json::to_string(&record)?)?;
+            files::replace(&file, serde_json::to_string(&record)?)?;
             found.remove(&file);
             written.insert(row.id, file);
         }

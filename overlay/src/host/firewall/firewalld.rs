@@ -3,9 +3,8 @@
 //! The zone opens no port of the host. firewalld creates zones and policies only from files, at a reload, so they
 //! also survive later reloads and reboots. Devices of `host-gw` networks come and go, and join the zone at run time.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -211,13 +210,8 @@ fn create(path: &Path, element: &str) -> io::Result<()> {
     let partial = path.with_extension("new");
     let write = || {
         fs::create_dir_all(path.parent().unwrap_or(path))?;
-        fs::write(
-            &partial,
-            format!("<?xml version=\"1.0\" encoding=\"utf-8\"?>\n{element}"),
-        )?;
-        fs::set_permissions(&partial, Permissions::from_mode(0o644))?;
-        fs::File::open(&partial)?.sync_all()?;
-        fs::rename(&partial, path)
+        let text = format!("<?xml version=\"1.0\" encoding=\"utf-8\"?>\n{element}");
+        weft_base::files::replace_durably(path, &partial, text.as_bytes(), 0o644)
     };
     write().map_err(|error| io::Error::other(format!("cannot write {}: {error}", path.display())))
 }

@@ -9,6 +9,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
+use weft_base::backoff::Backoff;
 use weft_base::log::LogFormat;
 use weft_dataplane::client::DataplaneClient;
 use weft_dataplane::wire::RelaySnapshot;
@@ -24,7 +25,7 @@ const START: Duration = Duration::from_secs(30);
 /// Interval between connection attempts during a start.
 const START_POLL: Duration = Duration::from_millis(2);
 /// First and longest pause between two starts, if the first process ended too early.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// Run time after which a process counts as stable.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
@@ -63,7 +64,7 @@ impl DataplaneSupervisor {
             lost: 0,
             idle: true,
             started: None,
-            pause: PAUSE.0,
+            pause: PAUSE.first,
             retry_at: None,
         }
     }
@@ -89,7 +90,7 @@ impl DataplaneSupervisor {
         if self.idle || self.wanted.borrow().is_nothing() {
             // The next one starts at once.
             self.started = None;
-            self.pause = PAUSE.0;
+            self.pause = PAUSE.first;
         } else {
             warn!(pid, "the data-plane process exited; restarting it");
             self.lost += 1;
@@ -109,7 +110,7 @@ impl DataplaneSupervisor {
             Err(ConfigFailure(error)) => (Vec::new(), Some(error)),
         };
         if error.is_some() && self.retry_at.is_none() {
-            self.retry_at = Some(Instant::now() + PAUSE.1);
+            self.retry_at = Some(Instant::now() + PAUSE.longest);
         }
         states.extend(self.configure_predecessors(&wanted).await);
         let error = error.or_else(|| failed(&states));
@@ -142,7 +143,7 @@ impl DataplaneSupervisor {
         if let Err(error) = &state
             && self.kill_if_stalled(error).await
         {
-            self.retry_at = Some(Instant::now() + PAUSE.0);
+            self.retry_at = Some(Instant::now() + PAUSE.first);
         }
         let state = state?;
         self.link = Some(link);
@@ -179,13 +180,13 @@ impl DataplaneSupervisor {
         let now = Instant::now();
         if let Some(started) = self.started {
             match now.duration_since(started) >= STABLE_AFTER {
-                true => self.pause = PAUSE.0,
+                true => self.pause = PAUSE.first,
                 false if now < started + self.pause => {
                     self.retry_at = Some(started + self.pause);
                     let why = "exited soon after its start; retrying shortly";
                     return Err(ConfigFailure::of(why));
                 }
-                false => self.pause = (self.pause * 2).min(PAUSE.1),
+                false => self.pause = PAUSE.after(self.pause),
             }
         }
         self.started = Some(now);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_base::backoff::Backoff;
 use weft_host::config::DEFAULT_RESYNC;
 use weft_model::{EndpointId, NetworkId};
 use weft_overlay::NetworkPart;
@@ -13,7 +14,7 @@ use super::Reconciler;
 use crate::node::kernel_state::KernelState;
 
 /// First and longest pause before a failed network is retried.
-pub(super) const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
 /// Time between full reconciliations, as a multiple of their duration: they use at most 1 % of a processor.
 const PAUSE_PER_WORK: u32 = 100;
@@ -72,11 +73,11 @@ impl Reconciler {
             // Changes of other networks neither postpone a retry nor lengthen the pause.
             if self.retry_at.is_none() {
                 self.retry_at = Some(Instant::now() + self.retry_pause);
-                self.retry_pause = (self.retry_pause * 2).min(RETRY.1);
+                self.retry_pause = RETRY.after(self.retry_pause);
             }
         } else {
             self.retry_at = None;
-            self.retry_pause = RETRY.0;
+            self.retry_pause = RETRY.first;
         }
         self.report_notices(&next);
         self.report_problems(&next);

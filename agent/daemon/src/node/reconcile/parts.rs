@@ -120,7 +120,7 @@ impl Reconciler {
             last_full: None,
             resync: parts.resync,
             retry_at: None,
-            retry_pause: RETRY.0,
+            retry_pause: RETRY.first,
             records: parts.records,
             written: Written::new(),
             next_removal: None,

@@ -14,14 +14,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
+use weft_base::backoff::Backoff;
 use weft_lb::spec::{Backend, ServiceKey};
 use weft_netns::Netns;
 use weft_overlay::NetnsRef;
@@ -34,7 +34,7 @@ use crate::translate::services::DownBackends;
 /// Timeout of a probe.
 const ANSWER: Duration = Duration::from_millis(500);
 /// Shortest and longest pause between probes.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 /// Pause between probes of backends that are known to be silent.
 const PAUSE_SILENT: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent probes.
@@ -94,13 +94,13 @@ impl Drop for DeadBackendTask {
 async fn probe_suspects(mut follow: watch::Receiver<Arc<Suspects>>) {
     let mut silences = Silences::default();
     let mut watched = Arc::<Suspects>::default();
-    let mut pause = PAUSE.0;
+    let mut pause = PAUSE.first;
     loop {
         tokio::select! {
             changed = follow.changed() => match changed {
                 Ok(()) => {
                     watched = follow.borrow_and_update().clone();
-                    pause = PAUSE.0;
+                    pause = PAUSE.first;
                 }
                 Err(_) => return,
             },
@@ -120,11 +120,11 @@ async fn probe_suspects(mut follow: watch::Receiver<Arc<Suspects>>) {
             }
         }
         pause = if asked.values().all(|answered| *answered) {
-            (pause * 2).min(PAUSE.1)
+            PAUSE.after(pause)
         } else if silences.are_confirmed() {
             PAUSE_SILENT
         } else {
-            PAUSE.0
+            PAUSE.first
         };
         watched = Arc::new(worth_probing(&watched, &asked));
     }

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
+use weft_base::mutex;
 use weft_model::NodeId;
 use weft_overlay::reach;
 use weft_raft::control::ControlPlane;
@@ -82,7 +83,7 @@ impl Arrivals {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, Instant>> {
         // Every change leaves the state consistent, so a poisoned lock is usable.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0)
     }
 }
 

@@ -1,20 +1,24 @@
+//! Lock files (flock(2)).
+
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Lock on a data directory while an agent uses it. The kernel releases it when the process ends, for
+use crate::files::PRIVATE;
+
+/// Lock on a directory while an agent uses it. The kernel releases it when the process ends, for
 /// whatever reason.
 #[derive(Debug)]
-pub(crate) struct DirLock {
+pub struct DirLock {
     _file: File,
 }
 
-/// Reason why a data directory cannot be locked.
+/// Reason why a directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     /// Another agent uses the directory.
-    #[error("another weft agent (pid {pid}) uses {}; stop it or choose another --data-dir", dir.display())]
+    #[error("another weft agent (pid {pid}) uses {}; stop it, or give this one its own --run-dir and --data-dir", dir.display())]
     Held {
         /// Process id from the lock file; `unknown` while the other agent is starting.
         pid: String,
@@ -32,11 +36,11 @@ pub enum LockError {
 }
 
 impl DirLock {
-    /// File name of the lock in a data directory.
-    pub(crate) const FILE: &str = "agent.lock";
+    /// File name of the lock in a directory.
+    pub const FILE: &str = "agent.lock";
 
     /// Creates the directory if necessary (mode 0700) and locks it.
-    pub(crate) fn acquire(dir: &Path) -> Result<Self, LockError> {
+    pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join(Self::FILE);
         let failed = |source| LockError::Io {
             path: path.clone(),
@@ -45,19 +49,7 @@ impl DirLock {
         if !dir.is_dir() {
             make_private_dir(dir).map_err(failed)?;
         }
-        let opened = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(&path);
-        let mut file = match opened {
-            // An existing file can be locked without write access.
-            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => File::open(&path),
-            opened => opened,
-        }
-        .map_err(failed)?;
+        let mut file = open(&path).map_err(failed)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -87,6 +79,26 @@ impl DirLock {
             );
         }
         Ok(Self { _file: file })
+    }
+}
+
+/// Opens or creates a lock file that only its owner can lock.
+pub fn open(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).custom_flags(libc::O_NOFOLLOW);
+    match options
+        .clone()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(PRIVATE)
+        .open(path)
+    {
+        // An existing file can be locked without write access.
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+            options.open(path).or(Err(error))
+        }
+        opened => opened,
     }
 }
 
