@@ -5,139 +5,95 @@
 //! and everything again every `resync`. Adoption after a start, drift repair and ordinary changes use the
 //! same code path.
 
+mod desired;
 mod encryption;
-mod event_reports;
 mod guard;
+mod monitors;
 mod networks;
-mod outcome;
 mod parts;
+mod pass;
 mod plugins;
-mod services;
+mod removals;
+mod reports;
+mod schedule;
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
-use weft_model::{EndpointId, NetworkId, NodeId, View, WatchItem};
-use weft_netns::NamespaceIdentity;
+use weft_model::{Change, Endpoint, EndpointId, NodeId, WatchItem};
+use weft_overlay::NetworkPart;
 use weft_overlay::gateway::Forwarding;
 use weft_overlay::host::{HostError, HostMonitor};
-use weft_overlay::segment::{SegmentReconciler, SegmentsSpec};
-use weft_overlay::{NetnsRef, NetworkPart, Overlay, ReconcileScope, SandboxSpec, Spec, Tunnel};
 use weft_raft::control::{ControlPlane, ViewCheck};
 use weft_raft::watch::Subscription;
-use weft_runtimes::runtime::records::{Records, Written};
 
-use self::guard::GuardKeeper;
+use self::desired::Desired;
+use self::encryption::EncryptionPlane;
+use self::monitors::Monitors;
+use self::networks::NetworkPlane;
+use self::pass::Pass;
+use self::plugins::PluginFiles;
+use self::reports::Reports;
+use self::schedule::Schedule;
 use super::applied_revision::Marker;
-use super::drift::Drift;
-use super::encryption::Encryptor;
-use super::health::Health;
 use super::host_info::FactsKeeper;
 use super::kernel_state::KernelState;
-use super::liveness::{Liveness, is_running};
+use super::liveness::is_running;
 use super::names::Names;
 use super::reconcile_stats::Passes;
-use super::routing::Routing;
 use super::service_plane::ServicePlane;
-use crate::events::EventBroadcaster;
-use crate::translate::services::LocalNode;
-use crate::translate::{self, Dirty, EndpointIndex, NodeEncryption};
+use crate::translate::{self, Dirty, EndpointIndex};
 
 pub(crate) use self::guard::GUARD_TABLE;
 pub(crate) use self::parts::ReconcilerParts;
 
-/// Minimum interval between full reconciliations triggered by external changes.
-const HOST_PAUSE: Duration = Duration::from_secs(1);
-/// Pause before the next attempt while the view does not match the membership or the kernel.
-const HALFWAY_PAUSE: Duration = Duration::from_millis(100);
 /// Watch items processed before each reconciliation: a burst costs one run, and an endless stream cannot
 /// delay the kernel's update forever.
 const MAX_BATCH: usize = 4096;
 
-/// Task that owns the overlay. See the module documentation.
+/// Task that owns the kernel state, and orders its changes. See the module documentation.
 pub(crate) struct Reconciler {
     control: ControlPlane,
-    overlay: Overlay,
-    segments: SegmentReconciler,
-    guard: GuardKeeper,
     subscription: Subscription,
-    host: Option<HostMonitor>,
-    facts: FactsKeeper,
+    desired: Desired,
     marker: Marker,
-    events: EventBroadcaster,
-    boot_id: String,
-    view: View,
-    index: EndpointIndex,
-    dirty: Dirty,
+    schedule: Schedule,
+    host: Option<HostMonitor>,
+    monitors: Monitors,
+    facts: FactsKeeper,
+    encryption: EncryptionPlane,
+    networks: NetworkPlane,
     services: ServicePlane,
-    encryptor: Encryptor,
     names: Names,
-    /// Routing that the host provides for its networks.
-    routing: Routing,
     /// Prevents the host from routing between its other networks.
     forwarding: Forwarding,
-    /// This host's sandbox in the ingress network.
-    mesh: Option<SandboxSpec>,
-    /// Desired encryption configuration of this node.
-    encryption: Option<NodeEncryption>,
-    /// Number of the encryptor's repairs that were already reported.
-    closed_again: u64,
-    /// Last desired configuration, kept until its removal is complete.
-    last: Option<NodeEncryption>,
-    /// Tunnel type of encrypted networks once no frame can leave in clear; otherwise the error.
-    closed: Result<Tunnel, String>,
-    /// Directory of the sandboxes' namespaces.
-    netns_dir: PathBuf,
-    /// The namespace of the underlay.
-    host_netns: NetnsRef,
-    /// Whether this kernel supports IPv6.
-    ipv6: bool,
-    state: watch::Sender<Arc<KernelState>>,
-    next_full: Instant,
-    last_full: Option<Instant>,
-    resync: Duration,
-    retry_at: Option<Instant>,
-    retry_pause: Duration,
-    removing: BTreeMap<EndpointId, Instant>,
-    records: Records,
-    written: Written,
-    /// Time of the next attempt to remove endpoints that a plugin has detached.
-    next_removal: Option<Instant>,
-    liveness: Liveness,
-    drift: Drift,
-    health: Health,
-    passes: Arc<Passes>,
+    plugins: PluginFiles,
+    reports: Reports,
 }
 
 impl Reconciler {
     /// Returns the counters of reconciliations.
     pub(crate) fn passes(&self) -> Arc<Passes> {
-        self.passes.clone()
+        self.reports.passes.clone()
     }
 
     /// Runs until `stop`. The kernel state remains, so forwarding continues.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let loads = self.services.on_loads();
-        let mut ports = self.encryptor.port_opened();
+        let mut ports = self.encryption.encryptor.port_opened();
         loop {
             let wakeup = [
-                self.retry_at,
-                self.next_removal,
+                self.plugins.next_removal,
                 self.facts.wakeup(),
                 self.services.wakeup(),
             ]
             .into_iter()
             .flatten()
-            .fold(self.next_full, Instant::min);
+            .fold(self.schedule.wakeup(), Instant::min);
             let member = self.control.membership();
-            let here =
-                member.map(|member| here(member.node, &self.boot_id, &self.host_netns, self.ipv6));
+            let here = member.map(|member| self.desired.host.as_node(member.node));
             tokio::select! {
                 item = self.subscription.next() => match item {
                     Some(item) => self.take(item),
@@ -146,22 +102,22 @@ impl Reconciler {
                 heard = host_event(&mut self.host) => match heard {
                     Ok(()) => {
                         self.facts.host_changed();
-                        self.routing.host_changed();
+                        self.networks.routing.host_changed();
                     }
                     Err(error) => {
                         warn!(%error, "lost notifications of host changes; polling instead");
                         self.host = None;
                     }
                 },
-                gone = self.liveness.next() => {
+                gone = self.monitors.liveness.next() => {
                     self.recheck_container(gone);
                 }
-                () = self.drift.next(&self.view) => {}
+                () = self.monitors.drift.next(&self.desired.view) => {}
                 () = loads.notified() => self.services.loads_changed(),
                 () = self.names.changed() => {}
-                () = self.services.catch_up(&self.view, here) => {}
+                () = self.services.catch_up(&self.desired.view, here) => {}
                 // The sender is dropped only when the agent stops.
-                Ok(()) = ports.changed() => self.recheck_encrypted(),
+                Ok(()) = ports.changed() => self.networks.recheck_encrypted(&mut self.desired),
                 () = tokio::time::sleep_until(wakeup) => {}
                 () = stop.cancelled() => return,
             }
@@ -182,19 +138,23 @@ impl Reconciler {
     fn take(&mut self, item: WatchItem) {
         match item {
             WatchItem::Snapshot(view) => {
-                self.index = EndpointIndex::of(&view);
+                self.desired.index = EndpointIndex::of(&view);
                 self.services.snapshot(&view);
                 self.names.snapshot();
-                self.view = (*view).clone();
-                self.dirty = Dirty::everything();
+                self.desired.view = (*view).clone();
+                self.desired.dirty = Dirty::everything();
             }
             WatchItem::Changes { revision, changes } => {
                 let local = self.control.membership().map(|member| member.node);
-                self.names.changes(&self.view, &self.index, &changes);
-                self.dirty
-                    .merge(Dirty::of(&mut self.index, &self.view, &changes));
-                self.services.changes(&self.view, local, &changes);
-                self.view.apply(revision, &changes);
+                self.names
+                    .changes(&self.desired.view, &self.desired.index, &changes);
+                self.desired.dirty.merge(Dirty::of(
+                    &mut self.desired.index,
+                    &self.desired.view,
+                    &changes,
+                ));
+                self.services.changes(&self.desired.view, local, &changes);
+                self.desired.view.apply(revision, &changes);
             }
         }
     }
@@ -202,14 +162,16 @@ impl Reconciler {
     async fn reconcile_once(&mut self, check: ViewCheck) {
         let now = Instant::now();
         // First, whatever the result of this run: a deadline in the past would wake the loop at once.
-        self.next_removal = None;
+        self.plugins.next_removal = None;
         self.facts.woken(now);
         self.services.woken(now);
-        if self.retry_at.is_some_and(|at| now >= at) {
-            self.retry_at = None;
-            self.mark_failed();
+        if self.schedule.take_retry(now) {
+            self.networks.retry(&mut self.desired, &self.reports.last());
+            if let Some(member) = self.control.membership() {
+                self.services.retry(member.node);
+            }
         }
-        let member = match (self.control.membership(), &self.view.cluster) {
+        let member = match (self.control.membership(), &self.desired.view.cluster) {
             (Some(member), Some(_)) => member,
             (None, None) => {
                 self.without_cluster(now).await;
@@ -217,12 +179,12 @@ impl Reconciler {
             }
             // Joining or leaving: membership and view change at different times. Keep the dirty set.
             _ => {
-                self.next_full = now + HALFWAY_PAUSE;
+                self.schedule.postpone(now);
                 return;
             }
         };
         if check == ViewCheck::Pending || !self.is_view_current() {
-            self.next_full = now + HALFWAY_PAUSE;
+            self.schedule.postpone(now);
             return;
         }
         self.reconcile_member(member.node, now).await;
@@ -230,91 +192,136 @@ impl Reconciler {
 
     /// Applies the current view, as `node` of its cluster.
     async fn reconcile_member(&mut self, node: NodeId, now: Instant) {
-        translate::mark_up(&mut self.view, node);
+        let mut pass = self.begin(node, now).await;
+        let desired = &mut self.desired;
+        if pass.translates() {
+            self.plugins.keep_records(desired, &self.services, &pass);
+            if self.encryption.prepare(desired, node).await {
+                self.networks.recheck_encrypted(desired);
+            }
+        }
+        self.networks
+            .reconcile(desired, &self.encryption, &mut pass)
+            .await;
+        if pass.translates() {
+            let all_gone = pass.next.failed.is_empty();
+            self.encryption.remove_unused(node, all_gone).await;
+        }
+        let may_switch =
+            pass.full || !desired.dirty.networks.is_empty() || self.services.ports_are_dirty();
+        if pass.full || !self.services.is_clean() {
+            self.services_pass(&mut pass).await;
+        }
+
+        let Desired { view, index, .. } = &self.desired;
+        let here = self.desired.host.as_node(node);
+        self.names
+            .reconcile(view, (index, self.services.index()), here)
+            .await;
+        pass.next.names_failed = self.names.failed(index, here);
+        let removals = &self.networks.removals;
+        let is_there =
+            |row: &Endpoint| pass.next.failure(row).is_none() && !removals.contains(row.id);
+        self.services.tell_ready(view, here, is_there);
+
+        self.monitors.watch(&self.desired, &self.services, &pass);
+        let only_compared = pass.drifted && !pass.full && pass.next.ops == pass.before.ops;
+        if only_compared && let Some(next) = self.schedule.next_comparison(now, Instant::now()) {
+            self.monitors.drift.pace(next);
+        }
+        if pass.observes() {
+            self.monitors.drift.settled(pass.full, may_switch);
+        }
+        self.finish(pass, now);
+    }
+
+    /// Completes the desired state, and determines the scope of a pass.
+    async fn begin(&mut self, node: NodeId, now: Instant) -> Pass {
+        translate::mark_up(&mut self.desired.view, node);
         // Record the revision before any kernel change, even if some changes fail: an agent that restarts
         // with an older state must not revert those that succeeded.
-        if let Some(cluster) = &self.view.cluster {
-            self.marker.record(cluster.id, self.view.revision);
+        if let Some(cluster) = &self.desired.view.cluster {
+            self.marker.record(cluster.id, self.desired.view.revision);
         }
-        self.facts.keep(&self.view, node).await;
+        self.facts.keep(&self.desired.view, node).await;
         self.hide_detached(now);
-        self.mesh_pass(node);
-        let drifted = self.drift.take();
-        if drifted.host {
-            self.host_drifted(now);
+        if self.services.ports_are_dirty() {
+            self.desired.update_mesh(node);
         }
-        let full = now >= self.next_full || self.dirty.all;
-        let quiet = self.dirty.is_clean() && self.services.is_clean();
-        let has_drifted = !drifted.is_empty();
-        let looks = full || !quiet || has_drifted;
-        self.recheck(drifted.networks, &NetworkPart::Sandbox);
+        let drifted = self.monitors.drift.take();
+        if drifted.host {
+            self.schedule.host_drifted(now);
+            self.encryption.encryptor.host_changed();
+        }
+        let before = self.reports.last();
+        let pass = Pass {
+            node,
+            full: self.schedule.is_full_due(now) || self.desired.dirty.all,
+            quiet: self.desired.dirty.is_clean() && self.services.is_clean(),
+            drifted: !drifted.is_empty(),
+            next: KernelState {
+                seen: self.desired.view.revision,
+                ..(*before).clone()
+            },
+            before,
+        };
+        self.networks
+            .recheck(&mut self.desired, drifted.networks, &NetworkPart::Sandbox);
         for endpoint in drifted.endpoints {
             self.recheck_container(endpoint);
         }
-        if full || !quiet {
-            self.keep_records(node, full);
-            self.encryption_pass(node).await;
-        }
-        let mut next = (**self.state.borrow()).clone();
-        next.seen = self.view.revision;
-        let routes = looks || self.routing.is_due();
-        self.networks_pass(node, (full, quiet, routes), &mut next)
-            .await;
-        let may_switch = full || !self.dirty.networks.is_empty() || self.services.ports_are_dirty();
-        if full || !self.services.is_clean() {
-            self.services_pass(node, full, quiet, &mut next).await;
-        }
-        let here = here(node, &self.boot_id, &self.host_netns, self.ipv6);
-        self.names
-            .reconcile(&self.view, (&self.index, self.services.index()), here)
-            .await;
-        next.names_failed = self.names.failed(&self.index, here);
-        self.tell_ready(node, &next);
-        self.watch_containers(node, full);
-        self.dirty = Dirty::default();
-        if has_drifted && !full {
-            self.pace_drift(now, &next);
-        }
-        if looks {
-            self.drift.settled(full, may_switch);
-        }
-        if full {
+        pass
+    }
+
+    /// Publishes the result of a pass, and schedules the next one.
+    fn finish(&mut self, mut pass: Pass, started: Instant) {
+        self.desired.dirty = Dirty::default();
+        if pass.full {
             self.control.unregistered(is_running);
-            self.last_full = Some(now);
-            self.next_full = outcome::next_full(self.resync, now, Instant::now());
+            self.schedule.full_done(started, Instant::now());
         }
-        self.finish(next);
+        let next = &mut pass.next;
+        if next.is_all_applied() && !self.services.is_behind() {
+            next.applied = next.seen;
+            self.control.report_applied(next.applied);
+        }
+        next.repairs += self.encryption.take_repairs();
+        self.schedule.pass_done(next.has_failures(), Instant::now());
+        self.reports.publish(&self.desired, pass);
     }
 
-    /// Updates the monitors of this node's namespaces and backends.
-    fn watch_containers(&mut self, node: NodeId, full: bool) {
-        let local = || self.services.index().endpoints_on(node);
-        self.health.watch(&self.view, node, local(), &self.boot_id);
-        if full || !self.dirty.networks.is_empty() {
-            self.liveness.watch(local());
-            self.drift.watch(&self.view, local());
-            return;
-        }
-        for id in self.dirty.endpoints.keys() {
-            let row = self.view.endpoints.get(id);
-            let row = row.filter(|row| row.node == node && !row.attachment.is_reserved());
-            let netns = row.map(|row| translate::netns(&row.attachment));
-            self.drift.watch_one(*id, netns.as_ref());
-            self.liveness.watch_one(*id, netns);
+    /// Treats endpoints that a plugin has detached as removed, even without a leader.
+    fn hide_detached(&mut self, now: Instant) {
+        let removals = &mut self.networks.removals;
+        for id in self.plugins.remove_detached(&self.control, removals, now) {
+            if self.desired.view.endpoints.contains_key(&id) {
+                self.take(WatchItem::Changes {
+                    revision: self.desired.view.revision,
+                    changes: [Change::EndpointGone(id)].into(),
+                });
+            }
         }
     }
 
-    /// Schedules a full reconciliation after an external change to weft's objects in the host's namespace. It
-    /// costs more than reconciling one network, so [`HOST_PAUSE`] limits the rate.
-    fn host_drifted(&mut self, now: Instant) {
-        let soonest = self.last_full.map_or(now, |last| last + HOST_PAUSE);
-        self.next_full = self.next_full.min(soonest);
-        self.encryptor.host_changed();
+    /// Reconciles services. Runs after the networks, so new backends are reachable before they get traffic.
+    async fn services_pass(&mut self, pass: &mut Pass) {
+        let (view, here) = (&self.desired.view, self.desired.host.as_node(pass.node));
+        // Services may need this host to forward packets.
+        self.monitors.drift.forwarding().before();
+        let ops = self
+            .services
+            .reconcile(view, here, pass.full, &mut pass.next)
+            .await;
+        self.monitors.drift.forwarding().after();
+        pass.count(ops);
+        if pass.full {
+            pass.next.forwarding_dropped = self.keep_forwarding();
+        }
     }
 
     /// Disables unwanted forwarding between the host's networks. Returns the number of dropped packets.
     fn keep_forwarding(&mut self) -> u64 {
-        let taken = self.drift.forwarding().taken();
+        let taken = self.monitors.drift.forwarding().taken();
         let member = self.control.membership().is_some();
         let kept = self.forwarding.reconcile(&taken, member);
         kept.map_or_else(
@@ -326,39 +333,32 @@ impl Reconciler {
         )
     }
 
-    /// Schedules a comparison of networks whose state in the kernel may have changed.
-    fn recheck(&mut self, networks: impl IntoIterator<Item = NetworkId>, part: &NetworkPart) {
-        for network in networks {
-            self.overlay.recheck(&network.to_string(), part.clone());
-            self.dirty.networks.insert(network);
-        }
-    }
-
     /// Schedules a comparison of an endpoint's container.
     fn recheck_container(&mut self, endpoint: EndpointId) {
-        let network = self.view.endpoints.get(&endpoint).map(|row| row.network);
-        self.recheck(network, &NetworkPart::Endpoint(endpoint.to_string()));
+        let network = self
+            .desired
+            .view
+            .endpoints
+            .get(&endpoint)
+            .map(|row| row.network);
+        self.networks.recheck(
+            &mut self.desired,
+            network,
+            &NetworkPart::Endpoint(endpoint.to_string()),
+        );
         self.services.schedule_check(endpoint);
-    }
-
-    /// Returns the ingress network, if there is one.
-    fn ingress(&self) -> Option<NetworkId> {
-        let mut networks = self.view.networks.values();
-        networks
-            .find(|network| network.ingress)
-            .map(|network| network.id)
     }
 
     /// Whether the view is at least as recent as the kernel state. A manager may still be replaying its log,
     /// or a worker's new manager may lag; applying their view would remove newer objects.
     fn is_view_current(&self) -> bool {
-        let Some(cluster) = &self.view.cluster else {
+        let Some(cluster) = &self.desired.view.cluster else {
             return false;
         };
         let reached = self.marker.revision(cluster.id);
-        if self.view.revision < reached {
+        if self.desired.view.revision < reached {
             debug!(
-                have = self.view.revision,
+                have = self.desired.view.revision,
                 need = reached,
                 "waiting for the cluster's state to catch up"
             );
@@ -369,60 +369,26 @@ impl Reconciler {
 
     /// Removes all kernel state of weft while this node is not a member of any cluster.
     async fn without_cluster(&mut self, now: Instant) {
-        if now < self.next_full && !self.dirty.all {
+        if !self.schedule.is_full_due(now) && !self.desired.dirty.all {
             return;
         }
-        self.next_full = now + self.resync;
-        self.dirty = Dirty::default();
+        self.schedule.cleared(now);
+        self.desired.dirty = Dirty::default();
         self.marker.clear();
-        self.clear_records();
-        self.liveness.watch_none();
-        self.drift.stop();
-        self.health.watch_none();
+        self.plugins.clear_records();
+        self.monitors.clear();
         self.services.clear().await;
         self.names.clear();
-        self.routing.clear();
-        let mut report = self
-            .overlay
-            .reconcile(&Spec::new(), ReconcileScope::All)
-            .await;
-        let nothing = SegmentsSpec::new();
-        report.add(
-            self.segments
-                .reconcile(&nothing, &ReconcileScope::All)
-                .await,
-        );
-        self.encryption = None;
-        // No other node is left to send frames to.
-        if report.failed.is_empty() {
-            self.take_encryption_away().await;
-        }
-        self.guard.remove();
+        let report = self.networks.clear().await;
+        self.encryption.clear(report.failed.is_empty()).await;
+        self.networks.guard.remove();
         self.keep_forwarding();
         if report.ops > 0 {
             info!(ops = report.ops, "removed objects of an earlier cluster");
         }
-        self.state.send_replace(Arc::new(KernelState::default()));
-    }
-}
-
-fn here<'a>(node: NodeId, boot_id: &'a str, host: &NetnsRef, ipv6: bool) -> LocalNode<'a> {
-    let (device, inode) = (host.device, host.inode);
-    let host = NamespaceIdentity { device, inode };
-    LocalNode {
-        node,
-        boot_id,
-        host,
-        ipv6,
-    }
-}
-
-/// Counts kernel changes. With `quiet`, nothing else had changed, so they are repairs.
-fn note_ops(ops: usize, quiet: bool, next: &mut KernelState) {
-    next.ops += ops as u64;
-    if quiet && ops > 0 {
-        next.repairs += ops as u64;
-        info!(ops, "reverted external changes");
+        self.reports
+            .state
+            .send_replace(Arc::new(KernelState::default()));
     }
 }
 

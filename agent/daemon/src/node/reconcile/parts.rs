@@ -1,6 +1,5 @@
 //! Creates a reconciler from its dependencies and configuration.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +8,21 @@ use ipnet::Ipv4Net;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use weft_host::files::GATEWAY_HUB;
-use weft_model::View;
 use weft_overlay::gateway::Forwarding;
 use weft_overlay::host::HostMonitor;
 use weft_overlay::segment::SegmentReconciler;
 use weft_overlay::{IPV6, NetnsRef, Overlay};
 use weft_raft::control::ControlPlane;
-use weft_runtimes::runtime::records::{Records, Written};
+use weft_runtimes::runtime::records::Records;
 
-use super::guard::GuardKeeper;
-use super::outcome::RETRY;
-use super::{Reconciler, encryption};
+use super::Reconciler;
+use super::desired::{Desired, HostIdentity};
+use super::encryption::EncryptionPlane;
+use super::monitors::Monitors;
+use super::networks::NetworkPlane;
+use super::plugins::PluginFiles;
+use super::reports::Reports;
+use super::schedule::Schedule;
 use crate::events::EventBroadcaster;
 use crate::node::applied_revision::Marker;
 use crate::node::dataplane::Dataplane;
@@ -30,9 +33,7 @@ use crate::node::host_info::FactsKeeper;
 use crate::node::kernel_state::KernelState;
 use crate::node::liveness::Liveness;
 use crate::node::names::Names;
-use crate::node::routing::Routing;
 use crate::node::service_plane::ServicePlane;
-use crate::translate::{Dirty, EndpointIndex};
 
 /// Dependencies and configuration of a [`Reconciler`].
 pub(crate) struct ReconcilerParts {
@@ -80,7 +81,6 @@ impl Reconciler {
             subscription: parts.control.subscribe(),
             facts: FactsKeeper::new(parts.control.clone(), parts.node_name, parts.gateway_subnet),
             marker: Marker::new(&parts.run_dir),
-            health: parts.health,
             services: ServicePlane::new(
                 parts.control.clone(),
                 parts.run_dir.join(GATEWAY_HUB),
@@ -88,45 +88,33 @@ impl Reconciler {
                 parts.gateway_subnet,
                 parts.dataplane,
             ),
-            encryptor: parts.encryptor,
+            monitors: Monitors {
+                liveness: Liveness::start(),
+                drift: Drift::new(
+                    &parts.netns_dir,
+                    parts.run_dir.join(GATEWAY_HUB),
+                    parts.host_netns.clone(),
+                ),
+                health: parts.health,
+            },
+            desired: Desired::new(HostIdentity {
+                boot_id: parts.boot_id,
+                netns: parts.host_netns,
+                ipv6: parts.overlay.features().has(IPV6),
+            }),
+            encryption: EncryptionPlane::new(parts.encryptor, parts.netns_dir),
+            networks: NetworkPlane::new(parts.control.clone(), parts.overlay, parts.segments),
             names: parts.names,
-            routing: Routing::default(),
             forwarding: Forwarding::default(),
-            mesh: None,
-            encryption: None,
-            closed_again: 0,
-            last: None,
-            closed: Err(encryption::UNPREPARED.to_owned()),
-            drift: Drift::new(
-                &parts.netns_dir,
-                parts.run_dir.join(GATEWAY_HUB),
-                parts.host_netns.clone(),
-            ),
-            netns_dir: parts.netns_dir,
-            host_netns: parts.host_netns,
-            control: parts.control,
-            ipv6: parts.overlay.features().has(IPV6),
-            overlay: parts.overlay,
-            segments: parts.segments,
-            guard: GuardKeeper::default(),
+            plugins: PluginFiles::new(parts.records),
             host: Some(parts.host),
-            events: parts.events,
-            boot_id: parts.boot_id,
-            view: View::default(),
-            index: EndpointIndex::default(),
-            dirty: Dirty::everything(),
-            state,
-            next_full: Instant::now(),
-            last_full: None,
-            resync: parts.resync,
-            retry_at: None,
-            retry_pause: RETRY.first,
-            records: parts.records,
-            written: Written::new(),
-            next_removal: None,
-            removing: BTreeMap::new(),
-            liveness: Liveness::start(),
-            passes: Arc::default(),
+            schedule: Schedule::new(parts.resync, Instant::now()),
+            reports: Reports {
+                state,
+                events: parts.events,
+                passes: Arc::default(),
+            },
+            control: parts.control,
         };
         (reconciler, follow)
     }

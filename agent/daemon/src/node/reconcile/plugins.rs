@@ -4,46 +4,72 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
-use weft_model::{Change, NodeId, WatchItem};
+use weft_model::EndpointId;
+use weft_raft::control::ControlPlane;
+use weft_runtimes::runtime::records::{Records, Written};
 
-use super::Reconciler;
+use super::desired::Desired;
+use super::pass::Pass;
+use super::removals::Removals;
+use crate::node::service_plane::ServicePlane;
 
 /// Interval of checking whether the cluster has removed a detached endpoint.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Reconciler {
-    /// Treats detached endpoints as removed, even without a leader, and asks the cluster to remove them.
-    pub(super) fn hide_detached(&mut self, now: Instant) {
-        for id in self.records.detached() {
-            if self.view.endpoints.contains_key(&id) {
-                self.take(WatchItem::Changes {
-                    revision: self.view.revision,
-                    changes: [Change::EndpointGone(id)].into(),
-                });
-            }
-            if self
-                .control
-                .with_view(|view| view.endpoints.contains_key(&id))
-            {
-                self.remove_endpoint(id);
+/// Files that the agent shares with the plugins.
+pub(super) struct PluginFiles {
+    records: Records,
+    written: Written,
+    /// Time of the next attempt to remove endpoints that a plugin has detached.
+    pub(super) next_removal: Option<Instant>,
+}
+
+impl PluginFiles {
+    pub(super) fn new(records: Records) -> Self {
+        Self {
+            records,
+            written: Written::new(),
+            next_removal: None,
+        }
+    }
+
+    /// Returns the endpoints that plugins have detached, and asks the cluster to remove them.
+    pub(super) fn remove_detached(
+        &mut self,
+        control: &ControlPlane,
+        removals: &mut Removals,
+        now: Instant,
+    ) -> Vec<EndpointId> {
+        let detached = Vec::from_iter(self.records.detached());
+        for &id in &detached {
+            if control.with_view(|view| view.endpoints.contains_key(&id)) {
+                removals.propose(id);
                 self.next_removal = Some(now + CHECK_INTERVAL);
             } else if let Err(error) = self.records.unmark(id) {
                 warn!(%error, endpoint = %id, "cannot remove the mark of a detached endpoint");
             }
         }
+        detached
     }
 
-    pub(super) fn keep_records(&mut self, node: NodeId, full: bool) {
+    pub(super) fn keep_records(&mut self, desired: &Desired, services: &ServicePlane, pass: &Pass) {
+        let Pass { node, full, .. } = *pass;
         let is_local = |id| {
-            let row = self.view.endpoints.get(id);
+            let row = desired.view.endpoints.get(id);
             row.is_some_and(|row| row.node == node) || self.written.contains_key(id)
         };
-        if !full && self.dirty.networks.is_empty() && !self.dirty.endpoints.keys().any(is_local) {
+        if !full
+            && desired.dirty.networks.is_empty()
+            && !desired.dirty.endpoints.keys().any(is_local)
+        {
             return;
         }
-        let rows = self.services.index().endpoints_on(node);
-        let rows = rows.filter(|row| row.attachment.boot_id == self.boot_id);
-        if let Err(error) = self.records.keep(&mut self.written, &self.view, rows, full) {
+        let rows = services.index().endpoints_on(node);
+        let rows = rows.filter(|row| row.attachment.boot_id == desired.host.boot_id);
+        if let Err(error) = self
+            .records
+            .keep(&mut self.written, &desired.view, rows, full)
+        {
             warn!(%error, "cannot record containers; their runtime cannot disconnect them without the agent");
         }
     }

@@ -1,0 +1,123 @@
+//! Times of full reconciliations and of retries.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use weft_base::backoff::Backoff;
+use weft_host::config::DEFAULT_RESYNC;
+
+/// First and longest pause before a failed network is retried.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
+
+/// Time between full reconciliations, as a multiple of their duration: they use at most 1 % of a processor.
+const PAUSE_PER_WORK: u32 = 100;
+
+/// Minimum interval between full reconciliations triggered by external changes.
+const HOST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Pause before the next attempt while the view does not match the membership or the kernel.
+const HALFWAY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Deadlines of the reconciler.
+pub(super) struct Schedule {
+    resync: Duration,
+    next_full: Instant,
+    last_full: Option<Instant>,
+    retry_at: Option<Instant>,
+    retry_pause: Duration,
+}
+
+impl Schedule {
+    pub(super) fn new(resync: Duration, now: Instant) -> Self {
+        Self {
+            resync,
+            next_full: now,
+            last_full: None,
+            retry_at: None,
+            retry_pause: RETRY.first,
+        }
+    }
+
+    pub(super) fn wakeup(&self) -> Instant {
+        self.retry_at
+            .map_or(self.next_full, |at| at.min(self.next_full))
+    }
+
+    pub(super) fn is_full_due(&self, now: Instant) -> bool {
+        now >= self.next_full
+    }
+
+    /// Returns whether a retry is due, once.
+    pub(super) fn take_retry(&mut self, now: Instant) -> bool {
+        self.retry_at.take_if(|at| now >= *at).is_some()
+    }
+
+    /// Waits briefly for a usable view.
+    pub(super) fn postpone(&mut self, now: Instant) {
+        self.next_full = now + HALFWAY_PAUSE;
+    }
+
+    /// Records a pass outside a cluster.
+    pub(super) fn cleared(&mut self, now: Instant) {
+        self.next_full = now + self.resync;
+    }
+
+    pub(super) fn full_done(&mut self, started: Instant, ended: Instant) {
+        self.last_full = Some(started);
+        self.next_full = next_full(self.resync, started, ended);
+    }
+
+    /// Schedules a full reconciliation after an external change to weft's objects in the host's namespace. It
+    /// costs more than reconciling one network, so [`HOST_PAUSE`] limits the rate.
+    pub(super) fn host_drifted(&mut self, now: Instant) {
+        let soonest = self.last_full.map_or(now, |last| last + HOST_PAUSE);
+        self.next_full = self.next_full.min(soonest);
+    }
+
+    /// Returns the earliest time of the next comparison after weft's own changes. They get the same share of a
+    /// processor as full reconciliations.
+    pub(super) fn next_comparison(&self, started: Instant, ended: Instant) -> Option<Instant> {
+        Some(ended + pause_after(self.resync, ended - started)?)
+    }
+
+    /// Schedules a retry after a pass with failures.
+    pub(super) fn pass_done(&mut self, has_failures: bool, now: Instant) {
+        if !has_failures {
+            self.retry_at = None;
+            self.retry_pause = RETRY.first;
+        } else if self.retry_at.is_none() {
+            // Changes of other networks neither postpone a retry nor lengthen the pause.
+            self.retry_at = Some(now + self.retry_pause);
+            self.retry_pause = RETRY.after(self.retry_pause);
+        }
+    }
+}
+
+/// Returns the pause that a comparison of this duration requires. There is none with an interval below the
+/// default, which is exact.
+fn pause_after(resync: Duration, work: Duration) -> Option<Duration> {
+    (resync >= DEFAULT_RESYNC).then(|| work * PAUSE_PER_WORK)
+}
+
+/// Returns the time of the next full reconciliation. Notifications report most changes earlier.
+fn next_full(resync: Duration, started: Instant, ended: Instant) -> Instant {
+    let pause = pause_after(resync, ended.duration_since(started));
+    ended + resync.max(pause.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_reconciliations_are_less_frequent() {
+        let after = |resync, took| {
+            let started = Instant::now();
+            let ended = started + Duration::from_millis(took);
+            next_full(Duration::from_secs(resync), started, ended) - ended
+        };
+        assert_eq!(after(10, 20), Duration::from_secs(10));
+        assert_eq!(after(10, 900), Duration::from_secs(90));
+        assert_eq!(after(1, 900), Duration::from_secs(1));
+    }
+}
