@@ -108,3 +108,19 @@ fn a_reader_that_closes_early_causes_no_panic() {
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.stderr, b"");
 }
+
+#[test]
+fn help_and_version_are_also_commands() {
+    for (command, flag, text) in [
+        ("help", "--help", "\nCluster Commands:\n  bootstrap "),
+        ("help node ls", "node ls --help", "Filter keys: id, name"),
+        ("version", "--version", "protocol"),
+    ] {
+        let [command, flag] = [command, flag].map(|line| weft(&Vec::from_iter(line.split(' '))));
+        assert_eq!(command, flag);
+        assert!(
+            command.status.success() && String::from_utf8_lossy(&command.stdout).contains(text),
+            "{command:?}"
+        );
+    }
+}

@@ -2,7 +2,9 @@
 
 pub mod args;
 mod doctor;
+pub mod filter;
 mod fleet;
+mod help;
 mod install;
 mod secret;
 pub mod table;
@@ -15,7 +17,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use clap_complete::Shell;
 use tracing::Level;
 use weft_api::client::{Client, block_on};
@@ -41,7 +43,8 @@ pub fn main(agent: Agent) -> ExitCode {
         arguments.push("cni".into());
     }
     let program = std::iter::once(OsString::from("weft"));
-    let outcome = match Cli::try_parse_from(program.chain(arguments.iter().cloned())) {
+    let matches = help::command().try_get_matches_from(program.chain(arguments.iter().cloned()));
+    let outcome = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => dispatch(cli, agent),
         Err(error) => return usage::report(&error, &arguments),
     };
@@ -96,6 +99,10 @@ fn dispatch(cli: Cli, agent: Agent) -> Result<ExitCode, CliError> {
         Verb::Install(args) => install::install(args),
         Verb::Uninstall(args) => install::uninstall(args, agent),
         Verb::Completions { shell } => completions(shell),
+        Verb::Version => {
+            writeln!(io::stdout(), "weft {}", version::details())?;
+            Ok(ExitCode::SUCCESS)
+        }
         Verb::Man(args) => manual_pages(&args.dir),
         verb => {
             let client = client(cli.socket);

@@ -11,13 +11,6 @@ use weft_base::terminal::tell_as;
 
 use crate::args::Cli;
 
-/// Planned subcommands of later versions. They are not offered, but the error for them differs from that for
-/// an unknown subcommand.
-const LATER_VERBS: [(&str, &[&str]); 2] = [
-    ("weft", &["trace", "capture", "top", "docker-plugin"]),
-    ("weft network", &["prune"]),
-];
-
 /// Subcommands whose command line is often typed without the preceding `--`.
 const TAKE_COMMAND: [&str; 3] = ["weft run", "weft exec", "weft lab exec"];
 /// Flag whose value must not appear in logs.
@@ -45,9 +38,7 @@ pub(super) fn report(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
 /// name.
 pub(super) fn line(error: &clap::Error, arguments: &[OsString]) -> String {
     let path = path(&Cli::command(), arguments);
-    let what = later(error, &path)
-        .or_else(|| secret(error))
-        .unwrap_or_else(|| flattened(error));
+    let what = secret(error).unwrap_or_else(|| flattened(error));
     let what = if error.kind() == ErrorKind::UnknownArgument && TAKE_COMMAND.contains(&&*path) {
         format!("{what}; the command to run goes after '--'")
     } else {
@@ -68,19 +59,6 @@ fn path(root: &Command, arguments: &[OsString]) -> String {
         path = format!("{path} {}", next.get_name());
     }
     path
-}
-
-fn later(error: &clap::Error, path: &str) -> Option<String> {
-    if error.kind() != ErrorKind::InvalidSubcommand {
-        return None;
-    }
-    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
-        return None;
-    };
-    let (_, words) = LATER_VERBS.iter().find(|(verb, _)| *verb == path)?;
-    words
-        .contains(&typed.as_str())
-        .then(|| format!("this version of weft does not have '{path} {typed}' yet"))
 }
 
 /// Describes an invalid secret without its value.

@@ -3,9 +3,10 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use weft_api::types::Endpoint;
 use weft_model::MacAddr;
 
-use super::{Format, InspectArgs, Publish, ReadArgs, value};
+use super::{Format, InspectArgs, ListArgs, Publish, ReadArgs, value};
 
 /// `weft attach`.
 #[derive(Debug, Args)]
@@ -92,7 +93,7 @@ pub struct DetachArgs {
 pub enum EndpointCommand {
     /// List all endpoints
     #[command(visible_alias = "list")]
-    Ls(ReadArgs),
+    Ls(ListArgs<Endpoint>),
     /// Show one endpoint as JSON
     Inspect {
         /// ID, unique ID prefix, NAME.NETWORK, or a unique NAME

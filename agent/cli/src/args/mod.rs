@@ -16,6 +16,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::filter::{self, Filter, Filtered};
+
 pub use cluster::{
     AgentArgs, BackupArgs, CaArgs, DataplaneArgs, InitArgs, JoinArgs, LeaveArgs, RestoreArgs,
     TokenArgs, UnlockKeyArgs, WhereArgs,
@@ -39,7 +41,6 @@ pub use weft_runtimes::netavark::NetavarkCommand;
     version = crate::version::details(),
     subcommand_required = true,
     arg_required_else_help = true,
-    disable_help_subcommand = true,
     after_help = "\
 Try weft on this machine, without root or a container runtime:
   weft lab demo
@@ -139,6 +140,8 @@ pub enum Verb {
     },
     /// Write the manual pages
     Man(ManArgs),
+    /// Print the version of this program
+    Version,
     /// Clusters of several hosts on this machine, for experiments
     #[command(subcommand)]
     Lab(LabCommand),
@@ -151,6 +154,22 @@ pub enum Verb {
     /// Internal helper processes.
     #[command(hide = true, subcommand)]
     Internal(InternalCommand),
+}
+
+/// Options of list commands.
+#[derive(Debug, Args)]
+#[command(after_help = format!("\
+Filter keys: {}
+
+'id' matches the start of the ID, 'name' a part of the name, and 'label' takes KEY or KEY=VALUE.
+A row needs all given labels, and one given value of each other key.", filter::keys::<T>()))]
+pub struct ListArgs<T: Filtered> {
+    /// Show only matching rows; may be repeated
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::<T>::parse)]
+    pub filter: Vec<Filter<T>>,
+    /// Output format.
+    #[command(flatten)]
+    pub read: ReadArgs,
 }
 
 /// Output options of list commands.

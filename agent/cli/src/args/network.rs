@@ -3,9 +3,9 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args, Subcommand};
 use ipnet::IpNet;
-use weft_api::types::Route;
+use weft_api::types::{Network, Route};
 
-use super::{InspectArgs, ReadArgs, value};
+use super::{InspectArgs, ListArgs, value};
 
 /// `weft network`.
 #[derive(Debug, Subcommand)]
@@ -15,7 +15,7 @@ pub enum NetworkCommand {
     Create(NetworkCreateArgs),
     /// List all networks
     #[command(visible_alias = "list")]
-    Ls(ReadArgs),
+    Ls(ListArgs<Network>),
     /// Show one network as JSON
     Inspect {
         /// NAME, ID or unique ID prefix

@@ -1,7 +1,7 @@
 use clap::{Args, Subcommand};
-use weft_api::types::Availability;
+use weft_api::types::{Availability, Node};
 
-use super::{InspectArgs, ReadArgs, value};
+use super::{InspectArgs, ListArgs, value};
 
 /// `weft node`.
 #[derive(Debug, Subcommand)]
@@ -9,7 +9,7 @@ use super::{InspectArgs, ReadArgs, value};
 pub enum NodeCommand {
     /// List all hosts
     #[command(visible_alias = "list")]
-    Ls(ReadArgs),
+    Ls(ListArgs<Node>),
     /// Show one host as JSON
     Inspect {
         /// ID, unique ID prefix, NAME, or 'self'

@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use weft_api::types::{Affinity, EndpointMode, Port, PortKey, Probe, Scheduler};
+use weft_api::types::{Affinity, EndpointMode, Port, PortKey, Probe, Scheduler, Service};
 
 use super::health::{self, ProbeOrNone};
-use super::{HealthTimingArgs, InspectArgs, ReadArgs, value};
+use super::{HealthTimingArgs, InspectArgs, ListArgs, value};
 
 /// `weft service`.
 #[derive(Debug, Subcommand)]
@@ -14,7 +14,7 @@ pub enum ServiceCommand {
     Create(Box<ServiceCreateArgs>),
     /// List all services
     #[command(visible_alias = "list")]
-    Ls(ReadArgs),
+    Ls(ListArgs<Service>),
     /// Show one service as JSON
     Inspect {
         /// NAME, ID or unique ID prefix

@@ -355,3 +355,38 @@ async fn closed_output_is_silent() {
         assert!(matches!(error, CliError::BrokenPipe), "{line}: {error}");
     }
 }
+
+#[tokio::test]
+async fn filters_select_rows() {
+    let served = Served::start();
+    for (list, filters, rows) in [
+        ("node", "role=manager status=ready availability=active", 1),
+        ("node", "role=worker", 0),
+        ("node", "role=worker role=manager", 1),
+        ("node", "role=manager name=h2", 0),
+        ("network", "name=EB driver=overlay id=bb", 1),
+        ("network", "id=web", 0),
+        ("service", "network=web mode=vip", 1),
+        ("service", "network=we", 0),
+        (
+            "endpoint",
+            "network=web node=h1 service=front state=ready",
+            1,
+        ),
+        ("endpoint", "node=aaaaaaaaaaaaaaaa", 1),
+        ("endpoint", "service=back", 0),
+    ] {
+        let line = format!("{list} ls --filter {}", filters.replace(' ', " -f "));
+        let table = output(&served, &line).await.unwrap();
+        let ids = output(&served, &format!("{line} -q")).await.unwrap();
+        let json = output(&served, &format!("{line} --format json"))
+            .await
+            .unwrap();
+        let json: Vec<serde_json::Value> = serde_json::from_str(&json).unwrap();
+        assert_eq!(
+            [table.lines().count() - 1, ids.lines().count(), json.len()],
+            [rows; 3],
+            "{line}"
+        );
+    }
+}

@@ -390,37 +390,6 @@ fn malformed_token_is_not_echoed() {
 }
 
 #[test]
-fn planned_features_are_reported_as_planned() {
-    for (line, what) in [
-        ("trace", "'weft trace'"),
-        ("network prune", "'weft network prune'"),
-    ] {
-        let refusal = refusal(line);
-        let said = format!("this version of weft does not have {what} yet; ");
-        assert!(refusal.starts_with(&said), "{line}: {refusal}");
-    }
-}
-
-#[test]
-fn planned_features_are_not_in_help() {
-    for line in [
-        "--help",
-        "init --help",
-        "network create --help",
-        "attach --help",
-        "run --help",
-        "service create --help",
-        "service update --help",
-    ] {
-        let help = parse(line).unwrap_err().to_string();
-        assert!(
-            !help.contains("weft trace") && !help.contains("  trace"),
-            "{line} offers it"
-        );
-    }
-}
-
-#[test]
 fn help_fits_a_hundred_columns() {
     fn collect(command: &mut clap::Command, long: &mut Vec<String>) {
         let help = command.render_long_help().to_string() + &command.render_help().to_string();
@@ -430,9 +399,25 @@ fn help_fits_a_hundred_columns() {
             .get_subcommands_mut()
             .for_each(|command| collect(command, long));
     }
-    let mut root = Cli::command();
+    let mut root = crate::help::command();
     root.build();
     let mut long = Vec::new();
     collect(&mut root, &mut long);
     assert_eq!(long, [""; 0]);
+}
+
+#[test]
+fn invalid_filter_names_accepted_form() {
+    for (line, hint) in [
+        (
+            "network ls -f role=manager",
+            "one of id, name, label, driver",
+        ),
+        ("network ls -f web", "write KEY=VALUE"),
+        ("service ls -f name=", "write name=VALUE"),
+        ("node ls -f role=leader", "`manager` or `worker`"),
+    ] {
+        let refusal = refusal(line);
+        assert!(refusal.contains(hint), "{line}: {refusal}");
+    }
 }

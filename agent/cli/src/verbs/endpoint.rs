@@ -6,7 +6,7 @@ use weft_api::exit::CliError;
 use weft_api::types::{AttachRequest, EndpointUpdateRequest, Kind};
 
 use super::read;
-use crate::args::{AttachArgs, DetachArgs, EndpointUpdateArgs, Format, ReadArgs};
+use crate::args::{AttachArgs, DetachArgs, EndpointUpdateArgs, Format};
 
 pub(super) async fn attach(
     client: &Client,
@@ -75,12 +75,4 @@ pub(super) async fn detach(
     let endpoint = client.detach(&args.endpoint, args.force).await?;
     writeln!(out, "{}", endpoint.id)?;
     Ok(())
-}
-
-pub(super) async fn ls(
-    client: &Client,
-    args: ReadArgs,
-    out: &mut dyn Write,
-) -> Result<(), CliError> {
-    read::many(&client.endpoints().await?, args, out)
 }

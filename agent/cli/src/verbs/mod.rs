@@ -39,7 +39,7 @@ pub(super) async fn run(verb: Verb, client: &Client, out: &mut dyn Write) -> Res
         Verb::Ca(args) => ca::ca(client, args, out).await,
         Verb::Node(command) => node::run(client, command, out).await,
         Verb::Network(NetworkCommand::Create(args)) => network::create(client, args, out).await,
-        Verb::Network(NetworkCommand::Ls(args)) => network::ls(client, args, out).await,
+        Verb::Network(NetworkCommand::Ls(args)) => read::many(client.networks().await?, args, out),
         Verb::Network(NetworkCommand::Inspect { network, read }) => {
             network::inspect(&client.network(&network).await?, read, out)
         }
@@ -52,7 +52,9 @@ pub(super) async fn run(verb: Verb, client: &Client, out: &mut dyn Write) -> Res
         }
         Verb::Attach(args) => endpoint::attach(client, args, out).await,
         Verb::Detach(args) => endpoint::detach(client, args, out).await,
-        Verb::Endpoint(EndpointCommand::Ls(args)) => endpoint::ls(client, args, out).await,
+        Verb::Endpoint(EndpointCommand::Ls(args)) => {
+            read::many(client.endpoints().await?, args, out)
+        }
         Verb::Endpoint(EndpointCommand::Inspect { endpoint, read }) => {
             read::one(&client.endpoint(&endpoint).await?, read, out)
         }
@@ -75,6 +77,7 @@ pub(super) async fn run(verb: Verb, client: &Client, out: &mut dyn Write) -> Res
         | Verb::Install(_)
         | Verb::Uninstall(_)
         | Verb::Man(_)
+        | Verb::Version
         | Verb::Internal(_) => Err(CliError::failed(
             "this command does not use the agent's API",
         )),

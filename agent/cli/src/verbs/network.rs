@@ -13,7 +13,7 @@ use weft_host::config;
 use weft_model::{Driver, NetworkSettings, NetworkSettingsChange};
 
 use super::read;
-use crate::args::{Format, InspectArgs, NetworkCreateArgs, NetworkUpdateArgs, ReadArgs};
+use crate::args::{Format, InspectArgs, NetworkCreateArgs, NetworkUpdateArgs};
 
 pub(super) async fn create(
     client: &Client,
@@ -145,14 +145,6 @@ pub(super) fn inspect(
         read::print_note("Warning", warning, out)?;
     }
     Ok(())
-}
-
-pub(super) async fn ls(
-    client: &Client,
-    args: ReadArgs,
-    out: &mut dyn Write,
-) -> Result<(), CliError> {
-    read::many(&client.networks().await?, args, out)
 }
 
 /// Prints the network's configuration for CNI, or writes it to `file`.

@@ -13,7 +13,7 @@ pub(super) async fn run(
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
     match command {
-        NodeCommand::Ls(args) => read::many(&client.nodes().await?, args, out),
+        NodeCommand::Ls(args) => read::many(client.nodes().await?, args, out),
         NodeCommand::Inspect { node, read } => read::one(&client.node(&node).await?, read, out),
         NodeCommand::Update(args) => update(client, args, out).await,
         NodeCommand::Promote { nodes } => set_role(client, nodes, Role::Manager, out).await,

@@ -7,7 +7,8 @@ use weft_api::exit::CliError;
 use weft_api::types::{Endpoint, Network, Node, Port, PublishMode, Service};
 use weft_base::terminal;
 
-use crate::args::{Format, InspectArgs, ReadArgs};
+use crate::args::{Format, InspectArgs, ListArgs};
+use crate::filter::{Filtered, selects};
 use crate::table::Table;
 
 /// An object that can be listed.
@@ -21,18 +22,19 @@ pub(super) trait Listed: Serialize {
 }
 
 /// Prints the output of `ls`.
-pub(super) fn many<T: Listed>(
-    rows: &[T],
-    args: ReadArgs,
+pub(super) fn many<T: Listed + Filtered>(
+    mut rows: Vec<T>,
+    args: ListArgs<T>,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    if args.quiet {
+    rows.retain(|row| selects(&args.filter, row));
+    if args.read.quiet {
         for row in rows {
             writeln!(out, "{}", row.id())?;
         }
         return Ok(());
     }
-    match args.format {
+    match args.read.format {
         Format::Json => json(&rows, out),
         Format::Table => {
             let mut table = Table::new(T::HEADER);
@@ -226,11 +228,16 @@ mod tests {
     use weft_model::NetworkSettings;
 
     use super::*;
+    use crate::args::ReadArgs;
     use crate::table::MAX_WIDTH;
 
-    fn table<T: Listed>(row: &T) -> String {
+    fn table<T: Listed + Filtered>(row: &T) -> String {
         let mut out = Vec::new();
-        many(std::slice::from_ref(row), ReadArgs::default(), &mut out).unwrap();
+        let args = ListArgs {
+            filter: Vec::new(),
+            read: ReadArgs::default(),
+        };
+        many(vec![row.clone()], args, &mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
 

@@ -22,7 +22,7 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     match command {
         ServiceCommand::Create(args) => create(client, *args, out).await,
-        ServiceCommand::Ls(args) => read::many(&client.services().await?, args, out),
+        ServiceCommand::Ls(args) => read::many(client.services().await?, args, out),
         ServiceCommand::Inspect { service, read } => {
             inspect(&client.service(&service).await?, read, out)
         }
