@@ -1,6 +1,8 @@
 //! Messages between agents on the control port. Enum variants are only ever appended; the codec adds a
 //! version prefix.
 
+pub(crate) mod earlier;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -10,6 +12,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use weft_model::codec::since;
 use weft_model::command::{Outcome, Proposal, Refusal};
+use weft_model::topic::Topic;
 use weft_model::{Availability, Change, NodeId, NumbersOf, Revision, Role, ServiceId};
 
 use crate::log::RaftId;
@@ -47,16 +50,16 @@ pub(crate) enum Request {
     Probe,
     /// Asks the leader whether a membership without this Raft id is committed.
     Removed(RaftId),
-    /// Asks for the traffic statistics of a service's backends on the receiving node.
+    /// See [`earlier`].
     OwnNumbers(ServiceId),
-    /// Asks a manager for a service's statistics from all nodes except the caller.
+    /// See [`earlier`].
     ServiceNumbers(ServiceId),
     /// Asks the leader for a new certificate for the caller's key, with a certificate request (PKCS #10,
     /// DER).
     Renew(Blob),
     /// Asks the leader whether a membership in which this Raft id votes is committed.
     Votes(RaftId),
-    /// Asks for test packets through the receiver's tunnel to the caller, and whether the caller's arrive.
+    /// See [`earlier`].
     TestTunnel,
     /// Asks a manager whether its history contains the caller's position.
     Verify(#[serde(serialize_with = "since::always::<12, _, _>")] Position),
@@ -75,6 +78,11 @@ pub(crate) enum Request {
     /// An encoded request of this worker for the leader. A follower forwards it.
     Relay(
         #[serde(serialize_with = "since::always::<12, _, _>")] NodeId,
+        Blob,
+    ),
+    /// A call to the agent.
+    Agent(
+        #[serde(serialize_with = "since::always::<12, _, _>")] Topic,
         Blob,
     ),
 }
@@ -127,13 +135,13 @@ pub(crate) enum Response {
     Done,
     /// Failure.
     Failed(Failure),
-    /// To [`Request::OwnNumbers`] and [`Request::ServiceNumbers`].
+    /// See [`earlier`].
     Numbers(NumbersOf),
     /// To [`Request::Renew`].
     Issued(Box<Issued>),
     /// To [`Request::Votes`].
     Votes(bool),
-    /// To [`Request::TestTunnel`]; `None` if unknown.
+    /// See [`earlier`].
     TunnelTested(Option<bool>),
     /// To [`Request::Verify`].
     Verified {
@@ -144,6 +152,8 @@ pub(crate) enum Response {
     },
     /// To [`Request::Registered`].
     AllRegistered(bool),
+    /// To [`Request::Agent`].
+    Agent(Blob),
 }
 
 /// Reason for a failed request.
@@ -283,6 +293,11 @@ pub(crate) enum Opening {
         /// The revision and endpoint filter that the caller reflects; `None` starts with a snapshot.
         from: Option<Box<(Revision, EndpointFilter)>>,
     },
+    /// A stream to the agent. The first frame back is [`Response::Done`] or a failure.
+    Agent(
+        #[serde(serialize_with = "since::always::<12, _, _>")] Topic,
+        Blob,
+    ),
 }
 
 /// Frames of a watch session, manager to node.

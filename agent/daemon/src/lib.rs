@@ -1,6 +1,7 @@
 //! The agent: sets up the runtime, the clock and signals, and connects all components.
 
 mod api;
+mod call;
 mod events;
 pub mod health;
 mod health_reasons;
@@ -199,7 +200,7 @@ async fn with_control(
     };
     let daemon = Daemon::new(parts, features, config);
     let kernel = daemon.kernel.clone();
-    control.provide_numbers(Arc::new(daemon.clone()));
+    control.serve_nodes(Arc::new(daemon.clone()));
 
     let stop = CancellationToken::new();
     let mut tasks = Tasks::default();

@@ -17,5 +17,6 @@ mod rows;
 pub mod samples;
 pub mod state;
 pub mod timing;
+pub mod topic;
 
 pub use rows::*;

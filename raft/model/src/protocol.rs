@@ -21,3 +21,6 @@ pub const HISTORIES: u16 = 12;
 
 /// Protocol version from which managers check the host ports of endpoints.
 pub const ENDPOINT_PORTS: u16 = 12;
+
+/// Protocol version from which agents call each other by topic.
+pub const TOPICS: u16 = 12;

@@ -58,7 +58,10 @@ pub(super) fn check(
             manager(role).map_err(AuthorisationError::Role)?;
             member(node, view).map_err(AuthorisationError::Unknown)
         }
-        Request::RelayedJoin(_) | Request::Token(_) | Request::OwnNumbers(_) => {
+        Request::Agent(topic, _) if topic.is_open_to_workers() => {
+            member(node, view).map_err(AuthorisationError::Unknown)
+        }
+        Request::RelayedJoin(_) | Request::Token(_) | Request::Agent(..) => {
             manager(current).map_err(AuthorisationError::Role)?;
             member(node, view).map_err(AuthorisationError::Unknown)
         }
@@ -66,19 +69,15 @@ pub(super) fn check(
             member(node, view).map_err(AuthorisationError::Unknown)?;
             command(node, current, &proposal.command, view).map_err(AuthorisationError::Role)
         }
-        // Workers can only query managers; otherwise one worker could make all nodes work.
         Request::Verify(_)
         | Request::Confirm(())
         | Request::Applied
         | Request::Probe
-        | Request::ServiceNumbers(_)
         | Request::Renew(_) => member(node, view).map_err(AuthorisationError::Unknown),
         Request::Registered(of, _) | Request::Relay(of, _) => {
             member(node, view).map_err(AuthorisationError::Unknown)?;
             own(node, current, *of, view).map_err(AuthorisationError::Role)
         }
-        // Costs the receiver only a few packets to the caller.
-        Request::TestTunnel => member(node, view).map_err(AuthorisationError::Unknown),
         Request::Join(_) => Ok(()),
         // Raft requests. A new manager may become leader before this node has applied its admission, so the
         // role in its certificate is sufficient.

@@ -162,7 +162,7 @@ impl Inner {
             local,
             transport,
             part: part.into(),
-            numbers: self.numbers.clone(),
+            handler: self.handler.clone(),
             peering: self.peering.clone(),
             astray: Arc::clone(&self.astray),
             locator: self.locator.clone(),

@@ -9,6 +9,7 @@ mod admit;
 mod allocation_gate;
 mod authorise;
 mod backup;
+mod calls;
 mod certify;
 mod contact;
 mod counters;
@@ -24,7 +25,6 @@ mod leave;
 mod lineage;
 mod local;
 mod membership;
-mod numbers;
 mod peers;
 mod problems;
 mod reclaim;
@@ -43,7 +43,6 @@ mod split;
 mod status;
 mod storage_failure;
 mod stored;
-mod tunnel_test;
 mod types;
 mod unlock;
 
@@ -61,8 +60,7 @@ use weft_base::lock::DirLock;
 use weft_base::mutex;
 use weft_model::command::{Command, CommandResult, JoinSecret, Proposal};
 use weft_model::{
-    BackupFile, CaDigest, ClusterId, Endpoint, EndpointIndex, NodeId, NumbersOf, Revision, Role,
-    ServiceId, View, codec,
+    BackupFile, CaDigest, ClusterId, Endpoint, EndpointIndex, NodeId, Revision, Role, View, codec,
 };
 
 use crate::identity::{JoinToken, UnlockKey};
@@ -70,8 +68,8 @@ use crate::peering::Peering;
 use crate::transport::Locator;
 use crate::watch::{Subscription, WatchHub};
 use crate::wire::{Failure, ProposalOrigin, Request, Response, Secret};
+use calls::HandlerSlot;
 use counters::RejectedRequests;
-use numbers::SourceSlot;
 use running::{ActiveMembership, PersistentError};
 use unlock::Vault;
 
@@ -79,11 +77,11 @@ pub use crate::consensus::{Compaction, StoreStatus};
 pub use crate::store::StoreError;
 pub use crate::wire::Quorum;
 pub use backup::BackupError;
+pub use calls::{NodeCallError, NodeHandler, StreamTask};
 pub use enter::DEFAULT_POOL;
 pub use error::{InitError, JoinError, LeaveError, OpenError, ProposeError, RenewError, TimedOut};
 pub use full_view::{Everything, ViewExtent};
 pub use lineage::ViewCheck;
-pub use numbers::NumbersSource;
 pub use problems::ControlProblem;
 pub use reclaim::Unregistered;
 pub use recover::{RecoverError, Recovered, RecoveryAddresses};
@@ -111,7 +109,7 @@ struct Inner {
     config: ControlConfig,
     hub: WatchHub,
     counters: Arc<RejectedRequests>,
-    numbers: SourceSlot,
+    handler: HandlerSlot,
     peering: Peering,
     trouble: PersistentError,
     outage: PersistentError,
@@ -199,7 +197,7 @@ impl ControlPlane {
                 hub: WatchHub::new(View::default(), config.watch),
                 config,
                 counters: Arc::default(),
-                numbers: SourceSlot::default(),
+                handler: HandlerSlot::default(),
                 peering: Peering::default(),
                 trouble: PersistentError::default(),
                 outage: PersistentError::default(),
@@ -499,30 +497,6 @@ impl ControlPlane {
         })
     }
 
-    /// Sets the source of this node's backend statistics for queries from other nodes, until
-    /// [`shutdown`](Self::shutdown).
-    pub fn provide_numbers(&self, source: Arc<dyn NumbersSource>) {
-        self.inner.numbers.set(Some(source));
-    }
-
-    /// Returns the statistics of a service's backends on other nodes. Takes a few seconds at most; for
-    /// nodes that have not responded by then, the result contains the reason.
-    ///
-    /// # Errors
-    /// [`ProposeError::NotMember`].
-    pub fn others_numbers(
-        &self,
-        service: ServiceId,
-    ) -> BoxFuture<'_, Result<NumbersOf, ProposeError>> {
-        Box::pin(async move { Ok(self.inner.member()?.others_numbers(service).await) })
-    }
-
-    /// Makes a node send test packets through its tunnel to this one. Returns whether those of this node reach
-    /// it; `None` if unknown. Takes a second at most.
-    pub fn test_tunnel(&self, node: NodeId) -> BoxFuture<'_, Option<bool>> {
-        Box::pin(async move { self.inner.member().ok()?.ask_tunnel_test(node).await })
-    }
-
     /// Returns the peering sessions with other nodes, which last as long as the membership.
     pub fn peering(&self) -> Peering {
         self.inner.peering.clone()
@@ -548,7 +522,7 @@ impl ControlPlane {
         Box::pin(async move {
             let _changing = self.inner.change.lock().await;
             // The source may hold a reference to this control plane.
-            self.inner.numbers.set(None);
+            self.inner.handler.set(None);
             if let Some(running) = self.inner.running() {
                 // Transfer leadership first, so that pending writes do not wait for an election.
                 running.hand_over().await;

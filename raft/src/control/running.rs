@@ -12,12 +12,12 @@ use weft_model::timing::Timing;
 use weft_model::{ClusterId, NodeId, Revision, Role, View, codec};
 
 use super::allocation_gate::AllocationGate;
+use super::calls::HandlerSlot;
 use super::contact::LeaderContact;
 use super::counters::RejectedRequests;
 use super::duplicate::NodeCopies;
 use super::lineage::Lineage;
 use super::local::{self, Local};
-use super::numbers::{GATHERINGS, SourceSlot};
 use super::peers::Peers;
 use super::problems::Sightings;
 use super::reclaim::Claims;
@@ -73,10 +73,8 @@ pub(crate) struct ActiveMembership {
     /// Limits requests in flight to the leader, so that they do not delay heartbeats and reports on the
     /// same connection.
     pub(super) forwards: Semaphore,
-    /// This node's traffic statistics.
-    pub(super) numbers: SourceSlot,
-    /// Limits concurrent queries for other nodes' statistics.
-    pub(super) gatherings: Semaphore,
+    /// Receiver of calls and streams from other agents.
+    pub(super) handler: HandlerSlot,
     /// Reason for repeated failures to renew this node's certificate, if any.
     pub(super) trouble: PersistentError,
     /// Reason for a storage failure on this manager, if any.
@@ -105,7 +103,7 @@ pub(super) struct MembershipParts {
     pub(super) local: Local,
     pub(super) transport: Transport,
     pub(super) part: RaftParticipation,
-    pub(super) numbers: SourceSlot,
+    pub(super) handler: HandlerSlot,
     pub(super) peering: Peering,
     pub(super) astray: Arc<Notify>,
     pub(super) locator: Locator,
@@ -150,8 +148,7 @@ impl ActiveMembership {
             local: Mutex::new(parts.local),
             leader_hint: watch::Sender::new(None),
             forwards: Semaphore::new(FORWARDS),
-            numbers: parts.numbers,
-            gatherings: Semaphore::new(GATHERINGS),
+            handler: parts.handler,
             trouble: parts.trouble,
             outage: parts.outage,
             door,

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use weft_model::command::Proposal;
-use weft_model::{NodeId, Role, ServiceId, View, codec};
+use weft_model::{NodeId, Role, View, codec};
 
 use super::MAX_PROPOSAL;
 use super::allocation_gate::resembles_claim;
@@ -14,7 +14,7 @@ use super::running::ActiveMembership;
 use crate::consensus::{RaftGroup, WriteError};
 use crate::identity::PeerIdentity;
 use crate::transport::{FrameStream, Handler, PeerClose, PeerConnection};
-use crate::wire::{Failure, Leader, Opening, ProgressReport, Request, Response, Secret};
+use crate::wire::{Failure, Leader, Opening, ProgressReport, Request, Response, Secret, earlier};
 
 /// Maximum size of a request in bytes, excluding its command.
 const REQUEST_OVERHEAD: usize = 48;
@@ -59,7 +59,7 @@ impl Handler for ControlServer {
     fn stream(
         &self,
         caller: PeerIdentity,
-        _from: SocketAddr,
+        from: SocketAddr,
         first: Bytes,
         stream: FrameStream,
     ) -> BoxFuture<'_, ()> {
@@ -67,6 +67,11 @@ impl Handler for ControlServer {
         Box::pin(async move {
             let Some(running) = running else { return };
             match codec::decode::<Opening>(&first) {
+                Ok(Opening::Agent(topic, body)) => {
+                    running
+                        .serve_stream(caller, from, topic, body, stream)
+                        .await
+                }
                 Ok(opening) => running.serve_watch(caller, opening, stream).await,
                 Err(error) => {
                     count(&running.counters.undecodable);
@@ -106,7 +111,7 @@ impl ActiveMembership {
         from: SocketAddr,
         body: &[u8],
     ) -> Response {
-        let request = match codec::decode::<Request>(body) {
+        let mut request = match codec::decode::<Request>(body) {
             Ok(request) => request,
             Err(error) => {
                 count(&self.counters.undecodable);
@@ -123,6 +128,7 @@ impl ActiveMembership {
             );
             return Response::Failed(Failure::Other(reason));
         }
+        let is_earlier = earlier::upgrade(&mut request);
         if let Err(refusal) = self.admit_request(&caller, from, &request) {
             return refusal;
         }
@@ -135,9 +141,7 @@ impl ActiveMembership {
             )),
             Request::Probe => Response::Probe(self.probe_answer()),
             Request::Verify(position) => self.verify(position).await,
-            Request::OwnNumbers(service) => Response::Numbers(self.own_numbers(service).await),
-            Request::TestTunnel => self.answer_tunnel_test(caller).await,
-            Request::ServiceNumbers(service) => self.numbers_for(caller, service).await,
+            Request::Agent(topic, body) => self.answer_call(caller, topic, body, is_earlier).await,
             Request::Reports(heard) => self.take_reports(&caller, heard),
             Request::Relay(worker, body) => self.relay(caller, from, worker, body).await,
             request => self.lead(request).await,
@@ -145,7 +149,7 @@ impl ActiveMembership {
     }
 
     /// Authorises a request; returns the answer to a refused one.
-    fn admit_request(
+    pub(super) fn admit_request(
         &self,
         caller: &PeerIdentity,
         from: SocketAddr,
@@ -218,21 +222,6 @@ impl ActiveMembership {
             return false;
         };
         group.replica().with(|state| state.was_removed(*node))
-    }
-
-    /// Returns the statistics of all nodes except the caller, which has its own.
-    async fn numbers_for(&self, caller: PeerIdentity, service: ServiceId) -> Response {
-        let PeerIdentity::Member { node, .. } = caller else {
-            return Response::Failed(Failure::Other(
-                "only cluster members may send this request".to_owned(),
-            ));
-        };
-        match self.role() {
-            Role::Manager => Response::Numbers(self.gather(service, node).await),
-            Role::Worker => {
-                Response::Failed(Failure::Other("this node is not a manager".to_owned()))
-            }
-        }
     }
 
     /// Handles requests for the leader, and Raft requests to this manager.

@@ -60,6 +60,7 @@ impl ActiveMembership {
             }
         };
         let (kind, subscription) = match opening {
+            Opening::Agent(..) => return,
             Opening::Watch { from } => (SessionScope::Whole, self.hub.subscribe(from)),
             Opening::WatchPart { from } => (
                 SessionScope::Part,

@@ -13,10 +13,9 @@ use weft_api::types::{
     ServiceCreateRequest, ServiceUpdateRequest, Status, Token, UnlockKey, UnlockRequest,
 };
 use weft_api::{ApiBackend, ApiFuture, WaitFor, lookup};
+use weft_model::BackupFile;
 use weft_model::command::Command;
-use weft_model::{BackupFile, NodeId, NumbersOf, ServiceId, View};
 use weft_overlay::guard::Guard;
-use weft_raft::control::NumbersSource;
 use weft_raft::identity::UnlockKeyError;
 
 use super::daemon::{ASK_LEADER, Daemon, PROPOSE_TIMEOUT};
@@ -31,21 +30,6 @@ use crate::translate::EndpointIndex;
 
 /// Time for the other managers to rebuild this one; below the timeout of a request.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(45);
-
-impl NumbersSource for Daemon {
-    fn numbers(&self, service: ServiceId) -> BoxFuture<'static, NumbersOf> {
-        let daemon = self.clone();
-        Box::pin(async move { daemon.own_numbers(Some(service)).await })
-    }
-
-    fn test_tunnel(&self, node: NodeId) -> BoxFuture<'static, Option<bool>> {
-        let daemon = self.clone();
-        Box::pin(async move {
-            let row = |view: &View| Some(view.nodes.get(&node)?.data_path_addr);
-            daemon.tunnels.answer(daemon.control.with_view(row)?)
-        })
-    }
-}
 
 impl ApiBackend for Daemon {
     fn catch_up(&self) -> BoxFuture<'_, bool> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use ring::rand::{SecureRandom, SystemRandom};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use weft_api::plugin::DockerReport;
 use weft_api::types::{ApiError, Feature};
 use weft_dataplane::DataplanePaths;
@@ -19,6 +19,7 @@ use weft_raft::control::{ControlPlane, Everything};
 use weft_runtimes::runtime::records::Records;
 
 use super::former::FormerAddresses;
+use super::numbers::GATHERINGS;
 use crate::events::EventBroadcaster;
 use crate::health;
 use crate::health_reasons::Reasons;
@@ -76,6 +77,8 @@ pub(crate) struct Daemon {
     pub(super) events: EventBroadcaster,
     pub(super) reasons: Reasons,
     pub(super) features: Arc<[Feature]>,
+    /// Limits concurrent collections of statistics.
+    pub(super) gatherings: Arc<Semaphore>,
     random: SystemRandom,
 }
 
@@ -130,6 +133,7 @@ impl Daemon {
             events: parts.events,
             reasons: parts.reasons,
             features: features.into(),
+            gatherings: Arc::new(Semaphore::new(GATHERINGS)),
             random: SystemRandom::new(),
         }
     }

@@ -3,6 +3,7 @@
 
 mod attach;
 mod backend;
+mod calls;
 pub(crate) mod daemon;
 pub(super) mod diagnosis;
 mod drain;
@@ -18,6 +19,7 @@ mod naming;
 mod network_spec;
 mod networks;
 mod nodes;
+mod numbers;
 mod own_ports;
 mod plugin;
 pub(super) mod portmap;

@@ -59,7 +59,7 @@ pub(super) async fn one(daemon: &Daemon, wanted: &str) -> Result<Service, ApiErr
     daemon.this()?;
     let row = found(daemon, wanted)?;
     let own = daemon.own_numbers(Some(row.id));
-    let (mut numbers, others) = tokio::join!(own, daemon.control.others_numbers(row.id));
+    let (mut numbers, others) = tokio::join!(own, daemon.others_numbers(row.id));
     numbers.extend(others?);
     describe(daemon, &row, &numbers).await
 }

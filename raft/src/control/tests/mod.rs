@@ -1,10 +1,10 @@
 mod addresses;
+mod calls;
 mod certificates;
 mod cluster;
 mod duplicate;
 mod history;
 mod lineage;
-mod numbers;
 mod parts;
 mod peering;
 mod quorum;

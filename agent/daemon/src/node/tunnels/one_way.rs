@@ -11,9 +11,14 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 use weft_base::mutex;
 use weft_model::NodeId;
+use weft_model::topic::Topic;
 use weft_overlay::reach;
 use weft_raft::control::ControlPlane;
 
+use crate::call::call;
+
+/// Time limit for the other node's answer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Age up to which a received test packet counts; a test takes less.
 const RECENT: Duration = Duration::from_secs(5);
 /// Time limit for the other node's test packets after its answer.
@@ -67,7 +72,9 @@ impl Arrivals {
         (node, peer): (NodeId, IpAddr),
     ) -> Directions {
         let started = Instant::now();
-        let arrives = control.test_tunnel(node).await;
+        let limit = control.timing().scaled(CALL_TIMEOUT);
+        let answer = call(control, node, Topic::TestTunnel, &(), limit).await;
+        let arrives: Option<bool> = answer.unwrap_or(None);
         if arrives.is_none() {
             return Directions::default();
         }

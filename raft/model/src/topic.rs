@@ -1,0 +1,28 @@
+//! Topics of calls and streams between the agents of two nodes.
+
+use serde::{Deserialize, Serialize};
+
+/// Purpose of a call or stream. The control plane authorises it; only the agents read its bodies.
+///
+/// Variants are only ever appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Topic {
+    /// Statistics of a service's backends on the receiving node.
+    OwnNumbers,
+    /// Statistics of a service's backends on all nodes except the caller, from a manager.
+    ServiceNumbers,
+    /// Test packets through the receiver's tunnel to the caller, and whether the caller's arrive.
+    TestTunnel,
+}
+
+impl Topic {
+    /// Whether workers may use it. Managers always may.
+    pub fn is_open_to_workers(self) -> bool {
+        match self {
+            // One worker could make all nodes work.
+            Self::OwnNumbers => false,
+            // A manager limits its gatherings, and a test costs only a few packets to the caller.
+            Self::ServiceNumbers | Self::TestTunnel => true,
+        }
+    }
+}

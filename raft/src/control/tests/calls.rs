@@ -1,0 +1,125 @@
+use weft_model::topic::Topic;
+use weft_model::{EndpointId, NumbersOf, ServiceId};
+
+use super::cluster::shut;
+use super::*;
+use crate::wire::earlier;
+
+/// Answers with the caller and the body, and refuses an empty body.
+struct Echo;
+
+fn echo(caller: NodeId, body: &[u8]) -> Result<Vec<u8>, String> {
+    body.first().ok_or("empty")?;
+    Ok([caller.to_string().as_bytes(), body].concat())
+}
+
+impl NodeHandler for Echo {
+    fn call(
+        &self,
+        caller: NodeId,
+        _: Topic,
+        body: Vec<u8>,
+    ) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        Box::pin(async move { echo(caller, &body) })
+    }
+
+    fn stream(&self, caller: NodeId, _: Topic, body: Vec<u8>) -> Result<StreamTask, String> {
+        let first = echo(caller, &body)?;
+        Ok(Box::new(|mut stream| {
+            Box::pin(async move {
+                stream.send(first).await.unwrap();
+                let frame = stream.recv().await.unwrap().unwrap();
+                stream.send(frame).await.unwrap();
+                stream.finish();
+            })
+        }))
+    }
+}
+
+/// Always gives this answer.
+struct Fixed(Vec<u8>);
+
+impl NodeHandler for Fixed {
+    fn call(&self, _: NodeId, _: Topic, _: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        Box::pin(async { Ok(self.0.clone()) })
+    }
+
+    fn stream(&self, _: NodeId, _: Topic, _: Vec<u8>) -> Result<StreamTask, String> {
+        Err("no streams".to_owned())
+    }
+}
+
+async fn manager_and_workers() -> [TestAgent; 3] {
+    let manager = TestAgent::first().await;
+    let worker = TestAgent::joined(&manager, Role::Worker).await;
+    let other = TestAgent::joined(&manager, Role::Worker).await;
+    let last = manager.network("web").await.unwrap().revision;
+    let all = [manager, worker, other];
+    for agent in &all {
+        agent.plane.wait_revision(last, LONG).await.unwrap();
+        agent.plane.serve_nodes(Arc::new(Echo));
+    }
+    all
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn topics_authorise_calls_and_streams() {
+    let all = manager_and_workers().await;
+    for (from, to, topic, body, refusal) in [
+        (0, 1, Topic::OwnNumbers, "any", None),
+        (1, 0, Topic::ServiceNumbers, "any", None),
+        (1, 2, Topic::TestTunnel, "any", None),
+        (1, 2, Topic::OwnNumbers, "any", Some("only managers")),
+        (1, 0, Topic::OwnNumbers, "any", Some("only managers")),
+        (0, 1, Topic::TestTunnel, "", Some("empty")),
+        (1, 1, Topic::TestTunnel, "any", Some("not another node")),
+    ] {
+        let (from, to) = (&all[from], all[to].id());
+        let call = from.plane.call(to, topic, body.into(), LONG).await;
+        let stream = from.plane.open_stream(to, topic, body.into(), LONG).await;
+        if let Some(why) = refusal {
+            for error in [call.unwrap_err(), stream.unwrap_err()] {
+                assert!(error.to_string().contains(why), "{error}");
+            }
+            continue;
+        }
+        let (expected, mut stream) = (echo(from.id(), body.as_bytes()).unwrap(), stream.unwrap());
+        assert_eq!(call.unwrap(), expected);
+        assert_eq!(stream.recv().await.unwrap().unwrap(), expected);
+        stream.send("more").await.unwrap();
+        assert_eq!(stream.recv().await.unwrap().unwrap(), "more");
+        assert_eq!(stream.recv().await.unwrap(), None);
+    }
+    shut(all).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn earlier_calls_keep_form_and_permissions() {
+    let all = manager_and_workers().await;
+    let service = codec::encode(&ServiceId::new(fresh())).unwrap();
+    let numbers = NumbersOf::from([(EndpointId::new(fresh()), Err("unknown".to_owned()))]);
+    let (numbers, tested) = (
+        codec::encode(&numbers).unwrap(),
+        codec::encode(&Some(true)).unwrap(),
+    );
+    for (from, topic, answer, is_allowed) in [
+        (0, Topic::OwnNumbers, &numbers, true),
+        (1, Topic::OwnNumbers, &numbers, false),
+        (1, Topic::ServiceNumbers, &numbers, true),
+        (1, Topic::TestTunnel, &tested, true),
+    ] {
+        all[2].plane.serve_nodes(Arc::new(Fixed(answer.clone())));
+        let running = all[from].plane.inner.running().unwrap();
+        let request = earlier::request(topic, &service).unwrap();
+        let response = running
+            .ask(all[2].addr(), all[2].id(), &request, LONG)
+            .await
+            .unwrap();
+        assert_eq!(
+            earlier::body(&response).as_ref(),
+            is_allowed.then_some(answer),
+            "{response:?}"
+        );
+    }
+    shut(all).await;
+}
