@@ -7,7 +7,7 @@ mod fleet;
 mod help;
 mod install;
 mod secret;
-pub mod table;
+mod table;
 mod usage;
 mod verbs;
 mod version;
@@ -62,7 +62,7 @@ pub fn print_error(error: &CliError) {
 }
 
 fn dispatch(cli: Cli, agent: Agent) -> Result<ExitCode, CliError> {
-    let client = |socket| Client::new(&config::client_socket(socket, env_path("WEFT_RUN_DIR")));
+    let client = |socket| Client::new(config::client_socket(socket, env_path("WEFT_RUN_DIR")));
     match cli.verb {
         Verb::Agent(args) => serve(agent_overrides(args, cli.socket), agent.run),
         Verb::Dataplane(args) => {

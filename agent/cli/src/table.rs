@@ -6,33 +6,33 @@ use std::io::{self, Write};
 use weft_base::terminal;
 
 /// Maximum width, also on wider terminals, so that pasted output looks the same everywhere.
-pub const MAX_WIDTH: usize = 100;
+pub(crate) const MAX_WIDTH: usize = 100;
 const GAP: usize = 2;
 /// Minimum width of a truncated column.
 const MIN_COLUMN: usize = 8;
 
 /// Rows below a header.
 #[derive(Debug)]
-pub struct Table {
+pub(crate) struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
     /// Creates a table with only a header.
-    pub fn new(header: &[&str]) -> Self {
+    pub(crate) fn new(header: &[&str]) -> Self {
         Self {
             rows: vec![header.iter().map(ToString::to_string).collect()],
         }
     }
 
     /// Adds a row.
-    pub fn row(&mut self, cells: Vec<String>) {
+    pub(crate) fn row(&mut self, cells: Vec<String>) {
         let cells = cells.iter().map(|cell| terminal::line(cell).into_owned());
         self.rows.push(cells.collect());
     }
 
     /// Writes the table. Truncated cells end in `…`.
-    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let widths = self.widths();
         for row in &self.rows {
             let mut line = String::new();

@@ -39,6 +39,7 @@ use weft_runtimes::runtime::records::Records;
 
 use self::api::daemon::{Daemon, DaemonParts};
 use self::events::EventBroadcaster;
+use self::metrics::PageSource;
 use self::node::dataplane::Dataplane;
 use self::node::encryption::Encryptor;
 use self::node::health::Health;
@@ -46,7 +47,6 @@ use self::node::names::Names;
 use self::node::reconcile::{Reconciler, ReconcilerParts};
 use self::node::this_host::host_netns;
 use self::node::{pmtu, port_obstacles};
-use crate::metrics::PageSource;
 
 /// Data directory in the run directory while weft is removed.
 const REMOVAL_DIR: &str = "removal";
@@ -139,6 +139,65 @@ async fn with_control(
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let socket = ApiSocket::bind(&config.socket, config.socket_group)?;
+    let (reconciler, daemon) = assemble(config, control).await?;
+    let problem_tasks = [
+        (
+            control.renewal_trouble(),
+            "cannot renew the node's certificate",
+        ),
+        (control.outage(), "this manager does not vote"),
+    ];
+    let problem_tasks = problem_tasks.map(|(trouble, what)| {
+        let events = daemon.events.clone();
+        let publishing = problem_events::publish_problems(control.clone(), events, trouble, what);
+        task::spawn_endless("problem events", publishing)
+    });
+    let kernel = daemon.kernel.clone();
+    control.serve_nodes(Arc::new(daemon.clone()));
+
+    let stop = CancellationToken::new();
+    let mut tasks = Tasks::default();
+    if let Some(addr) = config.metrics {
+        let daemon = daemon.clone();
+        let source: PageSource = Arc::new(move || Box::pin(api::metrics::page(daemon.clone())));
+        let server = metrics::start(addr, source, stop.clone()).await;
+        tasks.adopt("metrics server", server);
+    }
+    tasks.spawn("reconciler", reconciler.run(stop.clone()));
+    start_upkeep(&mut tasks, &daemon, config, &stop);
+    // Before the service manager starts Docker, which starts containers at once.
+    let plugin = weft_docker::start(Arc::new(daemon.clone()), config, stop.clone());
+    if let Some(plugin) = plugin {
+        tasks.adopt("Docker plugin", plugin);
+    }
+    let serving = server::serve(socket, Arc::new(daemon), stop.clone().cancelled_owned());
+    tasks.spawn("API server", async {
+        if let Err(error) = serving.await {
+            error!(%error, "cannot serve the local API");
+        }
+    });
+    notify_service_manager(&[sd_notify::NotifyState::Ready]);
+    info!(socket = %config.socket.display(), version = env!("CARGO_PKG_VERSION"), "agent ready");
+
+    let ended = tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+        removed = removal::finished(config, kernel), if purpose == Purpose::Remove => removed,
+        failure = failures.next() => {
+            error!(%failure, "the agent cannot continue; exiting");
+            Err(failure.into())
+        }
+    };
+    notify_service_manager(&[sd_notify::NotifyState::Stopping]);
+    info!("agent stopping; the data plane keeps running");
+    stop.cancel();
+    supervision::wind_down(ended.is_err(), tasks.join()).await;
+    problem_tasks.iter().for_each(JoinHandle::abort);
+    ended
+}
+
+/// Connects the components that keep this node's kernel with those that answer requests.
+async fn assemble(config: &Config, control: &ControlPlane) -> anyhow::Result<(Reconciler, Daemon)> {
     let overlay = Overlay::open(OverlayConfig {
         netns_dir: config.netns_dir(),
     })
@@ -173,18 +232,6 @@ async fn with_control(
         gateway_subnet: config.gateway_subnet,
         boot_id: container::boot_id()?,
     });
-    let problem_tasks = [
-        (
-            control.renewal_trouble(),
-            "cannot renew the node's certificate",
-        ),
-        (control.outage(), "this manager does not vote"),
-    ];
-    let problem_tasks = problem_tasks.map(|(trouble, what)| {
-        let events = events.clone();
-        let publishing = problem_events::publish_problems(control.clone(), events, trouble, what);
-        task::spawn_endless("problem events", publishing)
-    });
     let parts = DaemonParts {
         control: control.clone(),
         kernel,
@@ -199,18 +246,12 @@ async fn with_control(
         probes,
     };
     let daemon = Daemon::new(parts, features, config);
-    let kernel = daemon.kernel.clone();
-    control.serve_nodes(Arc::new(daemon.clone()));
+    Ok((reconciler, daemon))
+}
 
-    let stop = CancellationToken::new();
-    let mut tasks = Tasks::default();
-    if let Some(addr) = config.metrics {
-        let daemon = daemon.clone();
-        let source: PageSource = Arc::new(move || Box::pin(api::metrics::page(daemon.clone())));
-        let server = metrics::start(addr, source, stop.clone()).await;
-        tasks.adopt("metrics server", server);
-    }
-    tasks.spawn("reconciler", reconciler.run(stop.clone()));
+/// Starts the periodic work beside the reconciler.
+fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &CancellationToken) {
+    let control = &daemon.control;
     let noticing = port_obstacles::keep(
         control.clone(),
         daemon.kernel.clone(),
@@ -231,35 +272,6 @@ async fn with_control(
         api::portmap::take_over(daemon.clone(), stop.clone()),
     );
     tasks.spawn("path MTU", pmtu::keep(control.clone(), stop.clone()));
-    // Before the service manager starts Docker, which starts containers at once.
-    let plugin = weft_docker::start(Arc::new(daemon.clone()), config, stop.clone());
-    if let Some(plugin) = plugin {
-        tasks.adopt("Docker plugin", plugin);
-    }
-    let serving = server::serve(socket, Arc::new(daemon), stop.clone().cancelled_owned());
-    tasks.spawn("API server", async {
-        if let Err(error) = serving.await {
-            error!(%error, "cannot serve the local API");
-        }
-    });
-    notify_service_manager(&[sd_notify::NotifyState::Ready]);
-    info!(socket = %config.socket.display(), version = env!("CARGO_PKG_VERSION"), "agent ready");
-
-    let ended = tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
-        removed = removal::finished(config, kernel), if purpose == Purpose::Remove => removed,
-        failure = failures.next() => {
-            error!(%failure, "the agent cannot continue; exiting");
-            Err(failure.into())
-        }
-    };
-    notify_service_manager(&[sd_notify::NotifyState::Stopping]);
-    info!("agent stopping; the data plane keeps running");
-    stop.cancel();
-    supervision::wind_down(ended.is_err(), tasks.join()).await;
-    problem_tasks.iter().for_each(JoinHandle::abort);
-    ended
 }
 
 fn make_dir(path: &Path, mode: u32) -> Result<(), anyhow::Error> {

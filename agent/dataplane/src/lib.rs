@@ -22,7 +22,7 @@
 pub mod client;
 mod descriptors;
 pub mod dns;
-pub(crate) mod esp;
+mod esp;
 mod identity;
 mod listening;
 mod paths;

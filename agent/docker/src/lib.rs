@@ -6,7 +6,7 @@
 //!                            ◀── follow ─┘               names, services and health of each container
 //! ```
 //!
-//! [`call`], [`identity`], [`networks`], [`service_plan`] and [`state`] are pure.
+//! `call`, `identity`, `networks`, `service_plan` and `state` are pure.
 
 mod call;
 mod containers;

@@ -1,7 +1,7 @@
 //! Records the key ID of each SA in the kernel, which cannot store it.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 

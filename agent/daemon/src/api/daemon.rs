@@ -74,7 +74,7 @@ pub(crate) struct Daemon {
     pub(super) dataplane_paths: DataplanePaths,
     /// Directory of the persistent state.
     pub(super) data_dir: PathBuf,
-    pub(super) events: EventBroadcaster,
+    pub(crate) events: EventBroadcaster,
     pub(super) reasons: Reasons,
     pub(super) features: Arc<[Feature]>,
     /// Limits concurrent collections of statistics.
