@@ -16,12 +16,14 @@ pub fn disable_core_dumps() {
 
 /// Raises the soft descriptor limit. Reconciling a network takes two descriptors per local endpoint, and the
 /// usual limit of 1024 exists only for programs that use `select`.
-pub fn raise_descriptor_limit() {
+/// Returns the resulting limit.
+pub fn raise_descriptor_limit() -> u64 {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {
         warn!(%error, "cannot raise the limit of open files");
     }
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft)
 }
 
 #[cfg(test)]

@@ -157,9 +157,9 @@ mod tests {
         };
         let text = written(LogFormat::Text, true, speak);
         let lines: Vec<&str> = text.lines().collect();
-        assert!(lines[0].starts_with("<3>ERROR crate::log"), "{text}");
-        assert!(lines[1].starts_with("<4> WARN crate::log"), "{text}");
-        assert!(lines[2].starts_with("<6> INFO crate::log"), "{text}");
+        assert!(lines[0].starts_with("<3>ERROR weft_base::log"), "{text}");
+        assert!(lines[1].starts_with("<4> WARN weft_base::log"), "{text}");
+        assert!(lines[2].starts_with("<6> INFO weft_base::log"), "{text}");
         let json = written(LogFormat::Json, true, speak);
         assert!(json.starts_with("<3>{"), "{json}");
         for journal in [false, true] {

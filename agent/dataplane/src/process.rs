@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::sys::prctl::set_name;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::setsid;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -52,7 +51,7 @@ pub(super) fn run(paths: DataplanePaths) -> anyhow::Result<()> {
     // process started by a service manager.
     let _ = setsid();
     std::env::set_current_dir("/").context("cannot change the working directory to /")?;
-    let descriptors = raise_descriptor_limit();
+    let descriptors = limits::raise_descriptor_limit();
     limits::disable_core_dumps();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)
@@ -69,16 +68,6 @@ pub(super) fn run(paths: DataplanePaths) -> anyhow::Result<()> {
             failure = failures.next() => Err(failure.into()),
         }
     })
-}
-
-/// Raises the descriptor limit to the hard limit. Returns the resulting limit.
-fn raise_descriptor_limit() -> u64 {
-    match getrlimit(Resource::RLIMIT_NOFILE) {
-        Ok((_, hard)) if setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok() => hard,
-        Ok((soft, _)) => soft,
-        // Usual limit of a login session.
-        Err(_) => 1024,
-    }
 }
 
 /// All tasks of the process.

@@ -1,4 +1,4 @@
-//! Names of the daemon's files. `weft uninstall` removes no others.
+//! Names of the files that the daemon creates and `weft uninstall` removes.
 
 /// Directory in the run directory for the namespaces of networks on interfaces of the host.
 pub const SEGMENTS: &str = "segments";
