@@ -1,14 +1,43 @@
 //! Commands that tests run inside a host: the test binary under the name `probe`.
 
+use std::env;
+use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use weft_lab::ServeSpec;
 
+/// Runs the program that this process was started as, unless it is the test itself: `weft`, the probe that
+/// inspects a host from the inside, or the program that enters a host.
+///
+/// Must be the first call in `main`, before any thread starts.
+pub fn act_by_name() -> Option<ExitCode> {
+    let exe = env::current_exe().ok()?;
+    match exe.file_name()?.to_str()? {
+        "weft" => Some(weft_agent::cli::main()),
+        "probe" | "ping" => Some(main()),
+        "enter" => Some(enter()),
+        _ => None,
+    }
+}
+
+/// Does the work of `weft lab exec`, for the arguments `LAB HOST COMMAND..`.
+fn enter() -> ExitCode {
+    let arguments: Vec<OsString> = env::args_os().skip(1).collect();
+    let [lab, host, command @ ..] = arguments.as_slice() else {
+        return ExitCode::FAILURE;
+    };
+    let ran = weft_lab::exec(&lab.to_string_lossy(), &host.to_string_lossy(), command);
+    ran.unwrap_or_else(|error| {
+        eprintln!("weft: {error}");
+        ExitCode::FAILURE
+    })
+}
+
 /// Runs the command in the arguments.
-pub fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+fn main() -> ExitCode {
+    let args: Vec<String> = env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match dispatch(&args) {
         Ok(()) => ExitCode::SUCCESS,

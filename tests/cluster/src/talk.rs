@@ -6,7 +6,6 @@ use std::process::{Child, ChildStdout, Stdio};
 use anyhow::{Context, Result, ensure};
 use weft_test_netns::tools;
 
-use crate::backend::name_of;
 use crate::cluster::Cluster;
 use crate::weft::probe_exe;
 
@@ -89,4 +88,9 @@ impl Drop for Talk {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Extracts the server's name from an answer.
+pub(crate) fn name_of(line: &str) -> String {
+    line.split(' ').next().unwrap_or_default().to_owned()
 }

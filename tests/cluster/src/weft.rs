@@ -1,9 +1,9 @@
-//! Selects the program under test, and makes a test binary act as `weft`, as the probe or as `ping`.
+//! Selects the program under test, and links a test binary as `weft`, as the probe or as `ping`.
 
 use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::{env, fs};
 
@@ -20,33 +20,6 @@ const PROFILE: &str = if cfg!(debug_assertions) {
 
 /// Roles with a link made by this process. The lock is held while a link is made.
 static LINKED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
-
-/// Runs the program that this process was started as, unless it is the test itself: `weft`, the probe that
-/// inspects a host from the inside, or the program that enters a host.
-///
-/// Must be the first call in `main`, before any thread starts.
-pub fn act_by_name() -> Option<ExitCode> {
-    let exe = env::current_exe().ok()?;
-    match exe.file_name()?.to_str()? {
-        "weft" => Some(weft_agent::main()),
-        "probe" | "ping" => Some(crate::probe::main()),
-        "enter" => Some(enter()),
-        _ => None,
-    }
-}
-
-/// Does the work of `weft lab exec`, for the arguments `LAB HOST COMMAND..`.
-fn enter() -> ExitCode {
-    let arguments: Vec<OsString> = env::args_os().skip(1).collect();
-    let [lab, host, command @ ..] = arguments.as_slice() else {
-        return ExitCode::FAILURE;
-    };
-    let ran = weft_lab::exec(&lab.to_string_lossy(), &host.to_string_lossy(), command);
-    ran.unwrap_or_else(|error| {
-        eprintln!("weft: {error}");
-        ExitCode::FAILURE
-    })
-}
 
 /// Builds a command that runs its arguments on a host. It starts faster than `weft lab exec`, which matters for
 /// the suite's thousands of commands.

@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use weft_cluster_tests::weft::act_by_name;
+use weft_cluster_tests::probe::act_by_name;
 
 mod alarms;
 mod attach;

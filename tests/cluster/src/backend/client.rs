@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::talk::name_of;
+
 /// Timeout for connections and answers: long, because a machine that runs other tests answers late.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 /// Timeout for connections that are expected to fail; in a lab, a successful one takes milliseconds.
@@ -126,11 +128,6 @@ pub(crate) fn hold_udp(to: &str, port: u16) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Extracts the server's name from an answer.
-pub(crate) fn name_of(line: &str) -> String {
-    line.split(' ').next().unwrap_or_default().to_owned()
 }
 
 fn over_tcp(to: SocketAddr) -> Result<String> {

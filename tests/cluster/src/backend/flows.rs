@@ -11,7 +11,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::client::{PATIENCE, TOLD, name_of, over_udp, request};
+use super::client::{PATIENCE, TOLD, over_udp, request};
+use crate::talk::name_of;
 
 /// Number of flows in parallel.
 const AT_A_TIME: u32 = 8;

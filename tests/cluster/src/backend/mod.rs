@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use crate::cluster::{Cluster, OUTSIDE};
 use crate::talk::Talk;
 
-pub(crate) use client::{ask, ask_until_told, hold, hold_many, hold_udp, name_of};
+pub(crate) use client::{ask, ask_until_told, hold, hold_many, hold_udp};
 pub(crate) use flows::{ask_from, load};
 pub(crate) use proxied::{bulk, destination, flood, serve as serve_proxied};
 pub use report::{Loading, Report};

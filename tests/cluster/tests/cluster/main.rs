@@ -4,7 +4,8 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use weft_cluster_tests::weft::{act_by_name, weft_exe};
+use weft_cluster_tests::probe::act_by_name;
+use weft_cluster_tests::weft::weft_exe;
 use weft_test_netns::tools::fallible_trial;
 
 /// Defines the `CASES` of a file; the name of each function is the name of its case.
