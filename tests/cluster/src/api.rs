@@ -1,12 +1,12 @@
 //! Client for the local API of an agent, from outside its host and without a process per request.
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 use tokio::runtime::{Builder, Runtime};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{Endpoint, Network, Node, Status};
-
-use crate::cluster::Cluster;
 
 /// Client for one agent's socket.
 pub struct Api {
@@ -15,10 +15,10 @@ pub struct Api {
 }
 
 impl Api {
-    /// Opens the API of host h`number`. The agent need not be ready.
-    pub fn of(cluster: &Cluster, number: usize) -> Result<Self> {
+    /// Opens the API at this socket. The agent need not be ready.
+    pub(crate) fn at(socket: PathBuf) -> Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let client = Client::new(cluster.host(number)?.agent_socket());
+        let client = Client::new(socket);
         Ok(Self { runtime, client })
     }
 

@@ -111,6 +111,11 @@ impl Cluster {
         self.weft(host, &join).map(drop)
     }
 
+    /// Opens the API of a host. The agent need not be ready.
+    pub fn api(&self, host: usize) -> Result<Api> {
+        Api::at(self.host(host)?.agent_socket())
+    }
+
     /// Returns the path by which the test reaches a file of a host.
     pub fn file(&self, host: usize, path: &str) -> Result<PathBuf> {
         Ok(self.host(host)?.root().join(path.trim_start_matches('/')))
@@ -206,7 +211,7 @@ impl Cluster {
 
     /// Waits until every kernel reflects all changes that hosts in the cluster of `host` have made.
     pub fn settle(&self, host: usize) -> Result<()> {
-        let api = Api::of(self, host)?;
+        let api = self.api(host)?;
         let own = self.revision(host)?;
         // `host` may not have received the latest change of another host yet.
         let mut members = self.members(&api)?;
@@ -238,7 +243,7 @@ impl Cluster {
         };
         let hosts = self.lab.status()?.hosts.into_iter().filter(is_up);
         let numbers = hosts.filter_map(|host| host.name.strip_prefix('h')?.parse().ok());
-        let statuses = numbers.filter_map(|host| Api::of(self, host).ok()?.status().ok());
+        let statuses = numbers.filter_map(|host| self.api(host).ok()?.status().ok());
         let in_cluster = |status: &Status| status.cluster == cluster && !status.locked;
         Ok(statuses.filter(in_cluster).collect())
     }

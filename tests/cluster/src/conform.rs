@@ -7,7 +7,6 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use weft_api::types::{Endpoint, Kind, Network, Node};
 
-use crate::api::Api;
 use crate::cluster::Cluster;
 
 /// Reads a host's complete state in one run: one line per namespace and table. The arguments are
@@ -59,7 +58,7 @@ struct Lists {
 /// Fails unless a host's kernel state matches its agent's lists exactly: sandboxes and their contents,
 /// interfaces in containers, weft's interfaces in the host namespace, and one directory per container.
 pub fn check(cluster: &Cluster, host: usize) -> Result<()> {
-    let api = Api::of(cluster, host)?;
+    let api = cluster.api(host)?;
     let lists = Lists {
         nodes: api.nodes()?,
         networks: api.networks()?,

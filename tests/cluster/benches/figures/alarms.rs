@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use futures_util::StreamExt;
 use weft_api::types::{EventObject, EventType, NodeStatus};
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 
 use crate::state::State;
@@ -58,7 +57,7 @@ struct Seen {
 
 fn watch(cluster: &Cluster, span: Duration) -> Result<Seen> {
     let (started, mut seen) = (Instant::now(), Seen::default());
-    Api::of(cluster, 1)?.ask(async |client| {
+    cluster.api(1)?.ask(async |client| {
         let mut events = client.events().await?;
         let told = async {
             while let Some(left) = span.checked_sub(started.elapsed()) {

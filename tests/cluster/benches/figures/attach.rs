@@ -3,7 +3,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use weft_api::types::{AttachRequest, NetworkCreateRequest};
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::echo::now_ns;
 use weft_cluster_tests::talk::Talk;
@@ -68,7 +67,7 @@ struct Times {
 }
 
 fn rounds_of(cluster: &Cluster, network: &str, peer: &str, rounds: usize) -> Result<Times> {
-    let api = Api::of(cluster, 1)?;
+    let api = cluster.api(1)?;
     let mut times = Times::default();
     for round in 0..WARM + rounds {
         let path = format!("/run/netns/ns{}", round % NAMESPACES);
@@ -101,7 +100,7 @@ fn rounds_of(cluster: &Cluster, network: &str, peer: &str, rounds: usize) -> Res
 pub(crate) fn network(table: &mut Table) -> Result<()> {
     let state = State::new()?;
     let cluster = state.cluster(3)?;
-    let api = Api::of(&cluster, 1)?;
+    let api = cluster.api(1)?;
     let mut times = Vec::new();
     for round in 0..WARM + ROUNDS {
         let request = NetworkCreateRequest {

@@ -56,7 +56,7 @@ fn of_size(table: &mut Table, hosts: usize) -> Result<()> {
         listen(&cluster, host, &network, tell.clone())?;
     }
     let apis: Vec<Api> = (1..=hosts)
-        .map(|host| Api::of(&cluster, host))
+        .map(|host| cluster.api(host))
         .collect::<Result<_>>()?;
     let leader = cluster.leader(1)?;
     let committed = commits(&cluster, leader)?;
@@ -104,7 +104,7 @@ fn rounds(
 /// Adds and removes endpoints on all hosts in turn. Returns the number of changes.
 fn churn(cluster: &Cluster, hosts: usize, over: &AtomicBool) -> Result<usize> {
     let apis: Vec<Api> = (1..=hosts)
-        .map(|host| Api::of(cluster, host))
+        .map(|host| cluster.api(host))
         .collect::<Result<_>>()?;
     let request = AttachRequest {
         netns: Some(PathBuf::from("/run/netns/green")),

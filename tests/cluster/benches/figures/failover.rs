@@ -35,7 +35,7 @@ pub(crate) fn failover(table: &mut Table) -> Result<()> {
 }
 
 fn deaths(table: &mut Table, cluster: &Cluster) -> Result<()> {
-    let api = Api::of(cluster, 1)?;
+    let api = cluster.api(1)?;
     let name = format!("h{HOSTS}");
     let until = |status: NodeStatus| -> Result<Duration> {
         let began = Instant::now();
@@ -65,7 +65,7 @@ fn kills(table: &mut Table, cluster: &Cluster) -> Result<()> {
         let killed = Instant::now();
         cluster.host(leader)?.kill_agent()?;
         let until = |host: usize| -> Result<Duration> {
-            write(&Api::of(cluster, host)?, host, turn)?;
+            write(&cluster.api(host)?, host, turn)?;
             Ok(killed.elapsed())
         };
         let (by_manager, by_worker) = std::thread::scope(|scope| {
@@ -120,7 +120,7 @@ fn longest_write(
     let enough = AtomicBool::new(false);
     let times = std::thread::scope(|scope| {
         let writing = scope.spawn(|| {
-            let (api, mut times) = (Api::of(cluster, host)?, Vec::new());
+            let (api, mut times) = (cluster.api(host)?, Vec::new());
             while !enough.load(Ordering::Relaxed) {
                 let began = Instant::now();
                 write(&api, host, times.len())?;
@@ -156,7 +156,9 @@ fn set_role(cluster: &Cluster, asked: usize, host: usize, role: Role) -> Result<
         ..Default::default()
     };
     let name = format!("h{host}");
-    Api::of(cluster, asked)?.ask(async |api| api.node_update(&name, &request).await)?;
+    cluster
+        .api(asked)?
+        .ask(async |api| api.node_update(&name, &request).await)?;
     Ok(())
 }
 
@@ -168,7 +170,7 @@ fn rested(cluster: &Cluster) -> Result<usize> {
     eventually("all managers are there and agree on the leader", || {
         let mut leaders = Vec::new();
         for host in 1..=HOSTS {
-            let status = Api::of(cluster, host)?.status()?;
+            let status = cluster.api(host)?.status()?;
             let managers = status.managers;
             // Workers query the managers' state less often.
             let all = managers.reachable == managers.total || host > MANAGERS;

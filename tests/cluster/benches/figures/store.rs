@@ -3,7 +3,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use weft_api::types::AttachRequest;
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
 
@@ -69,7 +68,7 @@ pub(crate) fn store(table: &mut Table) -> Result<()> {
 }
 
 fn attach(cluster: &Cluster) -> Result<Vec<Duration>> {
-    let api = Api::of(cluster, HOSTS)?;
+    let api = cluster.api(HOSTS)?;
     let request = AttachRequest {
         netns: Some(PathBuf::from("/run/netns/blue")),
         ..AttachRequest::new("small")

@@ -121,7 +121,7 @@ impl Chaos<'_> {
     /// Forgets all answers, and starts from the current holders.
     fn begin_history(&mut self) -> Result<()> {
         self.history = Arc::new(History::new());
-        for (key, holder) in held(&Api::of(self.cluster, 1)?)? {
+        for (key, holder) in held(&self.cluster.api(1)?)? {
             let now = self.history.now();
             self.history.answered(&key, now, Said::Taken(holder));
         }
@@ -164,7 +164,7 @@ impl Chaos<'_> {
     fn witness(&self, host: usize, network: &str) -> Result<Witness> {
         let name = format!("w{host}-{}-{network}", self.steps.len());
         self.history.may_have_come(&name, self.history.now());
-        able(&Api::of(self.cluster, host)?)?;
+        able(&self.cluster.api(host)?)?;
         Witness::run(self.cluster, host, network, &name, "")
     }
 
@@ -201,7 +201,7 @@ impl Chaos<'_> {
         state::until_equal(self.cluster)?;
         self.slowest = self.slowest.max(mended.elapsed());
         let asked = self.history.now();
-        let held = held(&Api::of(self.cluster, 1)?)?;
+        let held = held(&self.cluster.api(1)?)?;
         self.history.looked(asked, &held);
         self.history.check()
     }
@@ -233,10 +233,10 @@ fn held(api: &Api) -> Result<BTreeMap<String, String>> {
 /// Removes everything that clients created, even if no client knows of it.
 fn clear(cluster: &Cluster, history: &History) -> Result<()> {
     // Use a manager: a worker may not remove endpoints of other nodes, and roles have changed.
-    let nodes = Api::of(cluster, 1)?.nodes()?;
+    let nodes = cluster.api(1)?.nodes()?;
     let manager = nodes.iter().find(|node| node.role == Role::Manager);
     let manager = manager.context("no manager")?.name.trim_start_matches('h');
-    let api = Api::of(cluster, manager.parse()?)?;
+    let api = cluster.api(manager.parse()?)?;
     let freed = |keys: Vec<String>, name: &str, asked: Duration| {
         let said = Said::Freed(name.to_owned());
         { keys.iter() }.for_each(|key| history.answered(key, asked, said.clone()));

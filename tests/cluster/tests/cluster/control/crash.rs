@@ -46,7 +46,7 @@ const STEADY_ENDPOINTS: [&str; 2] = ["a", "b"];
 
 /// Sends requests in sequence until an answer is lost; returns the outcomes.
 fn carry_out(cluster: &Cluster, host: usize, steps: &[Step]) -> Result<Vec<Outcome>> {
-    let api = Api::of(cluster, host)?;
+    let api = cluster.api(host)?;
     let mut outcomes = Vec::new();
     for step in steps {
         let outcome = one(cluster, &api, host, step)?;
@@ -165,14 +165,14 @@ pub(crate) fn able(api: &Api) -> Result<()> {
 /// Returns the time until the kernels matched.
 fn settled(cluster: &Cluster, hosts: usize, model: &mut Model) -> Result<Duration> {
     let started = Instant::now();
-    able(&Api::of(cluster, 1)?)?;
+    able(&cluster.api(1)?)?;
     eventually("every kernel matches the cluster state", || {
         cluster.settle(1)?;
         (1..=hosts).try_for_each(|host| conform::check(cluster, host))
     })?;
     let took = started.elapsed();
     for host in 1..=hosts {
-        let api = Api::of(cluster, host)?;
+        let api = cluster.api(host)?;
         // The first host resolves uncertain facts; the others must agree.
         model
             .resolve(&api)
@@ -208,7 +208,7 @@ fn kill_and_compare(random: &mut Random, said: &mut Vec<String>) -> Result<()> {
     let (mut slowest, mut longest, mut lost) = (Duration::ZERO, Duration::ZERO, 0);
     for kill in 1..=KILLS {
         let host = usize::try_from(1 + random.below(HOSTS as u64))?;
-        able(&Api::of(&cluster, host)?)?;
+        able(&cluster.api(host)?)?;
         let steps = model.choose(host, random);
         let mut delay = random.below(KILL_WITHIN_US);
         if matches!(steps.first(), Some(Step::Run { .. })) {
@@ -295,7 +295,7 @@ fn undisturbed(
     said: &mut Vec<String>,
 ) -> Result<()> {
     let host = usize::try_from(1 + random.below(HOSTS as u64))?;
-    able(&Api::of(cluster, host)?)?;
+    able(&cluster.api(host)?)?;
     let steps = model.choose(host, random);
     let outcomes = carry_out(cluster, host, &steps)?;
     for (step, outcome) in steps.iter().zip(&outcomes) {
@@ -317,7 +317,7 @@ fn reboot_removes_endpoints() -> Result<()> {
         )?;
     }
     cluster.settle(1)?;
-    let endpoints = Api::of(&cluster, 1)?.endpoints()?;
+    let endpoints = cluster.api(1)?.endpoints()?;
     ensure!(endpoints.len() == 2 * HOSTS, "{endpoints:?}");
     for host in 1..=HOSTS {
         cluster.host(host)?.kill_agent()?;
@@ -337,12 +337,12 @@ fn reboot_removes_endpoints() -> Result<()> {
     }
     eventually("the endpoints of the previous boot are removed", || {
         (1..=HOSTS).try_for_each(|host| {
-            let endpoints = Api::of(&cluster, host)?.endpoints()?;
+            let endpoints = cluster.api(host)?.endpoints()?;
             ensure!(endpoints.is_empty(), "h{host}: {endpoints:?}");
             conform::check(&cluster, host)
         })
     })?;
-    let networks = Api::of(&cluster, 2)?.networks()?;
+    let networks = cluster.api(2)?.networks()?;
     ensure!(
         networks.iter().any(|network| network.name == "web"),
         "{networks:?}"
@@ -382,7 +382,7 @@ fn reused_namespace_is_distinguished() -> Result<()> {
     cluster.sh(2, &["sh", "-c", other])?;
     cluster.start_agent(2)?;
     eventually("the endpoint and its interface are removed", || {
-        let endpoints = Api::of(&cluster, 1)?.endpoints()?;
+        let endpoints = cluster.api(1)?.endpoints()?;
         ensure!(
             endpoints.iter().all(|endpoint| endpoint.name == "a"),
             "{endpoints:?}"

@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
 
@@ -88,7 +87,7 @@ fn until_not_reported(cluster: &Cluster, host: usize, word: &str) -> Result<()> 
 
 /// Returns the problems and warnings in a host's status.
 fn reports(cluster: &Cluster, host: usize) -> Result<Vec<String>> {
-    let status = Api::of(cluster, host)?.status()?;
+    let status = cluster.api(host)?.status()?;
     let problems = status.problems.into_iter().map(|problem| problem.message);
     Ok(problems.chain(status.warnings).collect())
 }

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, conform, eventually, power};
 use weft_lab::{Cable, PingSpec};
@@ -136,7 +135,7 @@ fn host_returns_empty_after_power_loss() -> Result<()> {
     host.start_agent()?;
     host.wait_ready(PATIENCE)?;
     eventually("its endpoint is removed", || {
-        let endpoints = Api::of(&cluster, 1)?.endpoints()?;
+        let endpoints = cluster.api(1)?.endpoints()?;
         ensure!(endpoints.iter().all(|e| e.name != "c3"), "{endpoints:?}");
         Ok(())
     })?;
@@ -207,7 +206,7 @@ fn partitioned_hosts_converge() -> Result<()> {
     }
     // The previous host of the address has removed it.
     eventually("the worker lists all endpoints", || {
-        let endpoints = Api::of(&cluster, worker)?.endpoints()?;
+        let endpoints = cluster.api(worker)?.endpoints()?;
         ensure!(endpoints.len() == 5, "{endpoints:?}");
         Ok(())
     })

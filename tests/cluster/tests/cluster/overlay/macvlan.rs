@@ -8,7 +8,6 @@ use futures_util::stream::BoxStream;
 use serde_json::json;
 use weft_api::exit::CliError;
 use weft_api::types::{Event, EventObject};
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::capture::Capture;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::talk::Talk;
@@ -261,7 +260,7 @@ fn missing_parent_is_reported() -> Result<()> {
     cluster.container(1, "side", "a")?;
     let b = cluster.container(1, "side", "b")?;
     reaches(&cluster, 1, "a.side", &b)?;
-    Api::of(&cluster, 1)?.ask(async |client| {
+    cluster.api(1)?.ask(async |client| {
         let events = client.events().await?;
         Ok(remove_parent(&cluster, events).await)
     })??;

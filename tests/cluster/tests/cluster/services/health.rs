@@ -9,7 +9,6 @@ use futures_util::stream::BoxStream;
 use nix::sys::signal::Signal;
 use weft_api::exit::CliError;
 use weft_api::types::{Event, EventObject};
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::backend::spread;
 use weft_cluster_tests::cluster::{Cluster, Running};
 use weft_cluster_tests::weft::probe_exe;
@@ -145,7 +144,7 @@ fn command_check_reports_reason() -> Result<()> {
 
 /// Makes the health check's command fail, and waits for the event from the backend's node.
 fn told_by_an_event(cluster: &Cluster, why: &str) -> Result<()> {
-    Api::of(cluster, 2)?.ask(async |client| {
+    cluster.api(2)?.ask(async |client| {
         let events = client.events().await?;
         Ok(take_away(cluster, events, why).await)
     })?

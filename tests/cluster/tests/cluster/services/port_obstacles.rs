@@ -9,7 +9,6 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use weft_api::exit::CliError;
 use weft_api::types::{Event, EventAction, EventObject};
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::backend::spread;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::weft::probe_exe;
@@ -130,7 +129,7 @@ fn second_address_is_served() -> Result<()> {
 /// Checks the events when the address is removed and added again; the port remains published.
 fn events_tell_of_the_address(cluster: &Cluster) -> Result<()> {
     let address = format!("{SECOND}/24");
-    Api::of(cluster, 1)?.ask(async |client| {
+    cluster.api(1)?.ask(async |client| {
         let mut events = client.events().await?;
         let told = async {
             cluster.sh(2, &["ip", "addr", "del", &address, "dev", "eth0"])?;

@@ -122,7 +122,7 @@ impl<'a> Client<'a> {
     ) -> Result<Self> {
         Ok(Self {
             host,
-            api: Api::of(cluster, host)?,
+            api: cluster.api(host)?,
             socket: cluster.host(host)?.agent_socket(),
             random,
             history,

@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use weft_api::types::{NodeUpdateRequest, Role};
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::partition::{self, Cuts};
 use weft_cluster_tests::random::Random;
@@ -218,7 +217,7 @@ impl<'a> Breaker<'a> {
         let revision = self.cluster.revision(asked)?;
         managers.iter().try_for_each(|host| {
             eventually(&format!("h{host} has revision {revision}"), || {
-                let own = Api::of(self.cluster, *host)?.status()?.revision;
+                let own = self.cluster.api(*host)?.status()?.revision;
                 ensure!(own >= revision, "it has {own}");
                 Ok(())
             })
@@ -248,7 +247,7 @@ impl<'a> Breaker<'a> {
             role: Some(role),
             ..Default::default()
         };
-        let (api, name) = (Api::of(self.cluster, asked)?, format!("h{host}"));
+        let (api, name) = (self.cluster.api(asked)?, format!("h{host}"));
         let done = api.ask(async |api| api.node_update(&name, &request).await);
         Ok(done.is_ok())
     }

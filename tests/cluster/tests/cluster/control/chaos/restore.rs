@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use weft_api::types::Endpoint;
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::random::Random;
 use weft_cluster_tests::{disk, eventually, power};
 
@@ -31,7 +30,7 @@ impl Chaos<'_> {
         let witnesses =
             self.while_clients_ask(random, |chaos, _| chaos.outdate_backup(heir, &roles))?;
         self.check()?;
-        let mut survivors = Api::of(cluster, heir)?.endpoints()?;
+        let mut survivors = cluster.api(heir)?.endpoints()?;
         survivors.retain(|one| {
             roles
                 .workers
@@ -52,7 +51,7 @@ impl Chaos<'_> {
             witness.check(cluster, heir)?;
         }
         eventually("the workers' endpoints are registered", || {
-            all_listed(&survivors, &Api::of(cluster, heir)?.endpoints()?)
+            all_listed(&survivors, &cluster.api(heir)?.endpoints()?)
         })?;
         state::until_equal(cluster)?;
         // Changes after the backup are lost.
@@ -94,7 +93,7 @@ impl Chaos<'_> {
     }
 
     fn wait_for_changes(&self, host: usize) -> Result<()> {
-        let api = Api::of(self.cluster, host)?;
+        let api = self.cluster.api(host)?;
         let wanted = api.status()?.revision + CHANGES;
         eventually("clients make changes", || {
             ensure!(api.status()?.revision >= wanted, "too few");

@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, ensure};
 use weft_api::types::{Node, Role};
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::random::Random;
@@ -40,7 +39,7 @@ impl Roles {
                 ensure!(other == roles, "h1 has {roles:?}, h{host} has {other:?}");
             }
             for host in &roles.managers {
-                let managers = Api::of(cluster, *host)?.status()?.managers;
+                let managers = cluster.api(*host)?.status()?.managers;
                 let complete = managers.reachable as usize == roles.managers.len();
                 ensure!(complete, "h{host} has {managers:?} of {roles:?}");
             }
@@ -49,7 +48,7 @@ impl Roles {
     }
 
     fn of(cluster: &Cluster, host: usize) -> Result<Self> {
-        let nodes = Api::of(cluster, host)?.nodes()?;
+        let nodes = cluster.api(host)?.nodes()?;
         ensure!(nodes.len() == HOSTS, "h{host} lists {nodes:?}");
         let hosts = |wanted: fn(&Node) -> bool| -> Hosts {
             let nodes = nodes.iter().filter(|node| wanted(node));

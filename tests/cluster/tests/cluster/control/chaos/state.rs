@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use weft_api::types::{NodeStatus, Role};
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::{PATIENCE, conform, eventually};
 
@@ -54,10 +53,10 @@ fn no_panics(cluster: &Cluster) -> Result<()> {
 fn whole_again(cluster: &Cluster) -> Result<()> {
     for host in 1..=HOSTS {
         cluster.host(host)?.wait_ready(PATIENCE)?;
-        able(&Api::of(cluster, host)?).with_context(|| format!("h{host}"))?;
+        able(&cluster.api(host)?).with_context(|| format!("h{host}"))?;
     }
     eventually("every node is ready", || {
-        let nodes = Api::of(cluster, 1)?.nodes()?;
+        let nodes = cluster.api(1)?.nodes()?;
         let ready = nodes.iter().filter(|node| node.status == NodeStatus::Ready);
         ensure!(ready.count() == HOSTS, "{nodes:?}");
         Ok(())
@@ -92,9 +91,9 @@ fn lists(cluster: &Cluster, host: usize) -> Result<Vec<Value>> {
 
 /// Compares the revisions of the nodes' own views and kernels. A worker's lists may come from a manager.
 fn same_revision(cluster: &Cluster) -> Result<()> {
-    let revision = Api::of(cluster, 1)?.status()?.revision;
+    let revision = cluster.api(1)?.status()?.revision;
     (1..=HOSTS).try_for_each(|host| {
-        let status = Api::of(cluster, host)?.status()?;
+        let status = cluster.api(host)?.status()?;
         let own = [status.revision, status.applied];
         ensure!(own == [revision; 2], "h1 has {revision}, h{host} {own:?}");
         ensure!(status.problems.is_empty(), "h{host}: {:?}", status.problems);
@@ -122,10 +121,10 @@ fn unique_addresses(cluster: &Cluster) -> Result<()> {
 
 /// Compares the managers' backups, except for the parts that depend on the manager.
 fn same_state(cluster: &Cluster) -> Result<()> {
-    let nodes = Api::of(cluster, 1)?.nodes()?;
+    let nodes = cluster.api(1)?.nodes()?;
     let mut first: Option<(String, u64, Vec<u8>)> = None;
     for node in nodes.iter().filter(|node| node.role == Role::Manager) {
-        let api = Api::of(cluster, node.name.trim_start_matches('h').parse()?)?;
+        let api = cluster.api(node.name.trim_start_matches('h').parse()?)?;
         let backup = api.ask(async |api| api.backup().await)?;
         let end = backup.bytes.len().saturating_sub(BACKUP_TAIL);
         let state = &backup.bytes[..end];

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 use weft_cluster_tests::PATIENCE;
-use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::random::Random;
 
@@ -163,6 +162,6 @@ impl Churn<'_> {
         };
         self.cluster.host(host)?.start_agent()?;
         self.cluster.host(host)?.wait_ready(PATIENCE)?;
-        able(&Api::of(self.cluster, host)?)
+        able(&self.cluster.api(host)?)
     }
 }
