@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 
 use serde_json::Value;
-use socket2::{Domain, Protocol, Socket, Type};
 use weft_encrypt::host::{HostReconciler, HostReport, HostSpec, Mode};
+use weft_test_netns::capture::{Wire, contains};
 
 use super::ns::{DEADLINE, Ns, ip, join};
 
@@ -17,8 +17,6 @@ pub(super) const PEER6: &str = "2001:db8::2";
 pub(super) const INNER: u16 = 4790;
 /// Port without any restriction.
 const OTHER: u16 = 4791;
-/// `ETH_P_ALL`.
-const EVERYTHING: u16 = 3;
 
 pub(super) struct Pair {
     pub(super) node: Ns,
@@ -43,11 +41,11 @@ impl Pair {
     /// Asserts that unencrypted datagrams to the inner port neither leave the node nor reach a socket on it.
     pub(super) fn assert_closed(&self, when: &str) {
         for (node, peer) in [(NODE4, PEER4), (NODE6, PEER6)] {
-            let wire = Wire::open(&self.peer);
+            let wire = self.peer.run(Wire::all);
             self.send(&self.node, node, SocketAddr::new(ip(peer), INNER), "clear");
             // The marker follows the datagram, which would arrive first.
             self.send(&self.node, node, SocketAddr::new(ip(peer), OTHER), "marker");
-            wire.assert_only("marker", "clear", when);
+            assert_only(&wire, b"marker", b"clear", when);
 
             let [socket, other] = [INNER, OTHER].map(|port| {
                 let socket = self.node.udp((ip(node), port));
@@ -73,34 +71,16 @@ impl Pair {
     }
 }
 
-/// Captures all frames on a namespace's links.
-struct Wire(Socket);
-
-impl Wire {
-    fn open(ns: &Ns) -> Self {
-        let protocol = Protocol::from(i32::from(EVERYTHING.to_be()));
-        let socket = ns.run(|| Socket::new(Domain::PACKET, Type::RAW, Some(protocol)));
-        let socket = socket.unwrap();
-        socket.set_read_timeout(Some(DEADLINE)).unwrap();
-        Self(socket)
-    }
-
-    /// Waits for one text, and asserts that the other one does not arrive before it.
-    fn assert_only(&self, wanted: &str, other: &str, when: &str) {
-        let mut buffer = [0; 2048];
-        loop {
-            let length =
-                std::io::Read::read(&mut &self.0, &mut buffer).expect("the marker in time");
-            let frame = &buffer[..length];
-            let has = |text: &str| {
-                frame
-                    .windows(text.len())
-                    .any(|part| part == text.as_bytes())
-            };
-            assert!(!has(other), "{when}: left in clear: {frame:02x?}");
-            if has(wanted) {
-                return;
-            }
+/// Waits for one text, and asserts that the other one does not arrive before it.
+fn assert_only(wire: &Wire, wanted: &[u8], other: &[u8], when: &str) {
+    loop {
+        let frame = wire.receive(DEADLINE).expect("the marker in time");
+        assert!(
+            !contains(&frame, other),
+            "{when}: left in clear: {frame:02x?}"
+        );
+        if contains(&frame, wanted) {
+            return;
         }
     }
 }

@@ -12,10 +12,10 @@ use weft_encrypt::esp::{HEADROOM, TAILROOM};
 use weft_encrypt::inner::{InnerHeaders, Vni};
 use weft_encrypt::kernel::KernelPath;
 use weft_encrypt::sa::{KeyLimits, OutboundSa};
+use weft_test_netns::capture::{Wire, contains};
 
 use super::hosts::{
-    ECHO, Host, INNER, V4, V6, VNI, Wire, bare, contains, hosts, key, name, ports, rekey, run,
-    succeed, until,
+    ECHO, Host, INNER, V4, V6, VNI, bare, hosts, key, name, ports, rekey, run, succeed, until,
 };
 use super::ns::{DEADLINE, ip};
 
@@ -39,7 +39,7 @@ fn esp_wire_carries_only_esp() {
         let _guards = [a.guard(), b.guard()];
         rekey(&hosts, 1);
         b.serve();
-        let wire = Wire::open(&b.ns);
+        let wire = b.ns.run(Wire::all);
         for length in [1, 2, 3, 4, 100, 1380, 1381, 4000] {
             a.ping(b, &vec![b'p'; length]);
         }
@@ -146,7 +146,7 @@ fn esp_clear_frames_are_dropped() {
 fn esp_missing_keys_block_traffic() {
     let hosts = hosts(V4);
     let [a, b] = &hosts;
-    let wire = Wire::open(&b.ns);
+    let wire = b.ns.run(Wire::all);
     let quiet = |when: &str| {
         let _ = a.socket().send_to(b"secret", (b.address, ECHO));
         let marker = a.ns.udp((a.local(), 0));
@@ -264,7 +264,7 @@ fn esp_damaged_state_is_repaired() {
     rekey(&hosts, 1);
     b.serve();
     a.ping(b, b"before");
-    let wire = Wire::open(&b.ns);
+    let wire = b.ns.run(Wire::all);
     succeed(&a.ns, "ip xfrm policy flush");
     let _ = a.socket().send_to(b"secret", (b.address, ECHO));
     a.path().want(&a.spec).unwrap();

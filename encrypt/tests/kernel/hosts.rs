@@ -1,13 +1,12 @@
 //! Two hosts with an encrypted network between them.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Output;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use socket2::{Domain, Protocol, Socket, Type};
 use tempfile::TempDir;
 use weft_encrypt::datapath::{DeviceForm, ESP_PORT, PathSpec, PeerSpec, SaName};
 use weft_encrypt::esp::Spi;
@@ -23,8 +22,6 @@ pub(super) const INNER: u16 = 4790;
 pub(super) const VNI: u32 = 4097;
 /// Port of the echo servers.
 pub(super) const ECHO: u16 = 7;
-/// `ETH_P_ALL`.
-const EVERYTHING: u16 = 3;
 
 /// The addresses of an underlay.
 #[derive(Clone, Copy)]
@@ -284,32 +281,6 @@ pub(super) fn succeed(ns: &Ns, command: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Captures the frames on a namespace's underlay.
-pub(super) struct Wire(Socket);
-
-impl Wire {
-    pub(super) fn open(ns: &Ns) -> Self {
-        let protocol = Protocol::from(i32::from(EVERYTHING.to_be()));
-        let socket = ns.run(|| Socket::new(Domain::PACKET, Type::RAW, Some(protocol)));
-        let socket = socket.unwrap();
-        socket.set_nonblocking(true).unwrap();
-        Self(socket)
-    }
-
-    /// Returns the frames captured so far.
-    pub(super) fn frames(&self) -> Vec<Vec<u8>> {
-        let mut frames = Vec::new();
-        loop {
-            let mut frame = vec![0; 65_536];
-            match (&self.0).read(&mut frame) {
-                Ok(length) => frames.push(frame[..length].to_vec()),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return frames,
-                Err(error) => panic!("{error}"),
-            }
-        }
-    }
-}
-
 /// Returns protocol and ports of a frame over IPv4 or IPv6; `None` for frames without ports.
 pub(super) fn ports(frame: &[u8]) -> Option<(u8, u16, u16)> {
     let (protocol, at) = match frame.get(12..14)? {
@@ -319,8 +290,4 @@ pub(super) fn ports(frame: &[u8]) -> Option<(u8, u16, u16)> {
     };
     let port = |at: usize| Some(u16::from_be_bytes([*frame.get(at)?, *frame.get(at + 1)?]));
     Some((protocol, port(at)?, port(at + 2)?))
-}
-
-pub(super) fn contains(frame: &[u8], text: &[u8]) -> bool {
-    frame.windows(text.len()).any(|part| part == text)
 }

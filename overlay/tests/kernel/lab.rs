@@ -1,7 +1,7 @@
 //! Test hosts and containers, and helpers to inspect them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{ErrorKind, Read as _};
+use std::io::Read as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use weft_overlay::{
     LocalEndpoint, Mac, NetnsRef, Overlay, OverlayConfig, ReconcileReport, ReconcileScope, Remote,
     SandboxSpec, Spec, Tunnel, Vtep,
 };
+use weft_test_netns::capture::{Wire, udp};
 
 pub(crate) const NETWORK: &str = "netaaaaaaaaaaaaa";
 pub(crate) const OTHER: &str = "netbbbbbbbbbbbbb";
@@ -296,37 +297,19 @@ impl Pair {
     }
 }
 
-const ETH_P_ALL: u16 = 0x0003;
-
 /// Captures all sent and received frames in a namespace.
-pub(crate) struct Capture {
-    socket: Socket,
-}
+pub(crate) struct Capture(Wire);
 
 /// A captured frame.
 pub(crate) struct Frame(pub(crate) Vec<u8>);
 
 impl Capture {
     pub(crate) fn start(netns: &Path) -> Self {
-        let all = Protocol::from(i32::from(ETH_P_ALL.to_be()));
-        let netns = Netns::open(netns).unwrap();
-        let socket = netns.socket(Domain::PACKET, Type::RAW, Some(all)).unwrap();
-        socket.set_nonblocking(true).unwrap();
-        socket.set_recv_buffer_size(8 << 20).unwrap();
-        Self { socket }
+        Self(Netns::open(netns).unwrap().run(Wire::all).unwrap())
     }
 
     pub(crate) fn take(&self) -> Vec<Frame> {
-        let mut frames = Vec::new();
-        // Large enough for GSO packets.
-        let mut buffer = vec![0; 1 << 16];
-        loop {
-            match (&self.socket).read(&mut buffer) {
-                Ok(length) => frames.push(Frame(buffer[..length].to_vec())),
-                Err(e) if e.kind() == ErrorKind::WouldBlock => return frames,
-                Err(e) => panic!("{e}"),
-            }
-        }
+        self.0.frames().into_iter().map(Frame).collect()
     }
 }
 
@@ -339,18 +322,12 @@ impl Frame {
 
     /// As [`inner`](Self::inner), but also accepts the next UDP port, and returns the port.
     pub(crate) fn tunnelled(&self) -> Option<(u16, u32, &[u8])> {
-        let ether_type = u16::from_be_bytes(self.0.get(12..14)?.try_into().ok()?);
-        let (protocol, udp) = match ether_type {
-            0x0800 => (self.0.get(23)?, 34),
-            0x86dd => (self.0.get(20)?, 54),
-            _ => return None,
-        };
-        let port = u16::from_be_bytes(self.0.get(udp + 2..udp + 4)?.try_into().ok()?);
-        if *protocol != 17 || !(VXLAN_PORT..=VXLAN_PORT + 1).contains(&port) {
+        let (port, vxlan) = udp(&self.0)?;
+        if !(VXLAN_PORT..=VXLAN_PORT + 1).contains(&port) {
             return None;
         }
-        let vni = u32::from_be_bytes(self.0.get(udp + 12..udp + 16)?.try_into().ok()?) >> 8;
-        Some((port, vni, self.0.get(udp + 16..)?))
+        let vni = u32::from_be_bytes(vxlan.get(4..8)?.try_into().ok()?) >> 8;
+        Some((port, vni, vxlan.get(8..)?))
     }
 }
 

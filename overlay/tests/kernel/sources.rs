@@ -4,13 +4,10 @@ use std::net::Ipv6Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use nix::ifaddrs::getifaddrs;
-use nix::sys::socket::bind;
-use socket2::{Domain, Socket, Type};
-use std::os::fd::AsRawFd as _;
 use weft_netns::Netns;
 use weft_overlay::sources::forged;
 use weft_overlay::{Mac, Spec};
+use weft_test_netns::capture::Wire;
 
 use crate::lab::*;
 
@@ -74,17 +71,9 @@ fn exchange(from: &Path, to: &Path, frames: &[Vec<u8>]) -> Vec<bool> {
     const MARK: &[u8] = b"weft-test";
     let marked = |frame: &[u8], n: usize| [frame, MARK, &[n as u8]].concat();
     let capture = Capture::start(to);
-    let socket = Netns::open(from).unwrap().run(|| {
-        let socket = Socket::new(Domain::PACKET, Type::RAW, None).unwrap();
-        let eth0 = { getifaddrs().unwrap() }
-            .filter(|link| link.interface_name == "eth0")
-            .find_map(|link| link.address?.as_link_addr().copied());
-        bind(socket.as_raw_fd(), &eth0.unwrap()).unwrap();
-        socket
-    });
-    let socket = socket.unwrap();
+    let wire = Netns::open(from).unwrap().run(|| Wire::on("eth0")).unwrap();
     for (n, frame) in frames.iter().enumerate() {
-        socket.send(&marked(frame, n)).unwrap();
+        wire.send(&marked(frame, n));
     }
     // The last frame must arrive, and confirms that all earlier ones have been processed.
     let mut arrived = vec![false; frames.len()];

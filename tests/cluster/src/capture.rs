@@ -1,54 +1,34 @@
 //! Captures packets with an AF_PACKET socket and a decoder independent of weft.
 
-use std::io::{BufRead, BufReader, Read, Write};
 use std::net::IpAddr;
-use std::os::fd::AsRawFd;
-use std::process::{Child, ChildStdout, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use etherparse::{EtherType, NetSlice, SlicedPacket, TransportSlice};
-use nix::ifaddrs::getifaddrs;
-use nix::sys::socket::{SockaddrLike, bind};
 use serde_json::{Value, json};
-use socket2::{Domain, Protocol, Socket, Type};
+use weft_test_netns::capture::Wire;
 
 use crate::PATIENCE;
 use crate::cluster::Cluster;
-use crate::weft::probe_exe;
+use crate::talk::Talk;
 
-/// `ETH_P_ALL` in network byte order: every frame, outgoing ones too (packet(7)).
-const ETH_P_ALL: i32 = 0x0300;
-/// Largest frame: a segmentation offload super-packet and its headers.
-const FRAME_MAX: usize = 1 << 17;
+/// How often an idle capture checks whether to stop.
+const QUIET: Duration = Duration::from_millis(50);
 /// Bytes of the VXLAN header (RFC 7348 section 5).
 const VXLAN_HEADER: usize = 8;
 
 /// A running capture on one interface of a host.
 pub struct Capture {
-    child: Child,
-    lines: BufReader<ChildStdout>,
+    talk: Talk,
     seen: Vec<Value>,
 }
 
 impl Capture {
     /// Starts a capture; returns once it runs.
     pub fn start(cluster: &Cluster, host: usize, interface: &str, port: u16) -> Result<Self> {
-        let mut command = cluster.host(host)?.command(probe_exe()?);
-        let port = port.to_string();
-        command.args(["capture", interface, &port]);
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let mut lines = BufReader::new(child.stdout.take().context("no stdout")?);
-        let mut ready = [0; 6];
-        lines
-            .read_exact(&mut ready)
-            .context("the capture did not start")?;
+        let args = ["capture", interface, &port.to_string()];
         Ok(Self {
-            child,
-            lines,
+            talk: Talk::start(cluster, host, &[], &args)?,
             seen: Vec::new(),
         })
     }
@@ -58,9 +38,7 @@ impl Capture {
     pub fn until(&mut self, wanted: impl Fn(&Value) -> bool) -> Result<()> {
         let started = Instant::now();
         loop {
-            let mut line = String::new();
-            self.lines.read_line(&mut line)?;
-            let frame: Value = serde_json::from_str(&line)?;
+            let frame: Value = serde_json::from_str(&self.talk.line()?)?;
             let found = wanted(&frame);
             self.seen.push(frame);
             if found {
@@ -72,52 +50,48 @@ impl Capture {
 
     /// Stops the capture and returns its frames in order. VXLAN frames have `vni` and `inner`.
     pub fn stop(mut self) -> Result<Vec<Value>> {
-        drop(self.child.stdin.take());
-        let mut frames = std::mem::take(&mut self.seen);
-        for line in self.lines.by_ref().lines() {
-            frames.push(serde_json::from_str(&line?)?);
+        self.talk.tell()?;
+        loop {
+            match self.talk.line()?.as_str() {
+                "done" => return Ok(self.seen),
+                line => self.seen.push(serde_json::from_str(line)?),
+            }
         }
-        self.child.wait()?;
-        Ok(frames)
     }
 }
 
-impl Drop for Capture {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Runs the capture in the probe: prints one JSON line per frame until standard input closes.
+/// Runs the capture in the probe: prints one JSON line per frame.
 pub fn main(interface: &str, port: u16) -> Result<()> {
-    let socket = Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(ETH_P_ALL)))?;
-    let address = getifaddrs()?
-        .filter(|found| found.interface_name == interface)
-        .filter_map(|found| found.address)
-        .find(|address| address.as_link_addr().is_some())
-        .with_context(|| format!("no interface {interface}"))?;
-    let link = address.as_link_addr().context("not a link address")?;
-    debug_assert!(link.len() > 0);
-    bind(socket.as_raw_fd(), link)?;
-    socket.set_recv_buffer_size(8 << 20)?;
-    socket.set_read_timeout(Some(std::time::Duration::from_millis(50)))?;
-    let mut stdout = std::io::stdout().lock();
-    stdout.write_all(b"ready\n")?;
-    stdout.flush()?;
-    let ended = std::thread::spawn(|| std::io::stdin().read_to_end(&mut Vec::new()));
-    let mut frame = vec![0; FRAME_MAX];
-    loop {
-        if ended.is_finished() {
-            // All queued frames are printed, but no later ones are awaited.
-            socket.set_nonblocking(true)?;
-        }
-        match (&socket).read(&mut frame) {
-            Ok(len) => writeln!(stdout, "{}", describe(&frame[..len], port))?,
-            Err(_) if ended.is_finished() => return Ok(()),
-            Err(_) => {}
+    each_frame(interface, PATIENCE, |frame| {
+        println!("{}", describe(frame, port))
+    })?;
+    println!("done");
+    Ok(())
+}
+
+/// Captures in the probe until standard input has a line. The frames queued by then must be processed within `limit`.
+pub(crate) fn each_frame(
+    interface: &str,
+    limit: Duration,
+    mut each: impl FnMut(&[u8]),
+) -> Result<()> {
+    let wire = Wire::on(interface);
+    println!("ready");
+    let told = std::thread::spawn(|| std::io::stdin().read_line(&mut String::new()));
+    while !told.is_finished() {
+        if let Some(frame) = wire.receive(QUIET) {
+            each(&frame);
         }
     }
+    let ended = Instant::now();
+    while let Some(frame) = wire.receive(Duration::ZERO) {
+        each(&frame);
+        ensure!(
+            ended.elapsed() < limit,
+            "frames arrive faster than they are processed"
+        );
+    }
+    Ok(())
 }
 
 /// Describes a frame; decodes UDP to `port` as VXLAN.

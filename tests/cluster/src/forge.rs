@@ -8,11 +8,11 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use etherparse::PacketBuilder;
 use serde_json::Value;
+use weft_test_netns::capture::Wire;
 
 use crate::cluster::Cluster;
 use crate::kernel;
 use crate::weft::probe_exe;
-use crate::wiretap::packet_socket;
 
 /// I flag of the VXLAN header: the VNI is valid (RFC 7348 section 5).
 const VNI_VALID: u8 = 0x08;
@@ -112,11 +112,9 @@ pub fn send(cluster: &Cluster, host: usize, interface: &str, frames: &[Vec<u8>])
 
 /// Runs in the probe: sends frames given in hex, one per line of standard input.
 pub fn main(interface: &str) -> Result<()> {
-    let socket = packet_socket(interface)?;
+    let wire = Wire::on(interface);
     for line in std::io::stdin().lock().lines() {
-        let frame = unhex(line?.trim());
-        let sent = socket.send(&frame)?;
-        ensure!(sent == frame.len(), "truncated frame");
+        wire.send(&unhex(line?.trim()));
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Network namespaces that exist for one test case, links between them, and the tests' tools.
 
+pub mod capture;
 pub mod tools;
 
 use std::future::Future;
