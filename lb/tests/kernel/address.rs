@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Socket, Type};
 use weft_lb::spec::{MaglevSize, Protocol, Scheduler, Spec};
+use weft_test_netns::echo::Echo;
 
 use super::lab::{
     BACKENDS4, BACKENDS6, CLIENT4, CLIENT6, DEADLINE, Lab, VIP4, VIP6, all_ports, ask, backend,
@@ -75,17 +76,6 @@ fn echo_requests(ns: &Ns, family: usize) -> u64 {
     }
 }
 
-/// Computes the internet checksum (RFC 1071).
-fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes.chunks(2).map(|pair| match *pair {
-        [high, low] => u32::from(high) << 8 | u32::from(low),
-        [high] => u32::from(high) << 8,
-        _ => 0,
-    });
-    let sum: u32 = words.sum();
-    !u16::try_from((sum & 0xffff) + (sum >> 16)).unwrap()
-}
-
 /// Receives a packet from a raw socket, without the IPv4 header.
 fn receive(socket: &Socket, v6: bool) -> std::io::Result<Vec<u8>> {
     let mut bytes = vec![0; 2000];
@@ -108,21 +98,11 @@ pub(super) fn raw(ns: &Ns, protocol: i32, from: &str, to: Option<&str>) -> Socke
     socket
 }
 
-/// Sends an echo request and waits for the reply (RFC 792, RFC 4443 section 4).
-pub(super) fn ping(socket: &Socket, v6: bool, id: u16) {
-    let (request, reply) = if v6 { (128, 129) } else { (8, 0) };
-    let [high, low] = id.to_be_bytes();
-    let mut message = vec![request, 0, 0, 0, high, low, 0, 1, b'w', b'e', b'f', b't'];
-    // The kernel computes the checksum of ICMPv6.
-    let sum = checksum(&message).to_be_bytes();
-    message[2..4].copy_from_slice(&sum);
-    socket.send(&message).unwrap();
-    loop {
-        let answer = receive(socket, v6).expect("an answer");
-        if answer.first() == Some(&reply) && answer[4..] == message[4..] {
-            return;
-        }
-    }
+/// Sends an echo request to the peer of a connected socket and waits for the reply.
+pub(super) fn ping(socket: &Socket, to: &str, id: u16) {
+    let mut echo = Echo::on(socket.try_clone().unwrap(), to.parse().unwrap());
+    echo.id = id;
+    assert!(echo.answered(DEADLINE).unwrap(), "no answer from {to}");
 }
 
 fn vip_ping_reaches_a_backend() {
@@ -136,7 +116,7 @@ fn vip_ping_reaches_a_backend() {
         let count = |lab: &Lab| lab.backends.each_ref().map(|ns| echo_requests(ns, family));
         let before = count(&lab);
         for id in 1..=120 {
-            ping(&socket, family == 1, id);
+            ping(&socket, VIPS[family], id);
         }
         let answered: Vec<u64> = count(&lab).iter().zip(before).map(|(n, b)| n - b).collect();
         assert_eq!(answered.iter().sum::<u64>(), 120, "{answered:?}");
@@ -182,7 +162,7 @@ fn maglev_handles_packets_without_ports() {
     lab.balancer().reconcile(&spec).unwrap();
     ping(
         &raw(&lab.client, libc::IPPROTO_ICMP, CLIENT4, Some(VIP4)),
-        false,
+        VIP4,
         1,
     );
     let places = lab.backends.iter().zip(BACKENDS4);

@@ -196,14 +196,14 @@ fn deleted_ping_flow_changes_backend() {
             .each_ref()
             .map(|ns| counter(ns, "Icmp", "InEchos"))
     };
-    ping(&socket, false, 1);
-    ping(&socket, false, 1);
+    ping(&socket, VIP4, 1);
+    ping(&socket, VIP4, 1);
     let asked = counts().iter().position(|n| *n > 0).unwrap();
     assert_eq!(counts()[asked], 2);
     let (less, gone) = without(&spec, BACKENDS4[asked]);
     balancer.reconcile(&less).unwrap();
     flows.forget(&gone, Some(&key)).unwrap();
-    ping(&socket, false, 1);
+    ping(&socket, VIP4, 1);
     assert_eq!((counts()[asked], counts().iter().sum::<u64>()), (2, 3));
 }
 

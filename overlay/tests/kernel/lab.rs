@@ -1,16 +1,14 @@
 //! Test hosts and containers, and helpers to inspect them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read as _;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tempfile::TempDir;
 use weft_netns::Netns;
 use weft_overlay::{
@@ -18,6 +16,7 @@ use weft_overlay::{
     SandboxSpec, Spec, Tunnel, Vtep,
 };
 use weft_test_netns::capture::{Wire, udp};
+use weft_test_netns::echo::Echo;
 
 pub(crate) const NETWORK: &str = "netaaaaaaaaaaaaa";
 pub(crate) const OTHER: &str = "netbbbbbbbbbbbbb";
@@ -333,8 +332,10 @@ impl Frame {
 
 /// Pings from a namespace; returns how many of `count` were answered within `patience`.
 pub(crate) fn ping(netns: &Path, to: impl Into<IpAddr>, count: u16, patience: Duration) -> u16 {
-    let pinger = Pinger::new(netns, to.into(), patience);
-    (0..count).filter(|n| pinger.once(*n)).count() as u16
+    let mut echo = echo(netns, to.into());
+    (0..count)
+        .filter(|_| echo.answered(patience).unwrap_or(false))
+        .count() as u16
 }
 
 pub(crate) fn pings(netns: &Path, to: impl Into<IpAddr>) -> bool {
@@ -343,86 +344,9 @@ pub(crate) fn pings(netns: &Path, to: impl Into<IpAddr>) -> bool {
     (0..300).any(|_| ping(netns, to, 1, Duration::from_millis(100)) == 1)
 }
 
-struct Pinger {
-    socket: Socket,
-    to: SockAddr,
-    wire: Echo,
-    patience: Duration,
-}
-
-/// ICMP echo parameters of one IP version (RFC 792, RFC 4443 section 4).
-struct Echo {
-    request: u8,
-    reply: u8,
-    /// Offset of the ICMP header in packets received by a raw socket.
-    offset: usize,
-}
-
-impl Pinger {
-    fn new(netns: &Path, to: IpAddr, patience: Duration) -> Self {
-        let netns = Netns::open(netns).unwrap();
-        let (domain, protocol, wire) = match to {
-            IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4, Echo::new(8, 0, 20)),
-            IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6, Echo::new(128, 129, 0)),
-        };
-        Self {
-            socket: netns.socket(domain, Type::RAW, Some(protocol)).unwrap(),
-            to: SockAddr::from(SocketAddr::new(to, 0)),
-            wire,
-            patience,
-        }
-    }
-
-    fn once(&self, sequence: u16) -> bool {
-        const IDENTIFIER: [u8; 2] = *b"wf";
-        let [s0, s1] = sequence.to_be_bytes();
-        let mut echo = [
-            self.wire.request,
-            0,
-            0,
-            0,
-            IDENTIFIER[0],
-            IDENTIFIER[1],
-            s0,
-            s1,
-        ];
-        // The kernel computes the checksum of ICMPv6.
-        let sum = echo.chunks(2).fold(0u32, |sum, pair| {
-            sum + (u32::from(pair[0]) << 8 | u32::from(pair[1]))
-        });
-        let sum = !((sum & 0xffff) + (sum >> 16)) as u16;
-        echo[2..4].copy_from_slice(&sum.to_be_bytes());
-        if self.socket.send_to(&echo, &self.to).is_err() {
-            return false;
-        }
-        let deadline = Instant::now() + self.patience;
-        let mut buffer = [0; 256];
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return false;
-            }
-            self.socket.set_read_timeout(Some(left)).unwrap();
-            let Ok(length) = (&self.socket).read(&mut buffer) else {
-                continue;
-            };
-            let icmp = buffer[..length].get(self.wire.offset..).unwrap_or_default();
-            let wanted = [&IDENTIFIER[..], &[s0, s1]].concat();
-            if icmp.len() >= 8 && icmp[..2] == [self.wire.reply, 0] && icmp[4..8] == wanted {
-                return true;
-            }
-        }
-    }
-}
-
-impl Echo {
-    fn new(request: u8, reply: u8, offset: usize) -> Self {
-        Self {
-            request,
-            reply,
-            offset,
-        }
-    }
+fn echo(netns: &Path, to: IpAddr) -> Echo {
+    let netns = Netns::open(netns).unwrap();
+    netns.run(|| Echo::open(to)).unwrap().unwrap()
 }
 
 /// Minimum number of pings that a running ping sends, however soon it is stopped.
@@ -438,12 +362,12 @@ impl RunningPing {
     pub(crate) fn start(netns: &Path, to: impl Into<IpAddr>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
-        let pinger = Pinger::new(netns, to.into(), crate::wire::LONG);
+        let mut echo = echo(netns, to.into());
         let thread = std::thread::spawn(move || {
             let (mut sent, mut lost) = (0u32, 0u32);
             while sent < MANY || !stopped.load(Ordering::Relaxed) {
                 sent += 1;
-                lost += u32::from(!pinger.once(sent as u16));
+                lost += u32::from(!echo.answered(crate::wire::LONG).unwrap_or(false));
                 std::thread::sleep(Duration::from_micros(200));
             }
             (sent, lost)

@@ -1,6 +1,7 @@
 //! Network namespaces that exist for one test case, links between them, and the tests' tools.
 
 pub mod capture;
+pub mod echo;
 pub mod tools;
 
 use std::future::Future;
