@@ -25,25 +25,11 @@ mod upkeep;
 #[path = "ingress/way.rs"]
 mod way;
 
-use weft_test_netns as ns;
+use weft_test_netns::suite::{Case, Suite};
+use weft_test_netns::{self as ns, cases};
 
 fn main() {
-    let arguments = weft_test_netns::arguments(4);
-    ns::isolate();
-    let cases = [way::CASES, needs::CASES, door::CASES, upkeep::CASES].concat();
-    let trials = cases
-        .into_iter()
-        .map(|(name, case)| ns::tools::trial(name, case));
-    libtest_mimic::run(&arguments, trials.collect()).exit();
+    Suite::isolated()
+        .with(&[way::CASES, needs::CASES, door::CASES, upkeep::CASES])
+        .run()
 }
-
-/// Name of a case, and its function, which panics on failure.
-type Case = (&'static str, fn());
-
-/// Lists the cases of a module, named after their functions.
-macro_rules! cases {
-    ($($case:ident),* $(,)?) => {
-        pub(super) const CASES: &[crate::Case] = &[$((stringify!($case), $case as fn())),*];
-    };
-}
-use cases;

@@ -32,37 +32,22 @@ mod turns;
 #[path = "kernel/upkeep.rs"]
 mod upkeep;
 
-use weft_test_netns as ns;
+use weft_test_netns::suite::{Case, Suite};
+use weft_test_netns::{self as ns, cases};
 
 fn main() {
-    let arguments = weft_test_netns::arguments(4);
-    ns::isolate();
-    let cases = [
-        traffic::CASES,
-        address::CASES,
-        turns::CASES,
-        own::CASES,
-        affinity::CASES,
-        flows::CASES,
-        idle::CASES,
-        upkeep::CASES,
-        stats::CASES,
-        precedence::CASES,
-    ]
-    .concat();
-    let trials = cases
-        .into_iter()
-        .map(|(name, case)| ns::tools::trial(name, case));
-    libtest_mimic::run(&arguments, trials.collect()).exit();
+    Suite::isolated()
+        .with(&[
+            traffic::CASES,
+            address::CASES,
+            turns::CASES,
+            own::CASES,
+            affinity::CASES,
+            flows::CASES,
+            idle::CASES,
+            upkeep::CASES,
+            stats::CASES,
+            precedence::CASES,
+        ])
+        .run()
 }
-
-/// Name of a case, and its function, which panics on failure.
-type Case = (&'static str, fn());
-
-/// Lists the cases of a module, named after their functions.
-macro_rules! cases {
-    ($($case:ident),* $(,)?) => {
-        pub(super) const CASES: &[crate::Case] = &[$((stringify!($case), $case as fn())),*];
-    };
-}
-use cases;

@@ -34,37 +34,26 @@ mod tunnels;
 #[path = "kernel/wire.rs"]
 mod wire;
 
-/// Name prefix of cases that need a kernel with ipvlan and 802.1Q.
-const VLANS: &str = "vlans_";
+use weft_test_netns::suite::Suite;
 
 fn main() {
-    let arguments = weft_test_netns::arguments(4);
-    weft_test_netns::isolate();
-    let mut cases: Vec<(&'static str, fn())> = [
-        changes::CASES,
-        drift::CASES,
-        failures::CASES,
-        life::CASES,
-        mesh::CASES,
-        namespaces::CASES,
-        ports::CASES,
-        probes::CASES,
-        scale::CASES,
-        segments::CASES,
-        sources::CASES,
-        tunnels::CASES,
-        wire::CASES,
-        &gateway::CASES.concat(),
-    ]
-    .concat();
-    match segments::no_vlans() {
-        None => cases.extend(segments::VLANS_CASES),
-        Some(why) if arguments.filter.as_deref() == Some(VLANS) => panic!("{why}"),
-        Some(why) => eprintln!("without the cases of VLANs: {why}"),
-    }
-    let trials = cases
-        .into_iter()
-        .map(|(name, case)| weft_test_netns::tools::trial(name, case))
-        .collect();
-    libtest_mimic::run(&arguments, trials).exit();
+    Suite::isolated()
+        .with(&[
+            changes::CASES,
+            drift::CASES,
+            failures::CASES,
+            life::CASES,
+            mesh::CASES,
+            namespaces::CASES,
+            ports::CASES,
+            probes::CASES,
+            scale::CASES,
+            segments::CASES,
+            sources::CASES,
+            tunnels::CASES,
+            wire::CASES,
+        ])
+        .with(&gateway::CASES)
+        .unless(segments::no_vlans(), &[segments::VLANS_CASES])
+        .run()
 }

@@ -16,29 +16,12 @@ mod kept;
 mod node;
 mod tap;
 
-use weft_test_netns as ns;
+use weft_test_netns::suite::{Case, Suite};
+use weft_test_netns::{self as ns, cases};
 
 fn main() {
-    let arguments = weft_test_netns::arguments(4);
-    ns::isolate();
-    let mut cases = [closed::CASES, kept::CASES].concat();
-    // On some systems only root can create the device.
-    if tap::may_open() {
-        cases.extend(device::CASES);
-    }
-    let trials = cases
-        .into_iter()
-        .map(|(name, case)| ns::tools::trial(name, case));
-    libtest_mimic::run(&arguments, trials.collect()).exit();
+    Suite::isolated()
+        .with(&[closed::CASES, kept::CASES])
+        .unless(ns::tools::tun_obstacle(), &[device::CASES])
+        .run()
 }
-
-/// A property, and the function that panics if it does not hold.
-type Case = (&'static str, fn());
-
-/// The cases of a module, each named by its function.
-macro_rules! cases {
-    ($($case:ident),* $(,)?) => {
-        pub(super) const CASES: &[crate::Case] = &[$((stringify!($case), $case as fn())),*];
-    };
-}
-use cases;

@@ -1,6 +1,5 @@
 //! A process that holds the device like the data-plane process, and exposes its frames.
 
-use std::fs::OpenOptions;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -8,8 +7,6 @@ use std::time::Instant;
 
 use super::node::ip_json;
 use super::ns::{DEADLINE, Ns};
-
-const DEVICE: &str = "/dev/net/tun";
 
 /// Opens the device (`IFF_TAP | IFF_NO_PI`), prints its address and the received frames, and sends the frames
 /// in its input, all in hexadecimal.
@@ -32,15 +29,6 @@ while True:
             break
         os.write(tap, bytes.fromhex(line.strip()))
 "#;
-
-/// Whether this user can create such devices.
-pub(super) fn may_open() -> bool {
-    OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(DEVICE)
-        .is_ok()
-}
 
 /// The running process.
 pub(super) struct Tap {

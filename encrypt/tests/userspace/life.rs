@@ -5,6 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use weft_encrypt::InboundCounters;
 use weft_encrypt::datapath::{DeviceForm, ESP_PORT, PathSpec};
 use weft_encrypt::esp::Spi;
@@ -174,6 +176,17 @@ fn peer_behind_nat() {
 }
 
 pub(crate) fn missing_device_is_reported() {
+    // Only this thread loses the device.
+    let hidden = thread::spawn(|| {
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        let tmpfs = Some("tmpfs");
+        mount(tmpfs, "/dev/net", tmpfs, MsFlags::empty(), None::<&str>).unwrap();
+        assert_start_names_device();
+    });
+    hidden.join().unwrap();
+}
+
+fn assert_start_names_device() {
     for form in [DeviceForm::Vxlan, DeviceForm::Port] {
         let spec = PathSpec {
             local: ip("127.0.0.1"),
@@ -186,7 +199,7 @@ pub(crate) fn missing_device_is_reported() {
         };
         let refused = Userspace::start(spec, None).err().unwrap().to_string();
         assert!(
-            refused.contains("open /dev/net/tun: Permission denied"),
+            refused.contains("open /dev/net/tun: No such file"),
             "{refused}"
         );
     }

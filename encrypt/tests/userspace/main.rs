@@ -1,9 +1,7 @@
 //! Tests the user-space data path between two hosts, which are network namespaces, with the kernel's VXLAN
 //! devices and fixed keys. `ip` replaces the agent's configuration.
 //!
-//! On a kernel before 6.17 (tests/vm) only the cases for ports run. If only root can open `/dev/net/tun`
-//! (udev permits everyone), an ordinary user's data path cannot start, and the only case checks the reported
-//! error.
+//! On a kernel before 6.17 (tests/vm) only the cases for ports run.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
@@ -17,46 +15,41 @@ mod traffic;
 #[path = "../translator/mod.rs"]
 mod translator;
 
-use std::fs::OpenOptions;
-
 use lab::succeed;
 use weft_encrypt::datapath::DeviceForm;
 use weft_encrypt::userspace::probe_form;
+use weft_test_netns::suite::Suite;
+use weft_test_netns::tools::tun_obstacle;
 
 fn main() {
-    let arguments = weft_test_netns::arguments(4);
-    weft_test_netns::isolate();
-    let cases = if OpenOptions::new().write(true).open("/dev/net/tun").is_ok() {
-        let mut cases = [
-            traffic::PORT_CASES,
-            decoded::PORT_CASES,
-            hostile::PORT_CASES,
-            life::PORT_CASES,
-            ports::PORT_CASES,
-        ]
-        .concat();
-        match weft_test_netns::Ns::new().run(probe_form) {
-            Ok(DeviceForm::Vxlan) => cases.extend(
-                [
-                    traffic::TUNNELS,
-                    decoded::TUNNELS,
-                    hostile::TUNNELS,
-                    life::TUNNELS,
-                ]
-                .concat(),
-            ),
-            other => eprintln!("without the cases of VXLAN devices: this kernel takes {other:?}"),
-        }
-        cases
-    } else {
-        eprintln!("/dev/net/tun cannot be opened by this user");
-        vec![(
+    Suite::isolated()
+        .with(&[&[(
             "missing_device_is_reported",
-            life::missing_device_is_reported as fn(),
-        )]
-    };
-    let trials = cases
-        .into_iter()
-        .map(|(name, case)| weft_test_netns::tools::trial(name, case));
-    libtest_mimic::run(&arguments, trials.collect()).exit();
+            life::missing_device_is_reported,
+        )]])
+        .unless(
+            tun_obstacle(),
+            &[
+                traffic::PORT_CASES,
+                decoded::PORT_CASES,
+                hostile::PORT_CASES,
+                life::PORT_CASES,
+                ports::PORT_CASES,
+            ],
+        )
+        .unless(
+            tun_obstacle().or_else(vxlan_obstacle),
+            &[
+                traffic::TUNNELS,
+                decoded::TUNNELS,
+                hostile::TUNNELS,
+                life::TUNNELS,
+            ],
+        )
+        .run()
+}
+
+fn vxlan_obstacle() -> Option<&'static str> {
+    let form = weft_test_netns::Ns::new().run(probe_form).unwrap();
+    (form != DeviceForm::Vxlan).then_some("needs Linux 6.17")
 }

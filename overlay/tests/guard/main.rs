@@ -15,29 +15,15 @@ mod filter;
 mod firewall;
 mod readers;
 
-use weft_test_netns as ns;
+use weft_test_netns::suite::{Case, Suite};
+use weft_test_netns::{self as ns, cases};
 
 fn main() {
-    let arguments = weft_test_netns::arguments(4);
     if std::env::var_os(filter::UNPRIVILEGED).is_some() {
         filter::report_open_without_privilege();
         return;
     }
-    ns::isolate();
-    let cases = [filter::CASES, facts::CASES, firewall::CASES, readers::CASES].concat();
-    let trials = cases
-        .into_iter()
-        .map(|(name, case)| ns::tools::trial(name, case));
-    libtest_mimic::run(&arguments, trials.collect()).exit();
+    Suite::isolated()
+        .with(&[filter::CASES, facts::CASES, firewall::CASES, readers::CASES])
+        .run()
 }
-
-/// Name of a case, and its function, which panics on failure.
-type Case = (&'static str, fn());
-
-/// Lists the cases of a module, named after their functions.
-macro_rules! cases {
-    ($($case:ident),* $(,)?) => {
-        pub(super) const CASES: &[crate::Case] = &[$((stringify!($case), $case as fn())),*];
-    };
-}
-use cases;

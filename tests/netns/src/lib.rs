@@ -2,6 +2,7 @@
 
 pub mod capture;
 pub mod echo;
+pub mod suite;
 pub mod tools;
 
 use std::future::Future;

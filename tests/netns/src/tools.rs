@@ -4,6 +4,7 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::fs::File;
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
@@ -98,6 +99,16 @@ pub fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     command.env("PATH", path());
     command
+}
+
+/// Returns the reason to ignore cases that need TAP devices: some systems reserve them for root.
+pub fn tun_obstacle() -> Option<&'static str> {
+    let error = File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/net/tun")
+        .err()?;
+    (error.raw_os_error() == Some(nix::libc::EACCES)).then_some("needs access to /dev/net/tun")
 }
 
 /// Returns the package that a failure of [`check`] names, wherever it is in this message.

@@ -19,11 +19,9 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, SockAddr, Socket, Type};
 use weft_netns::Netns;
 use weft_overlay::gateway::{Gateway, GatewayReport, GatewaySpec, MeshSpec, SUBNET6};
+use weft_test_netns::suite::Case;
 
 use crate::lab::*;
-
-/// Name and function of a test case.
-type Case = (&'static str, fn());
 
 pub(crate) const CASES: [&[Case]; 7] = [
     drift::CASES,

@@ -8,14 +8,8 @@ use weft_cluster_tests::probe::act_by_name;
 use weft_cluster_tests::weft::weft_exe;
 use weft_test_netns::tools::fallible_trial;
 
-/// Defines the `CASES` of a file; the name of each function is the name of its case.
-macro_rules! cases {
-    ($($case:path),* $(,)?) => {
-        pub(crate) const CASES: &[$crate::Case] = &[
-            $((concat!(module_path!(), "::", stringify!($case)), $case)),*
-        ];
-    };
-}
+#[macro_use(cases)]
+extern crate weft_test_netns;
 
 mod containers;
 mod control;
@@ -27,7 +21,7 @@ mod overlay;
 mod services;
 
 /// Name and function of a test case.
-type Case = (&'static str, fn() -> anyhow::Result<()>);
+type Case = weft_test_netns::suite::Case<anyhow::Result<()>>;
 
 /// Number of slowest cases listed at the end.
 const SLOWEST: usize = 10;
