@@ -35,7 +35,7 @@ pub mod wiretap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use weft_test_netns::tools::missing_package;
+use weft_test_netns::tools::ignored_for;
 
 /// Time limit for a condition: far above the usual time, for machines under load.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Result<T>) -> Re
     loop {
         match condition() {
             Ok(value) => return Ok(value),
-            Err(error) if missing_package(&format!("{error:#}")).is_some() => return Err(error),
+            Err(error) if ignored_for(&format!("{error:#}")).is_some() => return Err(error),
             Err(error) if started.elapsed() > PATIENCE => {
                 bail!("{what}: not within {PATIENCE:?}: {error:#}")
             }

@@ -15,8 +15,8 @@ use libtest_mimic::{Completion, Trial};
 
 /// With this variable, commands run unchecked, so a missing tool fails its cases.
 const REQUIRE: &str = "WEFT_TEST_REQUIRE_TOOLS";
-/// Starts the message about a missing tool. Errors and panics pass it on as text, also between threads.
-const MISSING: &str = "needs the package ";
+/// Precedes the reason to ignore a case. Errors and panics pass it on as text, also between threads.
+const IGNORED: &str = "cannot run here [";
 
 static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
     let lines = include_str!("../../tools").lines();
@@ -80,7 +80,7 @@ pub fn check(command: &str) -> io::Result<()> {
     let words = command.split(|c: char| c.is_whitespace() || ";|&()'\"`,".contains(c));
     let mut named = words.filter_map(|word| TOOLS.iter().find(|tool| tool.word == word));
     match named.find(|tool| !tool.is_installed()) {
-        Some(tool) => Err(io::Error::other(format!("{MISSING}{}", tool.package))),
+        Some(tool) => Err(ignore(&format!("needs the package {}", tool.package))),
         None => Ok(()),
     }
 }
@@ -111,11 +111,15 @@ pub fn tun_obstacle() -> Option<&'static str> {
     (error.raw_os_error() == Some(nix::libc::EACCES)).then_some("needs access to /dev/net/tun")
 }
 
-/// Returns the package that a failure of [`check`] names, wherever it is in this message.
-pub fn missing_package(message: &str) -> Option<&str> {
-    let (_, rest) = message.split_once(MISSING)?;
-    let is_in_name = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-    rest.split(|c| !is_in_name(c)).next()
+/// Returns an error that ends a case as ignored.
+pub fn ignore(reason: &str) -> io::Error {
+    io::Error::other(format!("{IGNORED}{reason}]"))
+}
+
+/// Returns the reason given to [`ignore`], wherever it is in this message.
+pub fn ignored_for(message: &str) -> Option<&str> {
+    let (_, rest) = message.split_once(IGNORED)?;
+    rest.split(']').next()
 }
 
 /// Makes a test of a case that fails by panicking.
@@ -126,7 +130,7 @@ pub fn trial(name: &str, case: impl FnOnce() + Send + 'static) -> Trial {
     })
 }
 
-/// Makes a test of a case, which is ignored if it ends for lack of a tool.
+/// Makes a test of a case, which is ignored if it ends with an error of [`ignore`].
 pub fn fallible_trial(
     name: &str,
     case: impl FnOnce() -> Result<(), String> + Send + 'static,
@@ -141,8 +145,8 @@ pub fn fallible_trial(
         let Err(message) = outcome else {
             return Ok(Completion::Completed);
         };
-        match missing_package(&message) {
-            Some(package) => Ok(Completion::ignored_with(format!("{MISSING}{package}"))),
+        match ignored_for(&message) {
+            Some(reason) => Ok(Completion::ignored_with(reason)),
             None => Err(message.into()),
         }
     })

@@ -24,6 +24,7 @@ const COMPOSE: &str = include_str!("docker/compose.yaml");
 
 /// Types the commands of `docs/runtimes.md`, with the test's image under the names of public ones.
 fn documentation_works(cluster: &Cluster) -> Result<()> {
+    may_make_devices()?;
     let page = std::fs::read_to_string(repository().join("docs/runtimes.md"))?;
     let (_, section) = page.split_once("\n## Docker\n").context("no section")?;
     let section = section.split("\n## ").next().unwrap_or_default();
@@ -37,10 +38,6 @@ fn documentation_works(cluster: &Cluster) -> Result<()> {
     (1..=2).try_for_each(|host| offers(cluster, host, "first", true))?;
     cluster.weft(1, "network rm first")?;
     for Block { hosts, text } in typed {
-        let text = match may_make_devices() {
-            Ok(()) => text,
-            Err(_) => text.replace(" --encrypted", ""),
-        };
         for host in hosts {
             let type_in = || cluster.sh(host, &["sh", "-euc", &text]);
             match host {

@@ -1,16 +1,15 @@
 //! Encrypted networks never send clear-text frames between hosts.
 
-use std::fs::OpenOptions;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
-use weft_cluster_tests::wiretap::{CLEAR, Seen, Wiretap};
+use weft_cluster_tests::wiretap::{CLEAR, Wiretap};
 use weft_cluster_tests::{PATIENCE, eventually, kernel};
 use weft_lab::{PATTERN, PingSpec};
 
-use crate::encryption::secret::options_with;
+use crate::encryption::secret::{may_make_devices, options_with};
 
 cases![
     encryption_is_reported,
@@ -19,6 +18,7 @@ cases![
     absent_agent_gets_nothing_clear,
     missing_barrier_blocks_traffic,
     missing_device_blocks_traffic,
+    missing_tun_blocks_traffic,
     killed_data_path_leaks_nothing,
     ingress_network_is_encrypted,
 ];
@@ -86,12 +86,6 @@ fn worker_cannot_disable_it() -> Result<()> {
     cluster.weft(1, off)?;
     cluster.weft(2, "network update web --encrypted true")?;
     Ok(())
-}
-
-/// Reports whether this user's agents can run a data path. If only root may open the TAP device,
-/// traffic of encrypted networks stays blocked.
-fn is_carried() -> bool {
-    OpenOptions::new().write(true).open("/dev/net/tun").is_ok()
 }
 
 /// Network `web` on a manager and a worker: containers `a` and `c` on the manager, `b` on the worker.
@@ -162,14 +156,6 @@ impl Web {
         Ok(())
     }
 
-    /// Checks that encrypted traffic arrives or, without a data path, that the reason is reported.
-    fn is_sealed(&self) -> Result<()> {
-        match is_carried() {
-            true => self.reaches(),
-            false => eventually("the reason is reported", || says_closed(&self.cluster)),
-        }
-    }
-
     fn has_mtu(&self, wanted: u64) -> Result<()> {
         eventually(&format!("the MTU is {wanted}"), || {
             let show = "exec a.web -- ip -j link show dev eth0";
@@ -180,29 +166,12 @@ impl Web {
     }
 }
 
-fn says_closed(cluster: &Cluster) -> Result<()> {
-    let network = cluster.json(1, "network inspect web")?;
-    let status = cluster.json(1, "status")?;
-    let said = |object: &Value| object.to_string().contains("/dev/net/tun");
-    ensure!(said(&network) || said(&status), "{network} {status}");
-    Ok(())
-}
-
-fn nothing_in_clear(seen: &Seen) -> Result<()> {
-    match is_carried() {
-        true => seen.is_sealed(),
-        false => {
-            ensure!(seen.patterns == 0 && seen.inner == 0, "{seen:?}");
-            Ok(())
-        }
-    }
-}
-
 fn live_switch_leaks_nothing() -> Result<()> {
     turned_on_and_off_with(&[])
 }
 
 pub(crate) fn turned_on_and_off_with(agent_args: &[&str]) -> Result<()> {
+    may_make_devices()?;
     let web = Web::open(agent_args)?;
     let cluster = &web.cluster;
     let pings = |to| {
@@ -216,11 +185,11 @@ pub(crate) fn turned_on_and_off_with(agent_args: &[&str]) -> Result<()> {
         web.is_closed(1)?;
         web.is_closed(2)?;
         let taps = [1, 2].map(|host| Wiretap::start(cluster, host, "eth0", &[PING]));
-        web.is_sealed()?;
+        web.reaches()?;
         web.has_mtu(1408)?;
         for tap in taps {
             let seen = tap?.stop()?;
-            nothing_in_clear(&seen).with_context(|| format!("round {round}"))?;
+            seen.is_sealed().with_context(|| format!("round {round}"))?;
         }
         web.encrypt(false)?;
         web.reaches()?;
@@ -239,6 +208,7 @@ pub(crate) fn turned_on_and_off_with(agent_args: &[&str]) -> Result<()> {
 }
 
 fn absent_agent_gets_nothing_clear() -> Result<()> {
+    may_make_devices()?;
     let web = Web::open(&[])?;
     let cluster = &web.cluster;
     let away = cluster.host(2)?;
@@ -255,8 +225,8 @@ fn absent_agent_gets_nothing_clear() -> Result<()> {
     away.wait_ready(PATIENCE)?;
     web.is_closed(2)?;
     let tap = Wiretap::start(cluster, 2, "eth0", &[PING])?;
-    web.is_sealed()?;
-    nothing_in_clear(&tap.stop()?)
+    web.reaches()?;
+    tap.stop()?.is_sealed()
 }
 
 /// Owns the table that blocks clear-text datagrams until `/run/let-go` exists (nft(8): the owner is
@@ -265,6 +235,7 @@ const HOLD_TABLE: &str = "{ echo 'add table inet weft-esp { flags owner; }'; \
                           until [ -e /run/let-go ]; do sleep 0.1; done; } | nft -i";
 
 fn missing_barrier_blocks_traffic() -> Result<()> {
+    may_make_devices()?;
     let web = Web::open(&[])?;
     let cluster = &web.cluster;
     let _holder = cluster.spawn(1, &["sh", "-c", HOLD_TABLE])?;
@@ -290,13 +261,11 @@ fn missing_barrier_blocks_traffic() -> Result<()> {
     let seen = tap.stop()?;
     ensure!(seen.patterns == 0 && seen.inner == 0, "{seen:?}");
     cluster.sh(1, &["touch", "/run/let-go"])?;
-    web.is_sealed()
+    web.reaches()
 }
 
 fn missing_device_blocks_traffic() -> Result<()> {
-    if !is_carried() {
-        return Ok(());
-    }
+    may_make_devices()?;
     let web = Web::open(&[])?;
     let cluster = &web.cluster;
     // A device of another program with the same name.
@@ -315,7 +284,32 @@ fn missing_device_blocks_traffic() -> Result<()> {
     let seen = tap.stop()?;
     ensure!(seen.patterns == 0 && seen.inner == 0, "{seen:?}");
     cluster.sh(1, &["ip", "link", "del", "wf-esp"])?;
-    web.is_sealed()
+    web.reaches()
+}
+
+fn missing_tun_blocks_traffic() -> Result<()> {
+    const NAME: &str = "told-by-the-backend";
+    let web = Web::open(&["--encryption=userspace"])?;
+    let cluster = &web.cluster;
+    cluster.weft(1, "service create site --network web --publish 8080:80")?;
+    cluster.backend(2, "web", NAME, 80, "--service site")?;
+    let outside = cluster.client(OUTSIDE);
+    eventually("the backend answers", || outside.tcp("198.18.0.1", 8080, 1))?;
+    cluster.sh(1, &["mount", "-t", "tmpfs", "tmpfs", "/dev/net"])?;
+    cluster.weft(1, "network update ingress --encrypted true")?;
+    web.encrypt(true)?;
+    cluster.settle(1)?;
+    let tap = Wiretap::start(cluster, 1, "eth0", &[PING, NAME.as_bytes()])?;
+    eventually("the reason is reported", || {
+        let problems = cluster.json(1, "status")?["problems"].to_string();
+        ensure!(problems.contains("/dev/net/tun"), "{problems}");
+        Ok(())
+    })?;
+    web.is_not_reached()?;
+    ensure!(outside.is_blocked("198.18.0.1", 8080), "the port answers");
+    let seen = tap.stop()?;
+    ensure!(seen.patterns == 0 && seen.inner == 0, "{seen:?}");
+    Ok(())
 }
 
 fn killed_data_path_leaks_nothing() -> Result<()> {
@@ -323,15 +317,13 @@ fn killed_data_path_leaks_nothing() -> Result<()> {
 }
 
 pub(crate) fn data_path_is_killed_with(agent_args: &[&str]) -> Result<()> {
-    if !is_carried() {
-        return Ok(());
-    }
+    may_make_devices()?;
     let web = Web::open(agent_args)?;
     let cluster = &web.cluster;
     web.encrypt(true)?;
     web.is_closed(1)?;
     web.is_closed(2)?;
-    web.is_sealed()?;
+    web.reaches()?;
     let spec = PingSpec::once(web.far).endless(10_000);
     let pings = cluster.host(1)?.start_ping(Some("a.web"), &spec)?;
     let taps = [1, 2].map(|host| Wiretap::start(cluster, host, "eth0", &[PING]));
@@ -347,7 +339,7 @@ pub(crate) fn data_path_is_killed_with(agent_args: &[&str]) -> Result<()> {
             ensure!(now != before, "{now}");
             Ok(())
         })?;
-        web.is_sealed()?;
+        web.reaches()?;
     }
     for tap in taps {
         let seen = tap?.stop()?;
@@ -365,6 +357,7 @@ fn ingress_network_is_encrypted() -> Result<()> {
 
 pub(crate) fn ingress_with(agent_args: &[&str]) -> Result<()> {
     const NAME: &str = "told-by-the-backend";
+    may_make_devices()?;
     let cluster = Cluster::with(&options_with(2, agent_args)?)?;
     cluster.weft(1, "network create app")?;
     let create = "service create web --network app --health tcp:80 --publish 8080:80";
@@ -392,14 +385,6 @@ pub(crate) fn ingress_with(agent_args: &[&str]) -> Result<()> {
 
     cluster.weft(1, "network update ingress --encrypted true")?;
     cluster.settle(1)?;
-    if !is_carried() {
-        let seen = tapped(&|| {
-            let refused = outside.is_blocked("198.18.0.1", 8080);
-            ensure!(refused, "the port still answers");
-            Ok(())
-        })?;
-        return nothing_in_clear(&seen);
-    }
     let seen = tapped(&asks)?;
     seen.is_sealed()?;
     ensure!(seen.clear == 0, "{seen:?}");

@@ -1,6 +1,5 @@
 //! Sets up clusters with an encrypted network and reads their state.
 
-use std::fs::OpenOptions;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
@@ -8,6 +7,7 @@ use serde_json::Value;
 use weft_cluster_tests::cluster::{self, Cluster};
 use weft_cluster_tests::eventually;
 use weft_lab::{FetchSpec, Host, LabOptions, PingSpec, RunningHelper, ServeSpec, WatchReport};
+use weft_test_netns::tools;
 
 /// UDP ports of ESP and of the VXLAN packets inside it.
 pub(crate) const ESP: u16 = 4500;
@@ -133,9 +133,7 @@ pub(crate) fn server(cluster: &Cluster, host: usize, endpoint: &str) -> Result<c
 /// Checks that this user's agents can run the data path of encrypted networks in user space.
 ///
 /// # Errors
-/// This user may not open the TAP device.
+/// This user may not open the TAP device, which ends the case as ignored.
 pub(crate) fn may_make_devices() -> Result<()> {
-    let opened = OpenOptions::new().write(true).open("/dev/net/tun");
-    opened.context("this user may not open /dev/net/tun: run the tests as root, or let it")?;
-    Ok(())
+    tools::tun_obstacle().map_or(Ok(()), |why| Err(tools::ignore(why).into()))
 }

@@ -1,9 +1,5 @@
 //! Underlay traffic of encrypted networks, and injected packets that no member has sealed.
-//!
-//! If only root may open `/dev/net/tun`, an ordinary user's data path cannot start. The cases then
-//! check that no traffic leaves the host and that the reason is reported.
 
-use std::fs::OpenOptions;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
@@ -15,7 +11,7 @@ use weft_cluster_tests::wiretap::{CLEAR, ESP, INNER, Wiretap};
 use weft_cluster_tests::{PATIENCE, eventually};
 use weft_lab::{Cable, PingSpec};
 
-use crate::encryption::secret::options_with;
+use crate::encryption::secret::{may_make_devices, options_with};
 
 cases![
     capture_detects_clear_frames,
@@ -40,40 +36,21 @@ struct Sealed {
 }
 
 impl Sealed {
-    /// Returns `None` if this user's agents cannot run a data path, after checking that they report
-    /// the reason.
-    fn open(hosts: usize, agent_args: &[&str]) -> Result<Option<Self>> {
+    fn open(hosts: usize, agent_args: &[&str]) -> Result<Self> {
         Self::on(Cluster::with(&options_with(hosts, agent_args)?)?, hosts)
     }
 
-    fn on(cluster: Cluster, hosts: usize) -> Result<Option<Self>> {
+    fn on(cluster: Cluster, hosts: usize) -> Result<Self> {
+        may_make_devices()?;
         let tap = Wiretap::start(&cluster, 1, "eth0", &[PING])?;
         cluster.weft(1, "network create web --encrypted")?;
         let mut containers = Vec::new();
         for host in 1..=hosts {
-            let created = format!("run --network web --name c{host} --detach -- sleep infinity");
-            let ran = cluster.try_weft(host, &created)?;
-            ensure!(ran.status == 0 || !may_open_the_device(), "{ran:?}");
-            let address = cluster.address(host, &format!("c{host}.web"));
-            containers.extend(
-                address
-                    .ok()
-                    .and_then(|address| address.parse::<Ipv4Addr>().ok()),
+            containers.push(
+                cluster
+                    .container(host, "web", &format!("c{host}"))?
+                    .parse()?,
             );
-        }
-        let nothing_clear = |tap: Wiretap| {
-            let seen = tap.stop()?;
-            ensure!(seen.patterns == 0 && seen.inner == 0, "{seen:?}");
-            Ok(())
-        };
-        if !may_open_the_device() {
-            eventually("the reason is reported", || {
-                let problems = cluster.json(1, "status")?["problems"].to_string();
-                ensure!(problems.contains("/dev/net/tun"), "{problems}");
-                Ok(())
-            })?;
-            nothing_clear(tap)?;
-            return Ok(None);
         }
         let network = cluster.json(1, "network inspect web")?;
         let vni = u32::try_from(network["vni"].as_u64().context("no vni")?)?;
@@ -86,8 +63,9 @@ impl Sealed {
             sealed.protected(host, hosts - 1)?;
         }
         sealed.cluster.settle(1)?;
-        nothing_clear(tap)?;
-        Ok(Some(sealed))
+        let seen = tap.stop()?;
+        ensure!(seen.patterns == 0 && seen.inner == 0, "{seen:?}");
+        Ok(sealed)
     }
 
     /// Waits until a host has keys with `others` peers.
@@ -179,10 +157,6 @@ impl Sealed {
     }
 }
 
-fn may_open_the_device() -> bool {
-    OpenOptions::new().write(true).open("/dev/net/tun").is_ok()
-}
-
 /// Builds a datagram with this text from one container to another.
 fn inner(from: Ipv4Addr, to: Ipv4Addr, text: &str) -> Result<Vec<u8>> {
     let ends = (End::of_container(from), End::of_container(to));
@@ -230,9 +204,7 @@ fn rekeying_leaks_and_loses_nothing() -> Result<()> {
 }
 
 pub(crate) fn nothing_is_in_clear_with(agent_args: &[&str]) -> Result<()> {
-    let Some(sealed) = Sealed::open(2, agent_args)? else {
-        return Ok(());
-    };
+    let sealed = Sealed::open(2, agent_args)?;
     let cluster = &sealed.cluster;
     let taps = [1, 2].map(|host| Wiretap::start(cluster, host, "eth0", &[PING, TRANSFER]));
     // No transfer at the same time: it would fill queues until packets are dropped.
@@ -264,9 +236,7 @@ fn clear_frames_are_dropped() -> Result<()> {
 }
 
 pub(crate) fn clear_frames_are_dropped_with(agent_args: &[&str]) -> Result<()> {
-    let Some(sealed) = Sealed::open(2, agent_args)? else {
-        return Ok(());
-    };
+    let sealed = Sealed::open(2, agent_args)?;
     let cluster = &sealed.cluster;
     // A network on this node only, and a host firewall that accepts everything.
     cluster.weft(2, "network create alone --encrypted")?;
@@ -323,9 +293,7 @@ fn replayed_packets_are_dropped() -> Result<()> {
 }
 
 pub(crate) fn replayed_and_damaged_packets_with(agent_args: &[&str]) -> Result<()> {
-    let Some(sealed) = Sealed::open(2, agent_args)? else {
-        return Ok(());
-    };
+    let sealed = Sealed::open(2, agent_args)?;
     let cluster = &sealed.cluster;
     let tap = Wiretap::start(cluster, 2, "eth0", &[PING])?;
     // One at a time: packets that wait together would form a super-packet.
@@ -406,9 +374,7 @@ impl Counted {
 }
 
 fn absent_node_gets_current_keys() -> Result<()> {
-    let Some(sealed) = Sealed::open(3, &["--rekey", "1s"])? else {
-        return Ok(());
-    };
+    let sealed = Sealed::open(3, &["--rekey", "1s"])?;
     let tap = Wiretap::start(&sealed.cluster, 1, "eth0", &[PING])?;
     ensure!(sealed.ping(5)? == 0);
     sealed.cluster.host(2)?.set_cable(Cable::Silent)?;
@@ -436,9 +402,7 @@ fn other_data_path_port_works() -> Result<()> {
     cluster.weft(1, "init --data-path-port 7777")?;
     let token = cluster.weft(1, "token worker -q")?;
     cluster.weft(2, &format!("join --token {} 198.18.0.1", token.trim()))?;
-    let Some(sealed) = Sealed::on(cluster, 2)? else {
-        return Ok(());
-    };
+    let sealed = Sealed::on(cluster, 2)?;
     let tap = Wiretap::start(&sealed.cluster, 2, "eth0", &[PING])?;
     ensure!(sealed.ping(20)? == 0);
     tap.stop()?.is_sealed()?;

@@ -136,6 +136,7 @@ fn is_reached(cluster: &Cluster) -> Result<()> {
 }
 
 fn data_path_faults_are_named() -> Result<()> {
+    crate::encryption::secret::may_make_devices()?;
     let cluster = Cluster::up(2)?;
     let probe = probe()?;
     let holder = cluster.spawn(1, &[&probe, "bind", "udp", "0.0.0.0:4500"])?;

@@ -99,10 +99,10 @@ fn until_known(cluster: &Cluster, block: &str) -> Result<()> {
 /// Checks that health check commands have the agent's capabilities.
 fn health_checks_change_the_user(cluster: &Cluster) -> Result<()> {
     let command = "setpriv --reuid 65534 --clear-groups true";
-    let words: Vec<&str> = command.split(' ').collect();
-    if cluster.run(1, &words)?.status != 0 {
-        // An ordinary user's lab does not permit this.
-        return Ok(());
+    weft_test_netns::tools::check(command)?;
+    if !nix::unistd::geteuid().is_root() {
+        // An ordinary user's lab has no second user.
+        bail!(weft_test_netns::tools::ignore("its last check needs root"));
     }
     cluster.weft(1, "network create checked")?;
     let check = &format!("exec:{command}");

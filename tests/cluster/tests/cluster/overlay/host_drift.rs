@@ -95,6 +95,7 @@ fn host_objects_are_restored() -> Result<()> {
 const SHOW_CLOSED: &str = "ip rule | grep 'proto 121'; ip route show table all proto 121";
 
 fn encryption_rules_are_restored() -> Result<()> {
+    crate::encryption::secret::may_make_devices()?;
     let cluster = Cluster::looking_again_every("1h")?;
     cluster.weft(1, "network create web --encrypted")?;
     for (host, name) in [(1, "a"), (2, "b")] {

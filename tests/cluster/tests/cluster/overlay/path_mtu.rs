@@ -12,6 +12,7 @@ cases![mtu_follows_narrow_path,];
 const CARRIED: u32 = 1400;
 
 fn mtu_follows_narrow_path() -> Result<()> {
+    crate::encryption::secret::may_make_devices()?;
     let cluster = Cluster::up(3)?;
     for create in ["web", "other", "secret --encrypted"] {
         cluster.weft(1, &format!("network create {create}"))?;
