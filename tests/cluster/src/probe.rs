@@ -104,6 +104,7 @@ fn dispatch(args: &[&str]) -> Result<()> {
             let to = SocketAddr::new(to.parse()?, port.parse()?);
             crate::backend::load(protocol, to, per_second.parse()?, from.parse()?)
         }
+        ["knock", to, port] => crate::backend::knock(to, port.parse()?),
         ["hold", to, port] => crate::backend::hold(to, port.parse()?),
         ["hold-many", to, port, count] => {
             crate::backend::hold_many(to, port.parse()?, count.parse()?)

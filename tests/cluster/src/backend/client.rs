@@ -1,5 +1,5 @@
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,10 +29,30 @@ pub(crate) fn ask(protocol: &str, to: &str, port: u16, times: usize) -> Result<(
     for _ in 0..times {
         match protocol {
             "tcp" => print!("{}", over_tcp(to)?),
-            "tcp-briefly" => print!("{}", request(&connect_within(to, BRIEFLY)?)?),
             "udp" => print!("{}", over_udp(udp(to)?, to)?),
             _ => bail!("protocol {protocol}"),
         }
+    }
+    Ok(())
+}
+
+/// Prints `blocked` if the network prevents a connection, else the answer to one request.
+pub(crate) fn knock(to: &str, port: u16) -> Result<()> {
+    const BLOCKS: [ErrorKind; 5] = [
+        ErrorKind::TimedOut,
+        ErrorKind::ConnectionRefused,
+        ErrorKind::HostUnreachable,
+        ErrorKind::NetworkUnreachable,
+        // ICMPv6's "administratively prohibited".
+        ErrorKind::PermissionDenied,
+    ];
+    match TcpStream::connect_timeout(&SocketAddr::new(to.parse()?, port), BRIEFLY) {
+        Ok(stream) => {
+            stream.set_read_timeout(Some(BRIEFLY))?;
+            print!("{}", request(&stream)?);
+        }
+        Err(error) if BLOCKS.contains(&error.kind()) => println!("blocked"),
+        Err(error) => return Err(error).context("connect"),
     }
     Ok(())
 }
@@ -144,13 +164,8 @@ pub(super) fn request(mut stream: &TcpStream) -> Result<String> {
 }
 
 fn connect(to: SocketAddr) -> Result<TcpStream> {
-    connect_within(to, PATIENCE)
-}
-
-/// Opens a connection; `patience` is the timeout for the handshake and for each read.
-fn connect_within(to: SocketAddr, patience: Duration) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&to, patience).context("connect")?;
-    stream.set_read_timeout(Some(patience))?;
+    let stream = TcpStream::connect_timeout(&to, PATIENCE).context("connect")?;
+    stream.set_read_timeout(Some(PATIENCE))?;
     Ok(stream)
 }
 

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use crate::cluster::{Cluster, OUTSIDE};
 use crate::talk::Talk;
 
-pub(crate) use client::{ask, ask_until_told, hold, hold_many, hold_udp};
+pub(crate) use client::{ask, ask_until_told, hold, hold_many, hold_udp, knock};
 pub(crate) use flows::{ask_from, load};
 pub(crate) use proxied::{bulk, destination, flood, serve as serve_proxied};
 pub use report::{Loading, Report};
@@ -157,9 +157,15 @@ impl Client<'_> {
         self.ask("udp", to, port, times)
     }
 
-    /// Reports whether a TCP connection is refused or times out.
-    pub fn is_blocked(&self, to: &str, port: u16) -> bool {
-        self.ask("tcp-briefly", to, port, 1).is_err()
+    /// Reports whether a TCP handshake times out, is refused or finds no route; `false` if a backend answers.
+    ///
+    /// # Errors
+    /// Any other outcome, such as a probe that does not start or a connection without an answer.
+    pub fn is_blocked(&self, to: &str, port: u16) -> Result<bool> {
+        match self.probe(&["knock", to, &port.to_string()])?.trim_end() {
+            "blocked" => Ok(true),
+            answer => parse(answer).map(|_| false),
+        }
     }
 
     fn ask(&self, protocol: &str, to: &str, port: u16, times: usize) -> Result<Vec<WebAnswer>> {

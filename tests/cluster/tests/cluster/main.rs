@@ -11,6 +11,7 @@ use weft_test_netns::tools::fallible_trial;
 #[macro_use(cases)]
 extern crate weft_test_netns;
 
+mod checks;
 mod containers;
 mod control;
 mod encryption;
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         isolation::CASES,
         operator::CASES,
         names::CASES,
+        &[checks::CASES],
     ];
     let cases = folders.into_iter().flatten().copied().flatten();
     let trials = cases.map(|&(path, case)| {

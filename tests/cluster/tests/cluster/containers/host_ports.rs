@@ -90,7 +90,7 @@ fn host_port_belongs_to_its_node() -> Result<()> {
     }
     late.with_port("127.0.0.1", 8084).done("ADD")?;
     answers(&cluster, 2, "127.0.0.1", 8084, "late")?;
-    ensure!(cluster.client(1).is_blocked("198.18.0.2", 8084));
+    ensure!(cluster.client(1).is_blocked("198.18.0.2", 8084)?);
     Ok(())
 }
 
@@ -106,7 +106,7 @@ fn host_port_ends_with_its_container() -> Result<()> {
     first.with_port("", 8080).done("ADD")?;
     cluster.host(2)?.stop_agent()?;
     cluster.sh(2, &["nft", "flush", "ruleset"])?;
-    ensure!(cluster.client(1).is_blocked("198.18.0.2", 8080));
+    ensure!(cluster.client(1).is_blocked("198.18.0.2", 8080)?);
     cluster.start_agent(2)?;
     answers(&cluster, 1, "198.18.0.2", 8080, "first")?;
 
@@ -123,7 +123,7 @@ fn host_port_ends_with_its_container() -> Result<()> {
     let (_server, secret) = start("secret")?;
     let reused = secret.to("back", "eth0").done("ADD")?;
     ensure!(reused["ips"][1] == given["ips"][1], "{given} {reused}");
-    ensure!(cluster.client(1).is_blocked("198.18.0.2", 8080));
+    ensure!(cluster.client(1).is_blocked("198.18.0.2", 8080)?);
     Ok(())
 }
 

@@ -306,7 +306,7 @@ fn missing_tun_blocks_traffic() -> Result<()> {
         Ok(())
     })?;
     web.is_not_reached()?;
-    ensure!(outside.is_blocked("198.18.0.1", 8080), "the port answers");
+    ensure!(outside.is_blocked("198.18.0.1", 8080)?, "the port answers");
     let seen = tap.stop()?;
     ensure!(seen.patterns == 0 && seen.inner == 0, "{seen:?}");
     Ok(())

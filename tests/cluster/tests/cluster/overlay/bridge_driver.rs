@@ -81,7 +81,7 @@ fn bridge_is_local() -> Result<()> {
     cluster.weft(1, "network create shut --driver bridge --internal")?;
     cluster.container(1, "shut", "c")?;
     let client = cluster.client_in(1, "c.shut");
-    ensure!(client.is_blocked(OUTSIDE4, PORT), "egress is possible");
+    ensure!(client.is_blocked(OUTSIDE4, PORT)?, "egress is possible");
     Ok(())
 }
 

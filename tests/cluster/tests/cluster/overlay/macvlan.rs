@@ -224,7 +224,9 @@ fn host_access_is_optional() -> Result<()> {
         reaches(&cluster, 1, "a.lan", host)?;
     }
     // Host access is per network, and its interface is not used for egress.
-    ensure!(from_host(&far).is_err(), "{far} is reachable");
+    let spec = PingSpec::once(far.parse::<IpAddr>()?);
+    let report = cluster.host(1)?.ping(None, &spec)?;
+    ensure!(report.received == 0, "{far} is reachable");
     let way = ip_in(&cluster, 1, "a.lan", "route show default")?;
     ensure!(
         way.lines().count() == 1 && way.contains("dev eth0"),

@@ -114,7 +114,7 @@ fn internal_network_has_no_egress() -> Result<()> {
     ensure!(!links.contains("wfgw"), "{links}");
     let client = cluster.client_in(1, "c.app");
     ensure!(
-        client.is_blocked(OUTSIDE4, PORT),
+        client.is_blocked(OUTSIDE4, PORT)?,
         "the outside is reachable"
     );
     // A second, non-internal network provides egress for as long as the container is attached to it.
@@ -129,7 +129,7 @@ fn internal_network_has_no_egress() -> Result<()> {
         Ok(())
     })?;
     ensure!(
-        client.is_blocked(OUTSIDE4, PORT),
+        client.is_blocked(OUTSIDE4, PORT)?,
         "the outside is reachable"
     );
     Ok(())
@@ -179,7 +179,7 @@ fn containers_reach_published_ports() -> Result<()> {
         }
         let shut = cluster.client_in(host, &format!("s{host}.shut"));
         ensure!(
-            shut.is_blocked(&underlay4(host), 8080),
+            shut.is_blocked(&underlay4(host), 8080)?,
             "s{host} reaches the port"
         );
     }
@@ -252,7 +252,7 @@ fn egress_keeps_networks_apart() -> Result<()> {
     // Isolated bridge ports block direct packets. Packets routed through the host are dropped there
     // and counted.
     for to in &legs {
-        ensure!(red.is_blocked(to, 80), "r reaches {to}");
+        ensure!(red.is_blocked(to, 80)?, "r reaches {to}");
     }
     for (to, host) in [(&legs[0], "192.168.240.1"), (&legs[1], "fd77:6566:7400::1")] {
         ip_in(
@@ -262,7 +262,7 @@ fn egress_keeps_networks_apart() -> Result<()> {
             &format!("route add {to} via {host} dev wfgw"),
         )?;
         let before = dropped(&cluster, 1, "drop-not-published")?;
-        ensure!(red.is_blocked(to, 80), "r reaches {to}");
+        ensure!(red.is_blocked(to, 80)?, "r reaches {to}");
         let after = dropped(&cluster, 1, "drop-not-published")?;
         ensure!(after > before, "no packet to {to} was dropped");
     }
@@ -270,7 +270,7 @@ fn egress_keeps_networks_apart() -> Result<()> {
     let outside = cluster.client(OUTSIDE);
     for (to, host) in [(&legs[0], underlay4(1)), (&legs[1], underlay6(1))] {
         cluster.sh(OUTSIDE, &["ip", "route", "add", to, "via", &host])?;
-        ensure!(outside.is_blocked(to, 80), "outside reaches {to}");
+        ensure!(outside.is_blocked(to, 80)?, "outside reaches {to}");
     }
     // Packets with another source address than the gateway interface's are dropped.
     let address = cluster.address(1, "r.red")?;
@@ -282,7 +282,7 @@ fn egress_keeps_networks_apart() -> Result<()> {
     )?;
     let _outside = server(&cluster, OUTSIDE, "world")?;
     ensure!(
-        red.is_blocked(OUTSIDE4, PORT),
+        red.is_blocked(OUTSIDE4, PORT)?,
         "{address} reaches the outside"
     );
     let forged = cluster.json(1, "status")?["drops"]["forged_source"].as_u64();

@@ -55,8 +55,7 @@ fn changed_endpoint_loses_no_request() -> Result<()> {
     joins(cluster, "web")?;
     ensure!(answers(&mut held)?);
     ensure!(backends(&site, PUBLISHED, "web")? == ["a", "c"]);
-    let refused = site.outside().tcp(&underlay(1), OTHER, 1);
-    ensure!(refused.is_err(), "{refused:?}");
+    ensure!(site.outside().is_blocked(&underlay(1), OTHER)?);
 
     cluster.weft(2, "endpoint update d.app --no-service --name c")?;
     cluster.settle(2)?;

@@ -89,12 +89,12 @@ impl Hosts {
         eventually("all traffic passes", || {
             for to in H1.into_iter().chain(H2) {
                 for port in [8081, 8082] {
-                    let blocked = cluster.client(OUTSIDE).is_blocked(to, port);
+                    let blocked = cluster.client(OUTSIDE).is_blocked(to, port)?;
                     ensure!(!blocked, "port {port} of {to} is blocked");
                 }
             }
             for to in CLIENT {
-                let blocked = cluster.client_in(2, "b2").is_blocked(to, 80);
+                let blocked = cluster.client_in(2, "b2").is_blocked(to, 80)?;
                 ensure!(!blocked, "egress to {to} is blocked");
             }
             for (host, from, to) in [(1, "r1", "r2"), (2, "r2", "r1")] {
@@ -187,7 +187,7 @@ fn iptables_is_passed(kind: &str) -> Result<()> {
     let is_last = both("$t -S FORWARD | tail -n 1 | grep -x -- '-A FORWARD -j WEFT-FORWARD'");
     hosts.until("the jump is last again", &is_last)?;
     for to in CLIENT {
-        ensure!(hosts.cluster.client_in(2, "b2").is_blocked(to, 80), "{to}");
+        ensure!(hosts.cluster.client_in(2, "b2").is_blocked(to, 80)?, "{to}");
     }
     hosts.sh(&both(&format!("$t -D {refuse}")))?;
 
@@ -220,7 +220,7 @@ fn ufw_is_passed() -> Result<()> {
     }
     hosts.sh("ufw route deny in on weft-gw to any port 80")?;
     for to in CLIENT {
-        ensure!(hosts.cluster.client_in(2, "b2").is_blocked(to, 80), "{to}");
+        ensure!(hosts.cluster.client_in(2, "b2").is_blocked(to, 80)?, "{to}");
     }
     hosts.sh("ufw route delete deny in on weft-gw to any port 80")?;
     hosts.disable_management()?;
@@ -250,7 +250,7 @@ fn firewalld_is_passed() -> Result<()> {
     ensure!(now.len() == public.len(), "{public} became {now}");
     hosts.sh("firewall-cmd --query-port 99/tcp; ! firewall-cmd --query-service ssh")?;
     for to in H2 {
-        ensure!(container.is_blocked(to, 7777), "the host's port is open");
+        ensure!(container.is_blocked(to, 7777)?, "the host's port is open");
     }
     hosts.sh("firewall-cmd --reload")?;
     hosts.all_pass()?;
@@ -260,7 +260,10 @@ fn firewalld_is_passed() -> Result<()> {
                    find /etc/firewalld >>/run/left; ! grep weft /run/left";
     hosts.until("the zone is removed", is_gone)?;
     hosts.follow_remedies(1, &["egress", "host-gw"])?;
-    ensure!(container.is_blocked(H2[0], 7777), "the host's port is open");
+    ensure!(
+        container.is_blocked(H2[0], 7777)?,
+        "the host's port is open"
+    );
     Ok(())
 }
 

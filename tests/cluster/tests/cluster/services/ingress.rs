@@ -123,7 +123,7 @@ fn allow_from_is_enforced() -> Result<()> {
     cluster.client(OUTSIDE).tcp(&underlay(1), 8080, 2)?;
     cluster.client(3).tcp(&underlay(1), 8081, 1)?;
     ensure!(
-        cluster.client(3).is_blocked(&underlay(1), 8080),
+        cluster.client(3).is_blocked(&underlay(1), 8080)?,
         "h3 reaches the port"
     );
     Ok(())

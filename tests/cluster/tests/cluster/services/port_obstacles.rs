@@ -103,13 +103,13 @@ fn second_address_is_served() -> Result<()> {
     for host in ["198.18.0.1", "198.18.0.2"] {
         let answers = outside.tcp(host, 8081, 1)?;
         ensure!(answers[0].name == "b1", "{answers:?}");
-        ensure!(outside.is_blocked(host, 8080), "{host}:8080 answers");
+        ensure!(outside.is_blocked(host, 8080)?, "{host}:8080 answers");
     }
     // Every node has its own loopback addresses.
     for host in 1..=2 {
         let answers = cluster.client(host).tcp("127.0.0.1", 8082, 1)?;
         ensure!(answers[0].name == "b1", "{answers:?}");
-        let blocked = outside.is_blocked(&format!("198.18.0.{host}"), 8082);
+        let blocked = outside.is_blocked(&format!("198.18.0.{host}"), 8082)?;
         ensure!(blocked, "h{host} answers outside on its loopback port");
     }
     // The node with the second address is a client like any other.
@@ -215,8 +215,8 @@ fn firewall_is_reported_with_remedy() -> Result<()> {
     backend(&cluster)?;
     let outside = cluster.client(OUTSIDE);
     outside.tcp("198.18.0.1", 8080, 1)?;
-    ensure!(outside.is_blocked("198.18.0.2", 8080), "v4 passes");
-    ensure!(outside.is_blocked("fd00:18::2", 8080), "v6 passes");
+    ensure!(outside.is_blocked("198.18.0.2", 8080)?, "v4 passes");
+    ensure!(outside.is_blocked("fd00:18::2", 8080)?, "v6 passes");
     ensure!(foreign(&cluster)? == before, "the foreign rules changed");
     for line in lines {
         let (_, command) = line.split_once("allow them with: ").context("none")?;

@@ -176,7 +176,7 @@ fn host_mode_is_proxied() -> Result<()> {
     let outside = cluster.client(OUTSIDE);
     for port in [8080, 8081] {
         all_from(&outside.tcp("198.18.0.2", port, 3)?, "b2", OUTSIDE_ADDRESS)?;
-        ensure!(outside.is_blocked("198.18.0.1", port), "h1 answers");
+        ensure!(outside.is_blocked("198.18.0.1", port)?, "h1 answers");
     }
     all_from(
         &cluster.client(2).tcp("127.0.0.1", 8080, 2)?,
@@ -190,7 +190,7 @@ fn allow_from_is_enforced() -> Result<()> {
     backend(&cluster, 2, "b2")?;
     for host in [1, 2] {
         cluster.client(OUTSIDE).tcp(&underlay(host), 8080, 2)?;
-        let blocked = cluster.client(3).is_blocked(&underlay(host), 8080);
+        let blocked = cluster.client(3).is_blocked(&underlay(host), 8080)?;
         ensure!(blocked, "h3 connects through h{host}");
     }
     Ok(())

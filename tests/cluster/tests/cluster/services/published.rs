@@ -118,7 +118,7 @@ fn ports_move_between_services() -> Result<()> {
         };
         for host in HOSTS {
             site.outside().tcp(&underlay(host), PUBLISHED, 10)?;
-            let blocked = site.outside().is_blocked(&underlay(host), given_up);
+            let blocked = site.outside().is_blocked(&underlay(host), given_up)?;
             ensure!(blocked, "h{host} still answers on {given_up}");
         }
     }
