@@ -198,8 +198,7 @@ fn in_place() {
             spoil(&pair.hosts[0].sandbox(), line);
             assert!(pair.hosts[0].settle(&pair.spec(0)).await > 0, "{line}");
         }
-        let (sent, lost) = running.stop();
-        assert!(sent > 20 && lost == 0, "{lost} of {sent} lost");
+        running.assert_steady();
         assert_eq!(link(&pair.hosts[0].sandbox(), "vxlan0")["ifindex"], index);
     });
 }
@@ -222,8 +221,7 @@ fn mtu_changes() {
                 assert_eq!(link(&netns, &name)["mtu"], mtu, "{name}");
             }
         }
-        let (sent, lost) = running.stop();
-        assert!(sent > 20 && lost == 0, "{lost} of {sent} lost");
+        running.assert_steady();
     });
 }
 
@@ -240,9 +238,7 @@ fn vtep_changes() {
         remote.vtep = vtep(11);
         assert_eq!(pair.hosts[0].settle(&pair.spec(0)).await, 1);
         assert_eq!(pair.hosts[1].settle(&pair.spec(1)).await, 1);
-        let (sent, lost) = running.stop();
-        println!("tunnel address changed: {lost} of {sent} pings lost");
-        assert!(sent > 5 && lost == 0, "{lost} of {sent} lost");
+        running.assert_steady();
         assert_eq!(link(&pair.hosts[0].sandbox(), "vxlan0")["ifindex"], index);
         // Another address family requires a new device.
         for (host, spec) in pair.specs.iter_mut().enumerate() {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -16,7 +16,7 @@ use weft_overlay::{
     SandboxSpec, Spec, Tunnel, Vtep,
 };
 use weft_test_netns::capture::{Wire, udp};
-use weft_test_netns::echo::Echo;
+use weft_test_netns::echo::{Echo, Replies};
 
 pub(crate) const NETWORK: &str = "netaaaaaaaaaaaaa";
 pub(crate) const OTHER: &str = "netbbbbbbbbbbbbb";
@@ -350,12 +350,12 @@ fn echo(netns: &Path, to: IpAddr) -> Echo {
 }
 
 /// Minimum number of pings that a running ping sends, however soon it is stopped.
-const MANY: u32 = 30;
+const MANY: u64 = 30;
 
 /// Pings continuously until it is stopped.
 pub(crate) struct RunningPing {
     stop: Arc<AtomicBool>,
-    thread: JoinHandle<(u32, u32)>,
+    thread: JoinHandle<Replies>,
 }
 
 impl RunningPing {
@@ -363,21 +363,30 @@ impl RunningPing {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let mut echo = echo(netns, to.into());
+        let mut last = Instant::now();
         let thread = std::thread::spawn(move || {
-            let (mut sent, mut lost) = (0u32, 0u32);
-            while sent < MANY || !stopped.load(Ordering::Relaxed) {
-                sent += 1;
-                lost += u32::from(!echo.answered(crate::wire::LONG).unwrap_or(false));
+            let mut replies = Replies::default();
+            while replies.received + replies.lost < MANY || !stopped.load(Ordering::Relaxed) {
+                if echo.answered(crate::wire::LONG).unwrap_or(false) {
+                    replies.received += 1;
+                    replies.longest_gap = replies.longest_gap.max(last.elapsed());
+                    last = Instant::now();
+                } else {
+                    replies.lost += 1;
+                }
                 std::thread::sleep(Duration::from_micros(200));
             }
-            (sent, lost)
+            replies.longest_gap = replies.longest_gap.max(last.elapsed());
+            replies
         });
         Self { stop, thread }
     }
 
-    /// Returns the number of pings sent, and the number lost.
-    pub(crate) fn stop(self) -> (u32, u32) {
+    /// Stops the ping, which must neither have stalled nor lost a request.
+    #[track_caller]
+    pub(crate) fn assert_steady(self) {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().unwrap()
+        let replies = self.thread.join().unwrap();
+        assert!(replies.are_steady(0), "{replies:?}");
     }
 }

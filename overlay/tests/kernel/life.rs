@@ -205,8 +205,7 @@ fn adoption() {
             let report = pair.hosts[0].apply(&pair.spec(0)).await;
             assert_eq!((report.ops, report.is_clean()), (0, true), "{report:?}");
         }
-        let (sent, lost) = running.stop();
-        assert!(sent > 20 && lost == 0, "{lost} of {sent} lost");
+        running.assert_steady();
     });
 }
 
@@ -225,8 +224,7 @@ fn endpoint_removed() {
         assert_eq!(pair.hosts[0].settle(&pair.spec(0)).await, 2);
         // Two neighbours, a forwarding entry and a bridge entry.
         assert_eq!(pair.hosts[1].settle(&pair.spec(1)).await, 4);
-        let (sent, lost) = running.stop();
-        assert!(sent > 5 && lost == 0, "{lost} of {sent} lost");
+        running.assert_steady();
         assert_eq!(link_names(&third), ["lo".to_owned()].into());
         let sandbox = pair.hosts[0].sandbox();
         assert!(!link_names(&sandbox).contains(&port_name(4)));

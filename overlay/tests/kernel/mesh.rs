@@ -107,8 +107,7 @@ fn comes_and_goes() {
             let report = hosts[0].apply(&spec_of(&specs[0])).await;
             assert_eq!((report.ops, report.is_clean()), (0, true), "{report:?}");
         }
-        let (sent, lost) = running.stop();
-        assert!(sent > 5 && lost == 0, "{lost} of {sent} lost");
+        running.assert_steady();
         assert_eq!(link(netns, MESH)["ifindex"], index);
         // Remove the endpoint but keep the network; then remove and recreate everything.
         let with = specs[0].clone();

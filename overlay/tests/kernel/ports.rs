@@ -226,8 +226,7 @@ fn without_a_tunnel() {
         pair.specs[0].tunnel = Tunnel::Vxlan;
         pair.settle().await;
         assert!(pings(&pair.containers[0], address(3)));
-        let (sent, lost) = local.stop();
-        assert!(lost == 0, "{lost} of {sent} lost between neighbours");
+        local.assert_steady();
     });
 }
 

@@ -340,8 +340,7 @@ fn adopted() {
         assert_eq!(arrived, [true, true], "control");
         let running = RunningPing::start(&pair.containers[0], address(4));
         pair.settle().await;
-        let (sent, lost) = running.stop();
-        assert!(sent > 5 && lost == 0, "{lost} of {sent} lost");
+        running.assert_steady();
         let arrived = exchange(&pair.containers[0], &neighbour, &frames);
         assert_eq!(arrived, [false, true]);
     });

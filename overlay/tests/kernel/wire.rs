@@ -151,8 +151,7 @@ fn same_subnet() {
         pair.specs[0].locals.clear();
         let only = [(OTHER.to_owned(), other_specs[0].clone())].into();
         pair.hosts[0].settle(&only).await;
-        let (sent, lost) = running.stop();
-        assert!(sent > 5 && lost == 0, "{lost} of {sent} lost");
+        running.assert_steady();
     });
 }
 

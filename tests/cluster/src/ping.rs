@@ -1,10 +1,11 @@
-//! `ping -c COUNT HOST` for machines without ping(8).
+//! `ping -c COUNT HOST` for machines without ping(8), and the check of continuous pings.
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft_test_netns::echo::Echo;
+use weft_lab::PingReport;
+use weft_test_netns::echo::{Echo, Replies};
 
 /// Time limit for one reply.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -30,5 +31,19 @@ pub fn main(count: u16, host: &str) -> Result<()> {
     }
     println!("{count} packets transmitted, {received} received");
     ensure!(received == count, "{} packets lost", count - received);
+    Ok(())
+}
+
+/// Fails if a continuous ping stalled, or lost more than `may_lose` requests.
+pub fn steady(report: &PingReport, may_lose: u64) -> Result<()> {
+    let replies = Replies {
+        received: report.received,
+        lost: report.lost,
+        longest_gap: Duration::from_micros(report.longest_gap_us),
+    };
+    ensure!(
+        replies.are_steady(may_lose),
+        "the ping stalled or lost more than {may_lose}: {report:?}"
+    );
     Ok(())
 }

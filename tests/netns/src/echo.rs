@@ -9,6 +9,27 @@ use socket2::{Domain, Protocol, Socket, Type};
 /// Length of ping(8)'s ICMP messages.
 const LENGTH: usize = 64;
 
+/// Longest time without a reply in a continuous ping: far above the scheduling delays of a busy machine.
+pub const GAP_MAX: Duration = Duration::from_secs(5);
+
+/// Result of a continuous ping.
+#[derive(Debug, Default)]
+pub struct Replies {
+    /// Number of replies.
+    pub received: u64,
+    /// Number of requests without a reply.
+    pub lost: u64,
+    /// Longest time without a reply, including that after the start and before the end.
+    pub longest_gap: Duration,
+}
+
+impl Replies {
+    /// Reports whether replies arrived throughout. A stalled ping loses nothing, so losses alone prove little.
+    pub fn are_steady(&self, may_lose: u64) -> bool {
+        self.received > 0 && self.lost <= may_lose && self.longest_gap < GAP_MAX
+    }
+}
+
 /// Sends echo requests to one destination.
 pub struct Echo {
     socket: Socket,

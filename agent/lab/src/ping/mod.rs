@@ -137,7 +137,7 @@ pub struct PingReport {
     pub max_us: u64,
     /// Time from the start to the first reply, in microseconds.
     pub first_reply_us: Option<u64>,
-    /// Longest time between two replies in microseconds.
+    /// Longest time without a reply in microseconds, including that after the start and before the end.
     pub longest_gap_us: u64,
 }
 
@@ -173,6 +173,8 @@ fn ping(spec: &PingSpec) -> anyhow::Result<PingReport> {
         next += interval;
         run.receive_until(next.min(Instant::now() + timeout.max(interval)), false)?;
     }
+    // The wait for lost replies is no gap: nothing is sent any more.
+    run.seen.gap_until(Instant::now());
     run.receive_until(Instant::now() + timeout, true)?;
     Ok(run.seen.finish())
 }
@@ -284,13 +286,15 @@ impl PingProgress {
         report.max_us = report.max_us.max(us);
         report.received += 1;
         self.sum_us += us;
-        if let Some(last) = self.last.replace(now) {
-            report.longest_gap_us = report
-                .longest_gap_us
-                .max(micros(now.saturating_duration_since(last)));
-        } else {
-            report.first_reply_us = Some(micros(now.saturating_duration_since(self.start)));
+        self.gap_until(now);
+        if self.last.replace(now).is_none() {
+            self.report.first_reply_us = Some(micros(now.saturating_duration_since(self.start)));
         }
+    }
+
+    fn gap_until(&mut self, now: Instant) {
+        let gap = now.saturating_duration_since(self.last.unwrap_or(self.start));
+        self.report.longest_gap_us = self.report.longest_gap_us.max(micros(gap));
     }
 
     fn finish(mut self) -> PingReport {

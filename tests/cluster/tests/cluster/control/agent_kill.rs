@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::OUTSIDE;
 use weft_cluster_tests::eventually;
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::weft::probe_exe;
 use weft_lab::{PingReport, PingSpec};
@@ -158,6 +159,6 @@ fn all_answer(held: &mut [Talk]) -> Result<()> {
 
 /// On a busy machine, a full queue may drop a packet, which one retransmission repairs.
 fn unharmed(report: &PingReport) -> Result<()> {
-    ensure!(report.received > 100 && report.lost <= 1, "{report:?}");
-    Ok(())
+    ensure!(report.received > 100, "{report:?}");
+    steady(report, 1)
 }

@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::{PATIENCE, eventually, kernel};
 use weft_lab::PingSpec;
 
@@ -86,9 +87,7 @@ fn expired_certificates_are_renewed() -> Result<()> {
         create_eventually(&cluster, 3, &name)?;
         cluster.settle(3)?;
     }
-    let report = ping.finish()?;
-    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
-    Ok(())
+    steady(&ping.finish()?, 0)
 }
 
 fn new_ca_reaches_absent_node() -> Result<()> {

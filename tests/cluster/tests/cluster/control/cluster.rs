@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use weft_cluster_tests::cluster::{Cluster, options};
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::{PATIENCE, eventually, kernel};
 use weft_lab::{Cable, PingSpec};
 
@@ -339,9 +340,7 @@ fn quorum_loss_keeps_traffic() -> Result<()> {
     );
     cluster.start_agent(2)?;
     create_eventually(&cluster, 1, "again")?;
-    let report = ping.finish()?;
-    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
-    Ok(())
+    steady(&ping.finish()?, 0)
 }
 
 fn restarted_managers_keep_state() -> Result<()> {
@@ -369,9 +368,7 @@ fn restarted_managers_keep_state() -> Result<()> {
         let endpoints = ready_endpoints(&cluster, host)?;
         ensure!(endpoints == before, "h{host}: {endpoints} is not {before}");
     }
-    let report = ping.finish()?;
-    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
-    Ok(())
+    steady(&ping.finish()?, 0)
 }
 
 fn absent_worker_catches_up() -> Result<()> {

@@ -8,6 +8,7 @@ use weft_api::exit::CliError;
 use weft_api::types::AttachRequest;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::random::{Random, SEED_VARIABLE};
 use weft_cluster_tests::{PATIENCE, conform, eventually, kernel, power};
 use weft_lab::PingSpec;
@@ -239,8 +240,7 @@ fn kill_and_compare(random: &mut Random, said: &mut Vec<String>) -> Result<()> {
         report.longest_gap_us,
         started.elapsed()
     );
-    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
-    Ok(())
+    steady(&report, 0)
 }
 
 /// Starts a ping between two permanent containers, and creates namespaces to attach.

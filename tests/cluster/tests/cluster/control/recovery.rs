@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::{eventually, partition};
 use weft_lab::PingSpec;
 
@@ -68,8 +69,7 @@ fn last_manager_recovers_cluster() -> Result<()> {
     ensure!(after == before, "{before:?} became {after:?}");
     cluster.weft(4, "network create late")?;
     cluster.settle(3)?;
-    let report = pinger.finish()?;
-    ensure!(report.sent > 0 && report.lost == 0, "{report:?}");
+    steady(&pinger.finish()?, 0)?;
 
     // The lost managers return with outdated state, and their errors name the solution.
     for lost in 1..=2 {

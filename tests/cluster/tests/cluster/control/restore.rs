@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::wiretap::Wiretap;
 use weft_cluster_tests::{conform, disk, eventually};
 use weft_lab::{PATTERN, PingSpec};
@@ -72,9 +73,7 @@ fn backup_restores_cluster() -> Result<()> {
     unknown.check_kernel(&cluster)?;
     cluster.host(4)?.kill_agent()?;
     cluster.settle(1)?;
-    let report = pinger.finish()?;
-    ensure!(report.sent > 0 && report.lost == 0, "{report:?}");
-    Ok(())
+    steady(&pinger.finish()?, 0)
 }
 
 /// Restores one backup twice, then reverts the manager's disk. Each time, the workers are ahead.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::{PATIENCE, eventually, kernel, partition};
 use weft_lab::PingSpec;
 
@@ -118,9 +119,7 @@ fn promotion_keeps_traffic() -> Result<()> {
         cluster.host(4)?.agent_pid()? == agent,
         "the agent restarted"
     );
-    let report = ping.finish()?;
-    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
-    Ok(())
+    steady(&ping.finish()?, 0)
 }
 
 fn unsafe_role_changes_are_rejected() -> Result<()> {

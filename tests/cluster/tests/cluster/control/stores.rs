@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::cluster::{Cluster, options};
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::weft::probe_exe;
 use weft_cluster_tests::{eventually, kernel};
 use weft_lab::PingSpec;
@@ -162,8 +163,7 @@ fn full_disk_moves_leadership() -> Result<()> {
     script(&cluster, full, &format!("rm {DIR}/fill"))?;
     until_well(&cluster, full)?;
     votes(&cluster, full)?;
-    let report = pinger.finish()?;
-    ensure!(report.sent > 0 && report.lost == 0, "{report:?}");
+    steady(&pinger.finish()?, 0)?;
     events.wait()?;
     let told = cluster.sh(full, &["cat", "/run/events"])?;
     let warned = told.lines().find(|line| line.contains("No space left"));
@@ -228,9 +228,7 @@ fn damaged_manager_rejoins() -> Result<()> {
     until_well(&cluster, 3)?;
     cluster.refused(3, "rejoin", 1, &["nothing to rebuild"])?;
     votes(&cluster, 3)?;
-    let report = pinger.finish()?;
-    ensure!(report.sent > 0 && report.lost == 0, "{report:?}");
-    Ok(())
+    steady(&pinger.finish()?, 0)
 }
 
 fn worker_runs_on_read_only_disk() -> Result<()> {

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::{Cluster, options};
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::{eventually, kernel};
 use weft_lab::PingSpec;
 
@@ -108,9 +109,7 @@ fn mixed_versions_interoperate() -> Result<()> {
     let typed = format!("echo {} | weft unlock", key.trim());
     cluster.sh(3, &["sh", "-c", &typed])?;
     cluster.settle(1)?;
-    let report = ping.finish()?;
-    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
-    Ok(())
+    steady(&ping.finish()?, 0)
 }
 
 fn unlock(cluster: &Cluster, host: usize, key: &str) -> Result<weft_cluster_tests::cluster::Ran> {
@@ -164,7 +163,5 @@ fn locked_manager_waits_for_key() -> Result<()> {
     restart(&cluster, 1)?;
     // It needs no key now.
     create_eventually(&cluster, 2, "without-key")?;
-    let report = ping.finish()?;
-    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
-    Ok(())
+    steady(&ping.finish()?, 0)
 }

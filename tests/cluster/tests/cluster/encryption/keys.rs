@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::eventually;
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::weft::weft_exe;
 use weft_lab::{PingSpec, PullSpec};
 
@@ -56,10 +57,7 @@ pub(crate) fn replaced_under_load_with(agent_args: &[&str]) -> Result<()> {
         );
     }
     // Full queues may drop packets, as on any link; key changes must not.
-    ensure!(
-        report.received > 0 && report.lost * 50 <= report.sent,
-        "{report:?}"
-    );
+    steady(&report, report.sent / 50)?;
     sealed(watch)
 }
 
@@ -118,8 +116,7 @@ pub(crate) fn another_program_with(agent_args: &[&str]) -> Result<()> {
     outcome?;
     for ping in pings {
         // A queue that is full during the upgrade may drop packets, which one retransmission repairs.
-        let report = ping.finish()?;
-        ensure!(report.received > 0 && report.lost <= 2, "{report:?}");
+        steady(&ping.finish()?, 2)?;
     }
     sealed(watch)
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::wiretap::{CLEAR, Wiretap};
 use weft_cluster_tests::{PATIENCE, eventually, kernel};
 use weft_lab::{PATTERN, PingSpec};
@@ -202,9 +203,7 @@ pub(crate) fn turned_on_and_off_with(agent_args: &[&str]) -> Result<()> {
     }
     let report = beyond.finish()?;
     ensure!(report.received > 0, "{report:?}");
-    let report = beside.finish()?;
-    ensure!(report.received > 0 && report.lost == 0, "{report:?}");
-    Ok(())
+    steady(&beside.finish()?, 0)
 }
 
 fn absent_agent_gets_nothing_clear() -> Result<()> {

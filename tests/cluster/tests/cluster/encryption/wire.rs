@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
 use weft_cluster_tests::forge::{self, End};
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::wiretap::{CLEAR, ESP, INNER, Wiretap};
 use weft_cluster_tests::{PATIENCE, eventually};
@@ -211,8 +212,7 @@ pub(crate) fn nothing_is_in_clear_with(agent_args: &[&str]) -> Result<()> {
     let endless = PingSpec::once(sealed.containers[1]).endless(10_000);
     let pings = cluster.host(1)?.start_ping(Some("c1.web"), &endless)?;
     sealed.keys_change_and_agents_die()?;
-    let report = pings.finish()?;
-    ensure!(report.lost == 0 && report.received > 0, "{report:?}");
+    steady(&pings.finish()?, 0)?;
 
     let at = format!("{}:{SERVED}", sealed.containers[1]);
     let through = |name| ["weft", "exec", name, "--"];

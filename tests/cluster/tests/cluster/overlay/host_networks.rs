@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::capture::Capture;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::{PATIENCE, conform, eventually};
 use weft_lab::PingSpec;
@@ -254,8 +255,7 @@ fn host_gw_survives_agent_kill() -> Result<()> {
         host.start_agent()?;
         host.wait_ready(PATIENCE)?;
         conforms(&cluster, 2)?;
-        let report = ping.finish()?;
-        ensure!(report.lost == 0 && report.received > 0, "{to}: {report:?}");
+        steady(&ping.finish()?, 0).context(to)?;
     }
     let route = format!("{}/32", b[0]);
     let shown = || cluster.sh(1, &["ip", "route", "show", "proto", "122"]);

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow};
 use weft_cluster_tests::PATIENCE;
 use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::random::Random;
 
 use super::model::{Model, Outcome, Step};
@@ -76,8 +77,7 @@ fn change_and_compare(random: &mut Random, said: &mut Vec<String>) -> Result<()>
         report.sent,
         started.elapsed()
     );
-    ensure!(report.lost == 0 && report.sent > 0, "{report:?}");
-    Ok(())
+    steady(&report, 0)
 }
 
 impl Churn<'_> {
