@@ -20,7 +20,7 @@ crate::cases!(
     new_address_keeps_the_counters,
     foreign_connection_marks_are_ignored,
     existing_connections_stay_with_host,
-    thousand_nodes_load_quickly,
+    thousand_nodes_change_in_place,
     second_agent_is_rejected,
     bad_input_changes_nothing,
     removal_leaves_nothing,
@@ -194,7 +194,7 @@ fn existing_connections_stay_with_host() {
     }
 }
 
-fn thousand_nodes_load_quickly() {
+fn thousand_nodes_change_in_place() {
     let mut host = Host::new(1);
     for number in 1..=1000u16 {
         let [high, low] = number.to_be_bytes();

@@ -14,9 +14,9 @@ use super::ns::{Ns, await_release};
 
 crate::cases!(
     backend_change_needs_few_operations,
-    two_thousand_services_load_quickly,
-    ten_thousand_services_load_quickly,
-    round_robin_services_load_quickly,
+    two_thousand_services_change_in_place,
+    ten_thousand_services_change_in_place,
+    round_robin_services_change_in_place,
     table_survives_its_agent,
     foreign_flush_skips_the_table,
     damaged_table_is_recreated,
@@ -90,16 +90,16 @@ fn median(mut times: Vec<Duration>) -> (Duration, Duration) {
     (times[times.len() / 2], times[times.len() * 99 / 100])
 }
 
-fn two_thousand_services_load_quickly() {
+fn two_thousand_services_change_in_place() {
     load_and_change(2000, Scheduler::Random);
 }
 
-fn ten_thousand_services_load_quickly() {
+fn ten_thousand_services_change_in_place() {
     load_and_change(10_000, Scheduler::Random);
 }
 
 /// Each service has its own chain.
-fn round_robin_services_load_quickly() {
+fn round_robin_services_change_in_place() {
     load_and_change(10_000, Scheduler::RoundRobin);
 }
 

@@ -30,7 +30,7 @@ crate::cases!(
     second_agent_is_rejected,
     foreign_changes_are_repaired,
     outdated_table_is_replaced,
-    five_thousand_members_load_quickly,
+    five_thousand_members_change_in_place,
     all_members_can_be_replaced,
     invalid_table_name_is_rejected,
     removal_leaves_nothing,
@@ -548,7 +548,7 @@ fn outdated_table_is_replaced() {
     assert!(chains.iter().all(|chain| chain.name != "other"));
 }
 
-fn five_thousand_members_load_quickly() {
+fn five_thousand_members_change_in_place() {
     let pair = Pair::new();
     let mut guard = pair.guard();
     let many = (0..5000u32).map(|i| {
