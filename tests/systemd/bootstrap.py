@@ -10,6 +10,7 @@ import hosts
 import package
 from desk import Desk
 from hosts import Failure, Host, eventually
+from ping import Ping
 
 WEFT = "target/release/weft"
 # Seconds for a cluster of three fresh hosts.
@@ -133,7 +134,7 @@ def upgrade(weft):
         host.write(CONFIGURATION, f"protocol = {OLD_PROTOCOL}\n")
     desk.sh(f"{WEFT} bootstrap root@h1 root@h2 root@h3")
     remove_protocol_limit(fresh.hosts)
-    start_traffic(h1, h2)
+    ping = start_traffic(h1, h2)
     fresh.report("cluster with traffic")
 
     program = desk.weft.read_bytes()
@@ -147,7 +148,7 @@ def upgrade(weft):
     desk.sh(f"{WEFT} upgrade target/release/next root@h1 root@h2 root@h3")
     require_program(fresh.hosts, len(program) + 4)
     require_new_protocol(h1)
-    fresh.report(f"upgraded: {end_traffic(h1)}")
+    fresh.report(f"upgraded: {end_traffic(h1, ping)}")
 
 
 def earlier(weft):
@@ -163,7 +164,7 @@ def earlier(weft):
         host.sh(f"weft join --token {token} h1")
     if package.EARLIER in os.environ:
         remove_protocol_limit(fresh.hosts)
-    start_traffic(h1, h2)
+    ping = start_traffic(h1, h2)
     command = f"{WEFT} upgrade {WEFT} root@h1 root@h2 root@h3"
     # The leader comes last, so that the other hosts must return to the earlier version.
     obstruct(h1, "cmp /root/earlier /usr/local/bin/weft")
@@ -176,7 +177,7 @@ def earlier(weft):
     require_program(fresh.hosts, desk.weft.stat().st_size)
     require_new_protocol(h1)
     h3.sh("weft network inspect between")
-    fresh.report(f"upgraded: {end_traffic(h1)}")
+    fresh.report(f"upgraded: {end_traffic(h1, ping)}")
 
 
 def debs(weft):
@@ -263,19 +264,18 @@ def start_traffic(h1, h2):
     h1.sh("weft run --network web --name user --detach -- sleep infinity", login=True)
     eventually("the site answers", lambda: h1.sh("weft exec user -- bash -c ': </dev/tcp/site/80'"))
     address = next(row["ipv4"] for row in h1.json("endpoint ls") if row["name"] == "site").split("/")[0]
-    for unit, command in {"pings": f"ping -i 0.02 {address}", "requests": f"perl /root/client {address}"}.items():
-        h1.sh(f"systemd-run --quiet --unit {unit} weft exec user -- {command}")
+    h1.sh(f"systemd-run --quiet --unit requests weft exec user -- perl /root/client {address}")
+    return Ping(h1, "user", address)
 
 
-def end_traffic(h1):
+def end_traffic(h1, ping):
     """Requires that nothing was lost, and returns the numbers."""
-    h1.sh("systemctl kill --signal INT pings; systemctl kill --signal TERM requests")
-    pings = eventually("ping ends", lambda: h1.require("journalctl --unit pings --output cat", "packet loss"))
-    requests = eventually("requests end", lambda: h1.require("journalctl --unit requests --output cat", "failed"))
-    sent, received = map(int, re.search(r"(\d+) packets transmitted, (\d+) received", pings).groups())
-    summary = f"{sent} pings, {sent - received} lost; {re.search(r'.* failed', requests)[0]}"
+    h1.sh("systemctl kill --signal TERM requests")
     # The last ping may still be on its way.
-    if sent - received > 1 or " 0 failed" not in summary:
+    pings = ping.require_steady(may_lose=1)
+    requests = eventually("requests end", lambda: h1.require("journalctl --unit requests --output cat", "failed"))
+    summary = f"{pings}; {re.search(r'.* failed', requests)[0]}"
+    if " 0 failed" not in summary:
         raise Failure(f"lost during the upgrades: {summary}")
     return summary
 

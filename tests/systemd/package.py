@@ -10,6 +10,7 @@ from pathlib import Path
 import base
 import hosts
 from hosts import Failure, Host, eventually
+from ping import Ping
 
 REPOSITORY = Path(__file__).resolve().parent.parent.parent
 # Written by the system itself, or by the package manager about its work.
@@ -76,7 +77,7 @@ def package(weft):
     steps.done("booted")
 
     install_by_hand(host)
-    connect_containers(host)
+    ping = connect_containers(host)
     steps.done("an earlier version runs")
     host.require("/root/weft install", "Restarted weft.service")
     host.require("/root/weft install", "is installed and running")
@@ -93,7 +94,7 @@ def package(weft):
     host.require("cat /etc/weft/weft.toml", "# by hand")
     host.require("readlink /usr/local/bin/weft", "/usr/bin/weft")
     host.sh("DEBIAN_FRONTEND=noninteractive dpkg --install /root/weft.deb", login=True)
-    require_nothing_lost(host)
+    ping.require_steady(may_lose=0)
     steps.done("replaced by the package")
     host.sh("systemctl stop weft; DPKG_MAINTSCRIPT_PACKAGE=weft /var/lib/dpkg/info/weft.postinst abort-remove")
     require_program(host, "/usr/bin/weft")
@@ -145,14 +146,7 @@ def connect_containers(host):
     for name in ("a", "b"):
         host.sh(f"weft run --network web --name {name} --detach -- sleep infinity", login=True)
     eventually("b answers", lambda: host.sh("weft exec a -- ping -q -c 1 -W 1 b"))
-    host.sh("systemd-run --quiet --unit ping --property KillSignal=SIGINT weft exec a -- ping -q -i 0.02 b", login=True)
-
-
-def require_nothing_lost(host):
-    host.sh("systemctl stop ping")
-    said = host.sh("journalctl --quiet --unit ping --output cat")
-    if " 0% packet loss" not in said:
-        raise Failure(f"packets were lost: {said}")
+    return Ping(host, "a", "b")
 
 
 def require_program(host, program):
