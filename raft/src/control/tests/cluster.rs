@@ -307,14 +307,25 @@ async fn applied_revisions_reach_every_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn lost_node_is_marked_down() {
-    let host = TestAgent::first().await;
-    let worker = TestAgent::joined(&host, Role::Worker).await;
+    // Long enough that a busy machine causes no flap.
+    const DETECTION: Duration = Duration::from_secs(4);
+    let patient = |config: &mut ControlConfig| config.timing.detection = DETECTION;
+    let host = TestAgent::first_with(patient).await;
+    let worker = TestAgent::idle_with(patient).await;
+    let request = host.join_request(Role::Worker).await;
+    worker.plane.join(request).await.unwrap();
     let id = worker.id();
     let status = |host: &TestAgent| host.plane.with_view(|view| view.nodes[&id].status);
     until("ready", || status(&host) == NodeStatus::Ready).await;
-    // Longer than the leader's grace period.
-    tokio::time::sleep(Duration::from_millis(2100)).await;
-    until("still ready", || status(&host) == NodeStatus::Ready).await;
+    let mut changes = host.plane.subscribe();
+    changes.next().await.expect("a snapshot");
+    assert_eq!(status(&host), NodeStatus::Ready);
+    let down = changes.next_that(
+        |change| matches!(change, Change::Node(node) if node.status == NodeStatus::Down),
+    );
+    // The leader's grace period is twice the detection time.
+    let flap = tokio::time::timeout(DETECTION * 3, down).await;
+    assert!(flap.is_err(), "a running node was marked down");
     worker.plane.shutdown().await;
     let gone = Instant::now();
     until("down", || status(&host) == NodeStatus::Down).await;
