@@ -15,7 +15,7 @@ use weft_lab::ServeSpec;
 pub fn act_by_name() -> Option<ExitCode> {
     let exe = env::current_exe().ok()?;
     match exe.file_name()?.to_str()? {
-        "weft" => Some(weft_agent::cli::main()),
+        "weft" => Some(weft_agent::main()),
         "probe" | "ping" => Some(main()),
         "enter" => Some(enter()),
         _ => None,

@@ -1,3 +1,4 @@
+use weft_model::Change;
 use weft_model::command::Object;
 
 use super::*;
