@@ -52,6 +52,7 @@ fn build(cargo: &OsStr) -> Result<PathBuf> {
     let mut build = Command::new(cargo);
     build.args([
         "build",
+        "--locked",
         "--profile",
         PROFILE,
         "--message-format=json-render-diagnostics",
