@@ -614,7 +614,12 @@ fn weft(args: &[&str]) -> Result<(i32, String, String)> {
 /// Checks the help of a command and all its subcommands, and collects their names.
 fn explains(words: &mut Vec<String>, found: &mut Vec<String>) -> Result<()> {
     let mut argv: Vec<&str> = words.iter().map(String::as_str).collect();
-    argv.push("--help");
+    // `help` takes commands instead of flags.
+    argv.push(if argv.ends_with(&["help"]) {
+        "help"
+    } else {
+        "--help"
+    });
     let (status, help, error) = weft(&argv)?;
     ensure!(
         status == 0 && error.is_empty(),
@@ -625,9 +630,10 @@ fn explains(words: &mut Vec<String>, found: &mut Vec<String>) -> Result<()> {
         ensure!(line.chars().count() <= 100, "{argv:?}: {line}");
     }
     found.push(words.join(" "));
-    let below = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let verbs: Vec<String> = below
-        .take_while(|line| !line.is_empty())
+    let verbs: Vec<String> = help
+        .split("Commands:\n")
+        .skip(1)
+        .flat_map(|group| group.lines().take_while(|line| !line.is_empty()))
         .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
         .filter_map(|line| line.split_whitespace().next().map(str::to_owned))
         .collect();
