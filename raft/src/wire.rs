@@ -459,8 +459,13 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn arbitrary_request_never_panics(body: Vec<u8>) {
-            let bytes = [&codec::NEWEST_VERSION.to_be_bytes()[..], &body].concat();
+        fn arbitrary_request_never_panics(
+            mut bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..300),
+            versioned: bool,
+        ) {
+            if versioned && bytes.len() >= 2 {
+                bytes[..2].copy_from_slice(&codec::NEWEST_VERSION.to_be_bytes());
+            }
             let _ = codec::decode::<Request>(&bytes);
         }
     }

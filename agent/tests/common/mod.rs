@@ -31,12 +31,8 @@ pub(crate) fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// If the tests run as root, runs those in `claims` again as an unprivileged user, so that both ways to
-/// create namespaces are tested everywhere.
+/// Runs the tests in `claims` again as an unprivileged user, so that root tests both ways to create namespaces.
 pub(crate) fn again_as_an_ordinary_user() {
-    if !geteuid().is_root() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let copy = |from: &Path, name: &str| {
@@ -48,14 +44,16 @@ pub(crate) fn again_as_an_ordinary_user() {
         to
     };
     let tests = copy(&env::current_exe().unwrap(), "tests");
-    let output = Command::new(&tests)
+    let mut command = Command::new(&tests);
+    if geteuid().is_root() {
+        command.uid(SOME_USER).gid(SOME_USER);
+    }
+    let output = command
         .args(["claims::", "--test-threads=2"])
         .env(WEFT_VARIABLE, copy(&weft(), "weft"))
         .env_remove("XDG_RUNTIME_DIR")
         .env("PATH", "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin")
         .current_dir("/")
-        .uid(SOME_USER)
-        .gid(SOME_USER)
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use weft_model::command::{Object, RefusalKind};
 use weft_model::state::testing::subnet;
 
-use super::cluster::{leader_of, shut, three_managers};
+use super::cluster::{leader_of, leading, shut, three_managers};
 use super::*;
 
 /// Number of times that an address is released and allocated again.
@@ -76,7 +76,7 @@ impl Small {
 
 /// Kills the leader without a shutdown, and restarts it from its directory.
 async fn kill_leader(hosts: &mut Vec<TestAgent>) {
-    let Some(at) = leader_of(hosts) else { return };
+    let at = leading(hosts).await;
     let TestAgent { dir, plane } = hosts.remove(at);
     drop(plane);
     let plane = reopened(dir.path()).await;
@@ -84,7 +84,7 @@ async fn kill_leader(hosts: &mut Vec<TestAgent>) {
 }
 
 async fn hand_over(hosts: &[TestAgent]) {
-    let Some(at) = leader_of(hosts) else { return };
+    let at = leading(hosts).await;
     let next = hosts[(at + 1) % hosts.len()].plane.inner.running().unwrap();
     let to = next.group().unwrap().id();
     let leader = hosts[at].plane.inner.running().unwrap();
