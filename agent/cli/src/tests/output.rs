@@ -390,3 +390,15 @@ async fn filters_select_rows() {
         );
     }
 }
+
+#[tokio::test]
+async fn cni_file_spares_its_neighbours() {
+    let (served, dir) = (Served::start(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("web.conflist");
+    let draft = file.with_added_extension("new");
+    std::fs::write(&draft, "draft").unwrap();
+    let line = format!("network cni web {}", file.display());
+    output(&served, &line).await.unwrap();
+    assert_eq!(std::fs::read(draft).unwrap(), b"draft");
+    assert_eq!(dir.path().read_dir().unwrap().count(), 2);
+}

@@ -181,8 +181,8 @@ pub(super) async fn cni(
     };
     let mut text = Vec::new();
     read::json(&config, &mut text)?;
-    // Runtimes read the file as soon as it changes.
-    replace_with(file, &file.with_added_extension("new"), |new| {
+    // Runtimes read the file as soon as it changes. The directory is the operator's, who may have a `.new` file.
+    replace_with(file, &file.with_added_extension("weft-new"), |new| {
         fs::write(new, &text)
     })
     .map_err(|error| CliError::failed(format!("cannot write {}: {error}", file.display())))
