@@ -24,7 +24,7 @@ pub use report::{DockerReport, Findings};
 /// A runtime asks for addresses before its container exists. Its plugin therefore reserves an endpoint, completes it
 /// when the namespace exists, and detaches it like any other. A change returns when this node's view has it.
 pub trait PluginBackend: ApiBackend {
-    /// Returns this node's id; `None` outside a cluster.
+    /// Returns this node's id; `None` outside a cluster, and while this manager is locked and its view is empty.
     fn local_node(&self) -> Option<NodeId>;
     /// Whether this node knows a leader.
     fn has_leader(&self) -> bool;

@@ -32,7 +32,7 @@ impl Daemon {
 
 impl PluginBackend for Daemon {
     fn local_node(&self) -> Option<NodeId> {
-        self.control.membership().map(|member| member.node)
+        self.this().ok()
     }
 
     fn has_leader(&self) -> bool {
@@ -48,7 +48,7 @@ impl PluginBackend for Daemon {
 
     fn state_received(&self) -> ApiFuture<'_, ()> {
         Box::pin(async {
-            self.local_node().ok_or_else(ApiError::not_member)?;
+            self.control.membership().ok_or_else(ApiError::not_member)?;
             let mut kernel = self.kernel.clone();
             let received = kernel.wait_for(|state| state.seen > 0).await;
             received
