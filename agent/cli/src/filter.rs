@@ -1,11 +1,11 @@
 //! `--filter` of the list commands.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use serde::de::DeserializeOwned;
 use weft_api::types::{
     Availability, Endpoint, EndpointMode, EndpointState, Network, Node, NodeStatus, Role, Service,
+    has_label,
 };
 
 /// An object whose list takes filters.
@@ -92,13 +92,6 @@ pub(crate) fn selects<T: Filtered>(filters: &[Filter<T>], row: &T) -> bool {
 fn contains(name: &str, part: &str) -> bool {
     name.to_ascii_lowercase()
         .contains(&part.to_ascii_lowercase())
-}
-
-fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
-    match wanted.split_once('=') {
-        Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-        None => labels.contains_key(wanted),
-    }
 }
 
 fn is_called(name: &str, id: &str, wanted: &str) -> bool {

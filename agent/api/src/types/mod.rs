@@ -28,17 +28,17 @@ pub use endpoint::{Endpoint, EndpointState, Kind};
 pub use event::{Event, EventAction, EventObject, EventType};
 pub use health::{HealthCheck, HealthUpdate, Probe};
 pub use network::{Network, Route, Subnet};
-pub use node::host_wide;
-pub use node::{Listener, Node, Warning};
+pub use node::{Listener, Node, Warning, host_wide};
 pub use node_request::{NodeRemoveQuery, NodeUpdateRequest};
 pub use port::{Port, PortKey};
 pub use request::{
     AttachRequest, DetachQuery, EndpointUpdateRequest, EndpointsQuery, InitRequest, JoinRequest,
     KeyChange, LeaveRequest, NetworkCreateRequest, NetworkUpdateRequest, RestoreQuery,
-    RuntimeContainer, UnlockRequest, WaitRequest,
+    RuntimeContainer, UnlockRequest, WaitRequest, has_label,
 };
-pub use service::unassigned_address;
-pub use service::{Affinity, BackendState, Service, ServiceEndpoint, ServiceNetwork, Totals};
+pub use service::{
+    Affinity, BackendState, Service, ServiceEndpoint, ServiceNetwork, Totals, unassigned_address,
+};
 pub use service_request::{
     PublishRequest, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest,
 };

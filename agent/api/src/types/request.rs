@@ -291,13 +291,9 @@ pub struct EndpointsQuery {
 impl EndpointsQuery {
     /// Whether an endpoint's labels match.
     pub fn accepts_labels(&self, labels: &BTreeMap<String, String>) -> bool {
-        let Some(wanted) = &self.label else {
-            return true;
-        };
-        match wanted.split_once('=') {
-            Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-            None => labels.contains_key(wanted),
-        }
+        self.label
+            .as_ref()
+            .is_none_or(|wanted| has_label(labels, wanted))
     }
 }
 
@@ -379,4 +375,12 @@ impl fmt::Debug for JoinRequest {
 
 fn attached() -> Kind {
     Kind::Attached
+}
+
+/// Whether there is the label `KEY=VALUE`, or `KEY` with any value.
+pub fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
+    match wanted.split_once('=') {
+        Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
+        None => labels.contains_key(wanted),
+    }
 }

@@ -83,12 +83,14 @@ impl Server {
             };
             match accepted {
                 Ok((stream, peer)) => {
-                    self.make_room(&mut open);
                     let asked = Arc::<AtomicBool>::default();
                     let serving =
                         self.connection(stream, peer, router.clone(), asked.clone(), stop.clone());
                     let task = tasks.spawn(serving.boxed());
-                    open.push_back(OpenConnection { asked, task });
+                    if !is_trusted {
+                        self.make_room(&mut open);
+                        open.push_back(OpenConnection { asked, task });
+                    }
                 }
                 Err(error) => {
                     warn!(%error, "cannot accept connections to the {}", self.name);

@@ -10,6 +10,7 @@ use weft_api::types::{AttachRequest, Endpoint, Kind, PublishRequest};
 use weft_base::terminal::Printable;
 use weft_runtimes::container::{self, conclude, format_port};
 
+use super::read;
 use crate::args::{Format, RunArgs};
 
 /// Runs `weft run`. Returns the exit status of the command, or 128 plus the signal number. 127 means that the
@@ -117,13 +118,10 @@ fn print(endpoints: &[Endpoint], format: Format) -> Result<(), CliError> {
     match format {
         Format::Table => endpoints
             .iter()
-            .try_for_each(|endpoint| writeln!(stdout, "{}", endpoint.id)),
-        Format::Json => serde_json::to_string_pretty(endpoints)
-            .map_err(std::io::Error::from)
-            .and_then(|text| writeln!(stdout, "{text}")),
+            .try_for_each(|endpoint| writeln!(stdout, "{}", endpoint.id))?,
+        Format::Json => read::json(endpoints, &mut stdout)?,
     }
-    .and_then(|()| stdout.flush())
-    .map_err(CliError::from)
+    Ok(stdout.flush()?)
 }
 
 /// Prints one line per port, including port numbers that the cluster has chosen. Prints nothing if the

@@ -1,5 +1,6 @@
 //! Keeps the files of the CNI and netavark plugins, and completes the removals that these have started.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -39,8 +40,8 @@ impl PluginFiles {
         control: &ControlPlane,
         removals: &mut Removals,
         now: Instant,
-    ) -> Vec<EndpointId> {
-        let detached = Vec::from_iter(self.records.detached());
+    ) -> BTreeSet<EndpointId> {
+        let detached = self.records.detached();
         for &id in &detached {
             if control.with_view(|view| view.endpoints.contains_key(&id)) {
                 removals.propose(id);
