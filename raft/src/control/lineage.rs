@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-use weft_model::{NodeId, View};
+use weft_model::protocol::HISTORIES;
+use weft_model::{NodeId, View, codec};
 
 use super::running::{ActiveMembership, lock};
 use super::saved_view::SavedView;
@@ -194,6 +195,8 @@ impl ActiveMembership {
             let answer = self.ask(addr, node, &request, timeout).await;
             answer.map_err(|error| error.to_string())
         };
+        // An agent limited to an earlier protocol cannot send a saved position. The watch reports its version.
+        let position = position.filter(|_| codec::newest_version() >= HISTORIES);
         let (diverged, state) = match ask(position.map_or(Request::Probe, Request::Verify)).await? {
             Response::Verified { diverged, state } => (diverged, state),
             Response::Probe(state) => (false, state),
