@@ -3,6 +3,8 @@
 //! A [`Proposal`] is the payload of a log entry. It carries the time and random bytes, because the
 //! state machine must be deterministic.
 
+pub mod workload;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,7 +14,7 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, OLDEST_VERSION, since};
-use crate::protocol::{ADDRESS_RANGES, HISTORIES, HOST_PORTS, REPLICAS, WRITTEN_NAMES};
+use crate::protocol::{ADDRESS_RANGES, HISTORIES, HOST_PORTS, REPLICAS, TASKS, WRITTEN_NAMES};
 use crate::rows::name::{is_alias, is_name, is_plain};
 use crate::rows::{
     Affinity, Attachment, Availability, BackendState, CaDigest, Cluster, Driver, Endpoint,
@@ -156,6 +158,8 @@ pub enum Command {
     /// Creates the endpoint that a host had on a network before the cluster lost it. Has no effect if the host
     /// has one there.
     RestoreHost(#[serde(serialize_with = "since::always::<12, _, _>")] Box<EndpointSpec>),
+    /// Changes workloads, tasks, secrets or configs.
+    Workload(#[serde(serialize_with = "since::always::<12, _, _>")] Box<workload::WorkloadCommand>),
 }
 
 impl Command {
@@ -190,6 +194,10 @@ impl Command {
         let forced = |ports: &[PublishedPort]| ports.iter().any(|port| port.force);
         let needs_host_ports = match self {
             Self::SetUnlockKey(_) => return 8,
+            Self::Workload(_) => return TASKS,
+            Self::UpdateNode { change, .. } if change.availability == Some(Availability::Pause) => {
+                return TASKS;
+            }
             Self::ExpireService(_) => return REPLICAS,
             Self::RestoreService(..) | Self::RestoreHost(_) => return HISTORIES,
             Self::CreateNetwork(spec) => return codec::required_version(&spec.settings),

@@ -309,6 +309,7 @@ fn name(command: &Command) -> &'static str {
         Command::ExpireService(_) => "ExpireService",
         Command::RestoreService(..) => "RestoreService",
         Command::RestoreHost(_) => "RestoreHost",
+        Command::Workload(_) => "Workload",
     }
 }
 

@@ -19,4 +19,5 @@ pub mod state;
 pub mod timing;
 pub mod topic;
 
+pub use command::workload;
 pub use rows::*;

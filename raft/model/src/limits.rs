@@ -139,3 +139,26 @@ pub const REQUESTS_BYTES: usize = 8 << 20;
 /// Number of released addresses that a network does not reuse while it has unused ones: as many as in a /16, so
 /// only larger networks reuse an address before all have been used.
 pub const FREED_ADDRESSES: usize = 65_536;
+
+/// Services with tasks.
+pub const WORKLOADS: usize = 8192;
+/// Replicas of one service, or completions of one job.
+pub const REPLICAS: u64 = 4096;
+/// Tasks of a cluster, including those that have ended.
+pub const TASKS: usize = 100_000;
+/// Tasks that a slot keeps, with their containers and logs.
+pub const TASK_HISTORY: usize = 5;
+/// Longest error of a task, or reason why it waits.
+pub const TASK_TEXT_BYTES: usize = 512;
+/// Largest spec of a service, as JSON.
+pub const SPEC_BYTES: usize = 512 << 10;
+/// Largest registry credentials.
+pub const REGISTRY_AUTH_BYTES: usize = 64 << 10;
+/// Secrets and configs of a cluster.
+pub const FILES: usize = 16_384;
+/// Largest secret, as in Swarm.
+pub const SECRET_BYTES: usize = (500 << 10) - 1;
+/// Largest config, as in Swarm.
+pub const CONFIG_BYTES: usize = (1000 << 10) - 1;
+/// Largest description of a node's Docker. Names of volumes may take half of it.
+pub const ENGINE_BYTES: usize = 96 << 10;

@@ -24,3 +24,6 @@ pub const ENDPOINT_PORTS: u16 = 12;
 
 /// Protocol version from which agents call each other by topic.
 pub const TOPICS: u16 = 12;
+
+/// Protocol version from which the cluster runs tasks, and nodes can be paused.
+pub const TASKS: u16 = 12;

@@ -13,6 +13,12 @@ pub enum Topic {
     ServiceNumbers,
     /// Test packets through the receiver's tunnel to the caller, and whether the caller's arrive.
     TestTunnel,
+    /// Stream of the caller's tasks, from a manager.
+    Assignments,
+    /// Spec, credentials or a file of one of the caller's tasks, from a manager.
+    TaskDetails,
+    /// Stream of the output of tasks on the receiving node.
+    TaskLogs,
 }
 
 impl Topic {
@@ -21,6 +27,10 @@ impl Topic {
         match self {
             // One worker could make all nodes work.
             Self::OwnNumbers => false,
+            // Output may contain secrets.
+            Self::TaskLogs => false,
+            // The answers concern only the caller.
+            Self::Assignments | Self::TaskDetails => true,
             // A manager limits its gatherings, and a test costs only a few packets to the caller.
             Self::ServiceNumbers | Self::TestTunnel => true,
         }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use weft_model::command::{Command, Proposal};
+use weft_model::workload::WorkloadCommand;
 use weft_model::{NodeId, NodeStatus};
 
 use super::reclaim::encryption;
@@ -57,7 +58,7 @@ fn allocates(command: &Command) -> bool {
     matches!(
         command,
         Command::CreateEndpoint(_) | Command::CreateNetwork(_) | Command::CreateService(_)
-    )
+    ) || matches!(command, Command::Workload(it) if matches!(**it, WorkloadCommand::Put { .. }))
 }
 
 /// Whether a command leaves no address to the cluster. Before protocol 12, claims have no other mark.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use weft_model::command::Command;
+use weft_model::workload::WorkloadCommand;
 use weft_model::{HealthCheck, NodeId, Probe, Role, View};
 
 use crate::identity::PeerIdentity;
@@ -123,6 +124,12 @@ pub(super) fn command(
         | Command::RotateToken { .. }
         | Command::SetRole { .. }
         | Command::DismissNode { .. } => manager_by_name(role, view),
+        Command::Workload(command) => match **command {
+            WorkloadCommand::Report(of, _) | WorkloadCommand::SetEngine(of, _) => {
+                own(node, role, of, view)
+            }
+            _ => manager_by_name(role, view),
+        },
         Command::RejoinManager { id } => match node == *id {
             true => manager_by_name(role, view),
             false => Err("a manager may do this only for itself".to_owned()),

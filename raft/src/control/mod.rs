@@ -59,6 +59,7 @@ use tokio::time::Instant;
 use weft_base::lock::DirLock;
 use weft_base::mutex;
 use weft_model::command::{Command, CommandResult, JoinSecret, Proposal};
+use weft_model::workload::{WorkloadCommand, Workloads};
 use weft_model::{
     BackupFile, CaDigest, ClusterId, Endpoint, EndpointIndex, NodeId, Revision, Role, View, codec,
 };
@@ -96,6 +97,8 @@ pub use weft_base::lock::LockError;
 
 /// Largest encoded command. A node with a thousand routes takes about 10 KiB.
 const MAX_PROPOSAL: usize = 128 << 10;
+/// Like [`MAX_PROPOSAL`], for a manager's command about workloads, which may contain a config.
+const MAX_WORKLOAD_PROPOSAL: usize = 1152 << 10;
 /// Timeout for reading and rotating tokens.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -378,6 +381,28 @@ impl ControlPlane {
         self.inner.hub.with_index(look)
     }
 
+    /// Returns this manager's copy of the workloads; `None` on other nodes. While it is held, the next change copies
+    /// its maps.
+    pub fn workloads(&self) -> Option<Arc<Workloads>> {
+        let group = self
+            .inner
+            .running()?
+            .group()
+            .filter(|_| !self.inner.hub.is_part())?;
+        // A new manager has the view before its own replica.
+        let seen = self.inner.hub.revision();
+        group
+            .replica()
+            .with(|state| (state.view().revision >= seen).then(|| state.workloads().clone()))
+    }
+
+    /// Whether this node leads the cluster.
+    pub fn is_leader(&self) -> bool {
+        self.inner
+            .running()
+            .is_some_and(|running| running.is_leader())
+    }
+
     /// Waits until the local view reflects a revision.
     ///
     /// # Errors
@@ -567,11 +592,9 @@ impl ActiveMembership {
         let len = codec::encode(&proposal)
             .map_err(|error| failed(error.to_string()))?
             .len();
-        if len > MAX_PROPOSAL {
-            return Err(ProposeError::TooLarge {
-                len,
-                limit: MAX_PROPOSAL,
-            });
+        let limit = size_limit(&proposal.command);
+        if len > limit {
+            return Err(ProposeError::TooLarge { len, limit });
         }
         let request = match origin {
             Some(origin) => Request::ProposeIn(origin, Arc::new(proposal)),
@@ -643,6 +666,21 @@ impl ActiveMembership {
             Response::Failed(Failure::LeftBehind) => ProposeError::LeftBehind,
             _ => ProposeError::Failed("unexpected response".to_owned()),
         }
+    }
+}
+
+/// Returns the largest accepted encoding of a command.
+fn size_limit(command: &Command) -> usize {
+    match command {
+        Command::Workload(it)
+            if !matches!(
+                **it,
+                WorkloadCommand::Report(..) | WorkloadCommand::SetEngine(..)
+            ) =>
+        {
+            MAX_WORKLOAD_PROPOSAL
+        }
+        _ => MAX_PROPOSAL,
     }
 }
 

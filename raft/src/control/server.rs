@@ -6,11 +6,11 @@ use futures_util::future::BoxFuture;
 use weft_model::command::Proposal;
 use weft_model::{NodeId, Role, View, codec};
 
-use super::MAX_PROPOSAL;
 use super::allocation_gate::resembles_claim;
 use super::authorise::{self, AuthorisationError};
 use super::counters::count;
 use super::running::ActiveMembership;
+use super::size_limit;
 use crate::consensus::{RaftGroup, WriteError};
 use crate::identity::PeerIdentity;
 use crate::transport::{FrameStream, Handler, PeerClose, PeerConnection};
@@ -119,13 +119,13 @@ impl ActiveMembership {
             }
         };
         // Every log entry must fit into one request to every other manager.
-        if matches!(request, Request::Propose(_) | Request::ProposeIn(..))
-            && body.len() > MAX_PROPOSAL + REQUEST_OVERHEAD
+        if let Request::Propose(proposal) | Request::ProposeIn(_, proposal) = &request
+            && let limit = size_limit(&proposal.command)
+            && body.len() > limit + REQUEST_OVERHEAD
         {
             let len = body.len();
-            let reason = format!(
-                "command of {len} bytes refused: at most {MAX_PROPOSAL} bytes are accepted"
-            );
+            let reason =
+                format!("command of {len} bytes refused: at most {limit} bytes are accepted");
             return Response::Failed(Failure::Other(reason));
         }
         let is_earlier = earlier::upgrade(&mut request);

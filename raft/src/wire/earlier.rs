@@ -12,6 +12,7 @@ pub(crate) fn request(topic: Topic, body: &[u8]) -> Option<Request> {
         Topic::OwnNumbers => decode(body).ok().map(Request::OwnNumbers),
         Topic::ServiceNumbers => decode(body).ok().map(Request::ServiceNumbers),
         Topic::TestTunnel => Some(Request::TestTunnel),
+        _ => None,
     }
 }
 
@@ -20,6 +21,7 @@ pub(crate) fn response(topic: Topic, body: &[u8]) -> Option<Response> {
     match topic {
         Topic::OwnNumbers | Topic::ServiceNumbers => decode(body).ok().map(Response::Numbers),
         Topic::TestTunnel => decode(body).ok().map(Response::TunnelTested),
+        _ => None,
     }
 }
 

@@ -37,6 +37,9 @@ impl Daemon {
                 ensure!(role == Role::Manager, "this node is not a manager");
                 encode(&self.gather(decode(&body)?, caller).await)?
             }
+            Topic::Assignments | Topic::TaskDetails | Topic::TaskLogs => {
+                anyhow::bail!("this node runs no tasks")
+            }
             Topic::TestTunnel => {
                 let address = |view: &View| Some(view.nodes.get(&caller)?.data_path_addr);
                 let peer = self.control.with_view(address);

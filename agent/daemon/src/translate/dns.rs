@@ -12,7 +12,7 @@ use weft_dataplane::dns::PlaceSpec;
 use weft_lb::dns::{OWN_ADDRESS, SrvTarget, Zone, address_for, is_pod_name};
 use weft_model::{
     CONTAINER, Change, Endpoint, EndpointKind, EndpointMode, Network, NetworkId, Node, NodeId,
-    POD_NAMESPACE, Service, ServiceId, View,
+    POD_NAMESPACE, Service, ServiceId, View, aliases_in,
 };
 use weft_netns::NamespaceIdentity;
 
@@ -119,7 +119,41 @@ fn zone(view: &View, index: &EndpointIndex, network: &Network, local: NodeId) ->
         let members = members.remove(&row.id).unwrap_or_default();
         service(view, network, row, &members, &mut zone);
     }
+    service_aliases(view, network, &mut zone);
     zone
+}
+
+/// Copies the records of services to their aliases. A shared alias has the addresses of all its services, and yields to
+/// a service of that name.
+fn service_aliases(view: &View, network: &Network, zone: &mut Zone) {
+    let services = view
+        .services
+        .values()
+        .filter(|row| row.networks.iter().any(|on| on.network == network.id));
+    let mut records: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
+    for row in services {
+        let aliases = aliases_in(&row.labels, network.id).map(str::to_ascii_lowercase);
+        for alias in aliases.filter(|alias| !zone.names.contains_key(&format!("tasks.{alias}"))) {
+            for prefix in ["", "tasks."] {
+                let own = zone
+                    .names
+                    .get(&format!("{prefix}{}", row.name.to_ascii_lowercase()));
+                records
+                    .entry(format!("{prefix}{alias}"))
+                    .or_default()
+                    .extend(own.into_iter().flatten());
+            }
+        }
+    }
+    for (name, addresses) in records {
+        let is_dotted = name.strip_prefix("tasks.").unwrap_or(&name).contains('.');
+        let table = if is_dotted {
+            &mut zone.dotted
+        } else {
+            &mut zone.names
+        };
+        table.insert(name, addresses.into_iter().collect());
+    }
 }
 
 /// Whether an endpoint has records in the zone that `local` serves.

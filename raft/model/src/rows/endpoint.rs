@@ -96,7 +96,15 @@ impl fmt::Display for Hold {
     }
 }
 
+/// Label of an endpoint: the ID of its task.
+pub const LABEL_TASK: &str = "weft.task";
+
 impl Endpoint {
+    /// Whether it belongs to a task.
+    pub fn is_of_task(&self) -> bool {
+        matches!(self.kind, EndpointKind::Docker { .. }) && self.labels.contains_key(LABEL_TASK)
+    }
+
     /// Whether it belongs to a [`REPLICA_SET`]. Pods that release 0.2.0 has attached lack that label.
     pub fn is_replica_of(&self, set: &str) -> bool {
         match (self.labels.get(REPLICA_SET), self.labels.get(POD_NAMESPACE)) {

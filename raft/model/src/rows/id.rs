@@ -127,6 +127,10 @@ ids! {
     EndpointId,
     /// Id of a service.
     ServiceId,
+    /// Id of a task.
+    TaskId,
+    /// Id of a secret or config.
+    FileId,
 }
 
 #[cfg(test)]

@@ -31,11 +31,12 @@ pub use backup::BackupFile;
 pub use ca_digest::CaDigest;
 pub use driver::{Driver, Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
 pub use endpoint::{
-    Attachment, CONTAINER, Endpoint, EndpointKind, Hold, POD_NAMESPACE, REPLICA_SET, pod_replicas,
+    Attachment, CONTAINER, Endpoint, EndpointKind, Hold, LABEL_TASK, POD_NAMESPACE, REPLICA_SET,
+    pod_replicas,
 };
 pub use endpoint_index::EndpointIndex;
 pub use host_port::{HostPort, LABEL_HOST_PORTS};
-pub use id::{ClusterId, EndpointId, Id, IdError, NetworkId, NodeId, ServiceId};
+pub use id::{ClusterId, EndpointId, FileId, Id, IdError, NetworkId, NodeId, ServiceId, TaskId};
 pub use mac::MacAddr;
 pub use network::{IpFamily, Network, Subnet, Vni};
 pub use network_settings::{NetworkSettings, NetworkSettingsChange};
@@ -43,8 +44,9 @@ pub use node::{Availability, Listener, Node, NodeCertificate, NodeStatus, Notice
 pub use numbers::{BackendNumbers, NumbersOf};
 pub use route::Route;
 pub use service::{
-    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, Probe, Protocol, PublishMode,
-    PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
+    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, LABEL_WORKLOAD, Probe,
+    Protocol, PublishMode, PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
+    aliases_in, aliases_label,
 };
 pub use view::{Change, View, WatchItem, has_address, is_of_a_node};
 

@@ -168,8 +168,10 @@ pub enum Availability {
     /// Its endpoints receive new flows.
     #[default]
     Active,
-    /// Its endpoints continue to run, but are excluded from VIPs, DNS and ingress.
+    /// Its endpoints continue to run, but are excluded from VIPs, DNS and ingress. Its tasks move.
     Drain,
+    /// Like active, but it gets no new tasks.
+    Pause,
 }
 
 /// Whether a node's agent is reachable, as the leader determines. An unreachable node keeps its endpoints and
@@ -205,6 +207,7 @@ impl fmt::Display for Availability {
         f.pad(match self {
             Self::Active => "active",
             Self::Drain => "drain",
+            Self::Pause => "pause",
         })
     }
 }

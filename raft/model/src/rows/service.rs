@@ -17,7 +17,7 @@ pub struct Service {
     pub id: ServiceId,
     /// Unique among the services of the cluster; a DNS label.
     pub name: String,
-    /// Networks with its virtual IPs and endpoints; at least one, without duplicates.
+    /// Networks with its virtual IPs and endpoints; without duplicates. Only a workload's service may have none.
     pub networks: Vec<ServiceNetwork>,
     /// Published ports; `published` is never zero here.
     pub ports: Vec<PublishedPort>,
@@ -45,6 +45,23 @@ pub struct Service {
 /// Label that lists ports to publish, separated by spaces. An endpoint has those that its container requests, and a
 /// service those that were published for this reason.
 pub const LABEL_PORTS: &str = "weft.publish";
+
+/// Label of a service that a workload owns.
+pub const LABEL_WORKLOAD: &str = "weft.workload";
+
+/// Returns the label that lists further names of a workload's service on a network, separated by spaces.
+pub fn aliases_label(network: NetworkId) -> String {
+    format!("weft.aliases.{network}")
+}
+
+/// Returns the further names that a service with these labels has on a network.
+pub fn aliases_in(labels: &Labels, network: NetworkId) -> impl Iterator<Item = &str> {
+    let listed = labels
+        .get(LABEL_WORKLOAD)
+        .and_then(|_| labels.get(&aliases_label(network)));
+    let names = listed.into_iter().flat_map(|all| all.split(' '));
+    names.filter(|name| super::name::is_alias(name))
+}
 
 /// A service on one network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

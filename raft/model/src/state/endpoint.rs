@@ -10,8 +10,8 @@ use crate::command::{EndpointSpec, Refusal};
 use crate::limits;
 use crate::protocol::ADDRESS_RANGES;
 use crate::rows::{
-    Attachment, BackendState, Endpoint, EndpointId, IpFamily, MacAddr, Network, NetworkId, NodeId,
-    Service, ServiceNetwork, Subnet,
+    Attachment, BackendState, Endpoint, EndpointId, Hold, IpFamily, MacAddr, Network, NetworkId,
+    NodeId, Service, ServiceNetwork, Subnet,
 };
 
 impl State {
@@ -64,7 +64,7 @@ impl State {
             weight: spec.weight,
             backend: BackendState::Starting,
             revision: index,
-            hold: None,
+            hold: self.first_hold(spec),
         });
         self.check_endpoint_ports(&endpoint)?;
         let host = self.host_beside(network, members, spec, &endpoint, &held)?;
@@ -76,6 +76,12 @@ impl State {
         let changes = { made.into_iter().chain(host) }.chain([Change::Endpoint(endpoint.clone())]);
         let changes = changes.collect();
         Ok(CommandDecision::new(Object::Endpoint(endpoint), changes))
+    }
+
+    /// A new task gets no requests until its node releases it.
+    fn first_hold(&self, spec: &EndpointSpec) -> Option<Hold> {
+        let is_task = self.is_own_task(spec.node, &spec.labels, spec.service);
+        (is_task && spec.attachment.is_reserved()).then_some(Hold::Starting)
     }
 
     /// Returns the service created together with an endpoint; `held` are the addresses of the endpoint.

@@ -39,12 +39,15 @@ mod route;
 mod service;
 mod subnet;
 mod takeover;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::since;
+use crate::command::workload::Workloads;
 use crate::command::{Command, CommandResult, Object, Outcome, Proposal, Refusal, Secrets};
 use crate::limits;
 use crate::rows::{Change, Cluster, NetworkId, Node, NodeId, Revision, View};
@@ -65,6 +68,7 @@ pub struct State {
     secrets: Option<Secrets>,
     requests: Requests,
     removed: RemovedNodes,
+    workloads: Arc<Workloads>,
     index: StateIndex,
 }
 
@@ -101,6 +105,11 @@ impl State {
     /// Returns the secrets that only managers may read; `None` before the cluster is created.
     pub fn secrets(&self) -> Option<&Secrets> {
         self.secrets.as_ref()
+    }
+
+    /// Returns the workloads, which only managers may read.
+    pub fn workloads(&self) -> &Arc<Workloads> {
+        &self.workloads
     }
 
     /// Returns part of the random ID of the last command. Histories that have diverged differ in it.
@@ -143,6 +152,10 @@ impl State {
             Ok(mut decision) => {
                 self.settle_ca(&mut decision.changes);
                 self.settle_protocol(&mut decision.changes);
+                self.settle_workloads(index, &mut decision.changes);
+                if let Command::Workload(command) = &proposal.command {
+                    Arc::make_mut(&mut self.workloads).apply(index, proposal.time_ms, command);
+                }
                 self.commit(index, proposal.time_ms, decision)
             }
             Err(refusal) => (Err(refusal), Vec::new()),
@@ -165,6 +178,7 @@ impl State {
             refuse::conflict("the cluster is not initialised; create one with `weft init`")
         })?;
         check::known(cluster, command.protocol())?;
+        self.check_unowned(command)?;
         match command {
             Command::Init(init) => self.init(index, init),
             Command::AddNode(spec) => self.add_node(index, spec),
@@ -188,6 +202,7 @@ impl State {
             Command::SetRole { id, role } => self.set_role(index, *id, *role),
             Command::RejoinManager { id } => self.rejoin_manager(index, *id),
             Command::DismissNode { id, force } => self.dismiss_node(*id, *force),
+            Command::Workload(command) => self.decide_workload(index, command),
             Command::RotateCa(new) => self.rotate_ca(cluster, new),
             Command::SetUnlockKey(key) => self.set_unlock_key(index, cluster, *key),
         }
@@ -204,6 +219,9 @@ impl State {
             self.index.absorb(&self.view, change);
             let life_ms = life_s.saturating_mul(1000);
             self.removed.absorb(change, time_ms, life_ms);
+            if let Change::NodeGone(node) = change {
+                Arc::make_mut(&mut self.workloads).forget_node(*node);
+            }
         }
         if let Some(floors) = decision.floors {
             self.index.floors = floors;
@@ -226,13 +244,14 @@ impl State {
 
     /// Refuses a row of `bytes` if the state would exceed its memory limit.
     fn check_room(&self, bytes: usize) -> Result<(), Refusal> {
-        if self.index.bytes.saturating_add(bytes) <= limits::STATE_BYTES {
+        let used = self.index.bytes + self.workloads.bytes();
+        if used.saturating_add(bytes) <= limits::STATE_BYTES {
             return Ok(());
         }
         Err(refuse::exhausted(format_args!(
             "the cluster's state is full: {} of {} bytes are in use; remove endpoints, networks or \
              labels",
-            self.index.bytes,
+            used,
             limits::STATE_BYTES
         )))
     }
@@ -246,6 +265,11 @@ struct Snapshot<V, S, P, R, N> {
     pools: P,
     requests: R,
     removed: N,
+    #[serde(
+        serialize_with = "since::write::<12, _, _>",
+        deserialize_with = "since::read::<12, _, _>"
+    )]
+    workloads: Arc<Workloads>,
 }
 
 type Owned =
@@ -262,6 +286,7 @@ impl Serialize for State {
             pools,
             requests: &self.requests,
             removed: &self.removed,
+            workloads: self.workloads.clone(),
         }
         .serialize(serializer)
     }
@@ -276,6 +301,7 @@ impl<'de> Deserialize<'de> for State {
             secrets: stored.secrets,
             requests: stored.requests,
             removed: stored.removed,
+            workloads: stored.workloads,
         })
     }
 }

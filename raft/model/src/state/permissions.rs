@@ -10,10 +10,10 @@ use super::{NetworkId, State};
 use crate::command::{
     Command, EndpointChange, EndpointSpec, NetworkChange, Refusal, ServiceChange, ServiceSpec,
 };
-use crate::protocol::REPLICAS;
+use crate::protocol::{REPLICAS, TASKS};
 use crate::rows::{
     Endpoint, EndpointId, LABEL_PORTS, Labels, Network, NodeId, PublishedPort, REPLICA_SET, Role,
-    Service, ServiceId,
+    Service, ServiceId, aliases_in,
 };
 
 impl State {
@@ -29,6 +29,7 @@ impl State {
         let worker = RequestingWorker {
             state: self,
             node,
+            task_of: self.task_of(node, command),
             replica_set: self
                 .replica_set(node, command)
                 .filter(|_| self.is_at(REPLICAS)),
@@ -53,6 +54,14 @@ impl State {
             Command::RemoveService { id } => {
                 worker.may_change_service(*id, &ServiceChange::default())
             }
+            // Constraints on labels decide which nodes receive a service's secrets.
+            Command::UpdateNode { change, .. }
+                if !self.workloads.services.is_empty()
+                    && (!change.labels_add.is_empty() || !change.labels_remove.is_empty()) =>
+            {
+                Err(worker
+                    .refused("a worker may not change its labels while the cluster runs tasks"))
+            }
             _ => Ok(()),
         }
     }
@@ -60,6 +69,19 @@ impl State {
     fn is_worker(&self, id: NodeId) -> bool {
         let node = self.view.nodes.get(&id);
         node.is_none_or(|node| node.role == Role::Worker)
+    }
+
+    /// Returns the service of the task on whose behalf a node issues a command.
+    fn task_of(&self, node: NodeId, command: &Command) -> Option<ServiceId> {
+        let (labels, service) = match command {
+            Command::CreateEndpoint(spec) => (&spec.labels, spec.service),
+            Command::UpdateEndpoint { id, change } => {
+                let row = self.view.endpoints.get(id)?;
+                (&row.labels, change.service.unwrap_or(row.service))
+            }
+            _ => return None,
+        };
+        service.filter(|_| self.is_own_task(node, labels, service))
     }
 
     /// Returns the set of replicas on whose behalf a node issues a command.
@@ -107,6 +129,8 @@ struct RequestingWorker<'a> {
     node: NodeId,
     /// Other workers' endpoints of this set do not restrict the change.
     replica_set: Option<&'a String>,
+    /// A manager has placed a task of this service here. It may use the service's networks and its members' names.
+    task_of: Option<ServiceId>,
 }
 
 impl RequestingWorker<'_> {
@@ -121,7 +145,7 @@ impl RequestingWorker<'_> {
     /// Rejects attaching to a network or changing it if it is reserved for managers. Otherwise a worker could
     /// make it attachable.
     fn may_use_network(&self, network: &Network) -> Result<(), Refusal> {
-        if network.settings.attachable {
+        if network.settings.attachable || self.task_of.is_some() {
             return Ok(());
         }
         Err(conflict(format_args!(
@@ -172,6 +196,16 @@ impl RequestingWorker<'_> {
         for network in &change.networks_add {
             self.may_use_name(*network, &service.name, None)?;
         }
+        let mut labels = service.labels.clone();
+        labels.extend(change.labels_add.clone());
+        for network in service
+            .networks
+            .iter()
+            .map(|on| &on.network)
+            .chain(&change.networks_add)
+        {
+            self.may_use_aliases(*network, &labels, id)?;
+        }
         let ports = change.ports.iter().flatten();
         self.may_publish(ports.filter(|port| !service.ports.contains(port)))
     }
@@ -179,8 +213,19 @@ impl RequestingWorker<'_> {
     fn may_create_service(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         for network in &spec.networks {
             self.may_use_name(*network, &spec.name, None)?;
+            self.may_use_aliases(*network, &spec.labels, spec.id)?;
         }
         self.may_publish(spec.ports.iter())
+    }
+
+    fn may_use_aliases(
+        &self,
+        network: NetworkId,
+        labels: &Labels,
+        service: ServiceId,
+    ) -> Result<(), Refusal> {
+        let mut aliases = aliases_in(labels, network).filter(|_| self.state.is_at(TASKS));
+        aliases.try_for_each(|alias| self.may_use_name(network, alias, Some(service)))
     }
 
     fn may_create_endpoint(&self, spec: &EndpointSpec) -> Result<(), Refusal> {
@@ -283,6 +328,22 @@ impl RequestingWorker<'_> {
         { endpoints }
             .find_map(|id| self.of_stranger(self.state.view.endpoints.get(id)?))
             .or_else(|| self.user(*service?))
+            .or_else(|| {
+                let others = members.services.iter().filter(|id| joins != Some(**id));
+                others
+                    .filter(|id| self.has_alias(**id, network, name))
+                    .find_map(|id| self.user(*id))
+            })
+    }
+
+    fn has_alias(&self, service: ServiceId, network: NetworkId, name: &str) -> bool {
+        self.state
+            .workloads
+            .current(service)
+            .is_some_and(|definition| {
+                aliases_in(&definition.service.labels, network)
+                    .any(|alias| alias.eq_ignore_ascii_case(name))
+            })
     }
 
     /// Whether a container of another node is on both networks.
@@ -324,7 +385,9 @@ impl RequestingWorker<'_> {
             .replica_set
             .is_some_and(|set| endpoint.is_replica_of(set))
             && self.state.is_worker(endpoint.node);
-        self.of_another(endpoint).filter(|_| !is_replica)
+        let is_sibling = self.task_of.is_some() && endpoint.service == self.task_of;
+        self.of_another(endpoint)
+            .filter(|_| !is_replica && !is_sibling)
     }
 
     fn of_another<'a>(&self, endpoint: &'a Endpoint) -> Option<&'a Endpoint> {

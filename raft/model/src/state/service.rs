@@ -6,9 +6,10 @@ use super::refuse::{conflict, exhausted, in_use, invalid, not_found, outdated};
 use super::{Change, CommandDecision, NetworkId, Object, Revision, State, address, check, cost};
 use crate::command::{Refusal, ServiceChange, ServiceSpec};
 use crate::limits;
+use crate::protocol::TASKS;
 use crate::rows::{
-    EndpointMode, HealthCheck, IpFamily, NodeId, Probe, PublishMode, PublishedPort, Service,
-    ServiceId, ServiceNetwork,
+    EndpointMode, HealthCheck, IpFamily, LABEL_WORKLOAD, Labels, NodeId, Probe, PublishMode,
+    PublishedPort, Service, ServiceId, ServiceNetwork,
 };
 
 impl State {
@@ -76,7 +77,7 @@ impl State {
                 limits::SERVICES
             )));
         }
-        check_network_count(spec.networks.len())?;
+        self.check_network_count(spec.networks.len(), &spec.labels)?;
         let mut seen = BTreeSet::new();
         match spec.networks.iter().find(|network| !seen.insert(**network)) {
             None => Ok(()),
@@ -204,7 +205,7 @@ impl State {
             let on = self.service_network(service.mode, *id, &[])?;
             service.networks.push(on);
         }
-        check_network_count(service.networks.len())
+        self.check_network_count(service.networks.len(), &service.labels)
     }
 
     /// Allocates or releases the service's virtual IPs on each of its networks, according to its mode.
@@ -232,6 +233,20 @@ impl State {
         ))
     }
 
+    fn check_network_count(&self, count: usize, labels: &Labels) -> Result<(), Refusal> {
+        if count == 0 && !(self.is_at(TASKS) && labels.contains_key(LABEL_WORKLOAD)) {
+            return Err(invalid("a service needs a network; specify at least one"));
+        }
+        if count > limits::NETWORKS_PER_SERVICE {
+            return Err(check::too_many(
+                "networks of one service",
+                count,
+                limits::NETWORKS_PER_SERVICE,
+            ));
+        }
+        Ok(())
+    }
+
     pub(super) fn known_service(&self, id: ServiceId) -> Result<&Arc<Service>, Refusal> {
         self.view.services.get(&id).ok_or_else(|| {
             not_found(format_args!(
@@ -252,20 +267,6 @@ impl State {
 pub(super) fn changed(service: Arc<Service>) -> CommandDecision {
     let changes = vec![Change::Service(service.clone())];
     CommandDecision::new(Object::Service(service), changes)
-}
-
-fn check_network_count(count: usize) -> Result<(), Refusal> {
-    if count == 0 {
-        return Err(invalid("a service needs a network; specify at least one"));
-    }
-    if count > limits::NETWORKS_PER_SERVICE {
-        return Err(check::too_many(
-            "networks of one service",
-            count,
-            limits::NETWORKS_PER_SERVICE,
-        ));
-    }
-    Ok(())
 }
 
 /// Without a virtual IP, a service cannot publish ports on all nodes.

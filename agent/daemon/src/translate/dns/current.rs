@@ -132,9 +132,11 @@ impl ContainerDns {
                 self.zones.get_mut(&network.id),
                 pending.rows.get(&network.id),
             ) {
-                (Some(zone), Some(changed)) => zone.update(source, containers, changed),
+                (Some(zone), Some(changed)) if zone.can_update(source, changed) => {
+                    zone.update(source, containers, changed)
+                }
                 (Some(_), None) => {}
-                (None, _) => drop(
+                _ => drop(
                     self.zones
                         .insert(network.id, IndexedZone::new(source, networks)),
                 ),

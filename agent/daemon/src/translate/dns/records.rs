@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_lb::dns::Zone;
-use weft_model::{Endpoint, EndpointId, Network, NodeId, Service, ServiceId, View};
+use weft_model::{Endpoint, EndpointId, Network, NodeId, Service, ServiceId, View, aliases_in};
 use weft_netns::fnv1a;
 
 use super::{is_listed, names_of, service, set_name, zone};
@@ -19,6 +19,8 @@ pub(super) struct IndexedZone {
     holders: BTreeSet<(u32, EndpointId)>,
     /// Names that services take from endpoints.
     of_services: BTreeSet<String>,
+    /// Whether a service has aliases here.
+    has_aliases: bool,
 }
 
 /// Changed rows that concern a zone, each in its state before the first change.
@@ -49,6 +51,10 @@ impl<'a> ZoneSource<'a> {
         rows
     }
 
+    fn has_aliases(&self, row: &Service) -> bool {
+        aliases_in(&row.labels, self.network.id).next().is_some()
+    }
+
     /// Returns a zone with the keys of a service's records.
     fn keys_of(&self, row: &Service) -> Zone {
         let mut keys = Zone::default();
@@ -75,7 +81,21 @@ impl IndexedZone {
             zone: Arc::new(zone(source.view, index, source.network, source.local)),
             holders: rows.flat_map(holdings).collect(),
             of_services,
+            has_aliases: source
+                .view
+                .services
+                .values()
+                .any(|row| source.has_aliases(row)),
         }
+    }
+
+    /// Whether [`Self::update`] suffices. It does not follow aliases of services, which depend on several rows.
+    pub(super) fn can_update(&self, source: ZoneSource<'_>, changed: &ChangedRows) -> bool {
+        let mut services = changed
+            .services
+            .keys()
+            .filter_map(|id| source.view.services.get(id));
+        !self.has_aliases && !services.any(|row| source.has_aliases(row))
     }
 
     /// Replaces the records of changed rows.

@@ -241,8 +241,9 @@ pub(super) fn weight(view: &View, row: &Endpoint) -> Option<u16> {
     let node = view.nodes.get(&row.node)?;
     let weight = index::active_weight(row)?;
     Some(match node.availability {
-        Availability::Active => weight,
-        Availability::Drain => 0,
+        // A task serves until the planner replaces it.
+        Availability::Drain if !row.is_of_task() => 0,
+        _ => weight,
     })
 }
 

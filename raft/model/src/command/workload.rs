@@ -1,0 +1,285 @@
+//! Workloads: services whose containers the cluster runs, with their tasks, secrets and configs.
+//!
+//! Only managers have these rows. They are no part of the [`View`](crate::View), because specs contain passwords.
+
+mod apply;
+mod task;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::ServiceSpec;
+use crate::rows::{FileId, Labels, NodeId, Revision, ServiceId, TaskId};
+
+pub use task::{Cause, Desired, Restarts, Slot, Task, TaskPlan, TaskState, TaskStatus};
+
+/// All workloads of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workloads {
+    /// Last change.
+    pub revision: Revision,
+    /// Last applied plan.
+    pub planned: Revision,
+    /// By the ID of the service that each one owns.
+    pub services: BTreeMap<ServiceId, Arc<Workload>>,
+    /// The versions that workloads and tasks refer to.
+    pub definitions: BTreeMap<(ServiceId, Revision), Arc<Definition>>,
+    /// Current and former tasks.
+    pub tasks: BTreeMap<TaskId, Arc<Task>>,
+    /// Secrets and configs.
+    pub files: BTreeMap<FileId, Arc<File>>,
+    /// Their current data, and former data that definitions refer to.
+    pub contents: BTreeMap<(FileId, Revision), Hidden>,
+    /// Docker on each node that has ever had it.
+    pub engines: BTreeMap<NodeId, Arc<EngineInfo>>,
+    /// Last change of each node's tasks or engine.
+    pub assigned: BTreeMap<NodeId, Revision>,
+    /// Approximate memory of all rows except tasks.
+    bytes: usize,
+}
+
+/// Bytes that `Debug` output omits.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hidden(pub Arc<[u8]>);
+
+impl fmt::Debug for Hidden {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Hidden(..)")
+    }
+}
+
+/// Version and times of an object, in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Stamp {
+    /// Last change by a client. Progress does not count, so it makes no client's update stale.
+    pub version: Revision,
+    /// Creation.
+    pub created_ms: u64,
+    /// Time of `version`.
+    pub updated_ms: u64,
+}
+
+/// A service whose containers the cluster runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workload {
+    /// ID of its service.
+    pub id: ServiceId,
+    /// A job runs once for each version.
+    pub stamp: Stamp,
+    /// Its current definition.
+    pub current: Revision,
+    /// The definition that a rollback restores.
+    pub previous: Option<Revision>,
+    /// Progress of the last update that has replaced tasks.
+    pub update: Option<Update>,
+    /// Whether changed files have begun an update. `docker stack deploy` sends the spec next, and a rollback must
+    /// undo both.
+    pub has_new_files: bool,
+}
+
+/// One version of a workload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definition {
+    /// Swarm's service spec as canonical JSON.
+    pub spec: Hidden,
+    /// Value of the header `X-Registry-Auth`; empty without credentials.
+    pub registry_auth: Hidden,
+    /// The service that the spec implies.
+    pub service: ServiceSpec,
+    /// Its secrets and configs. The state machine sets the version of their data.
+    pub files: BTreeMap<FileId, Revision>,
+}
+
+/// Progress of a rolling update or rollback.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Update {
+    /// Whether it restores the previous definition.
+    pub is_rollback: bool,
+    /// Current phase.
+    pub phase: UpdatePhase,
+    /// Why it is paused or rolled back.
+    pub reason: String,
+    /// Start.
+    pub started_ms: u64,
+    /// Number of slots to update.
+    pub slots: u64,
+    /// Number of new tasks that have failed.
+    pub failures: u64,
+}
+
+/// Phase of an [`Update`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum UpdatePhase {
+    /// Tasks are being replaced.
+    #[default]
+    Running,
+    /// Too many tasks have failed, and the rollback is due.
+    Failed,
+    /// Too many tasks have failed, and the others remain.
+    Paused,
+    /// Finished at this time.
+    Completed(u64),
+}
+
+/// A secret or a config.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct File {
+    /// Chosen by the proposer.
+    pub id: FileId,
+    /// Version and times.
+    pub stamp: Stamp,
+    /// Everything except the data.
+    pub spec: FileSpec,
+    /// Version of its data.
+    pub content: Revision,
+}
+
+/// Settings of a [`File`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileSpec {
+    /// Secret or config.
+    pub kind: FileKind,
+    /// Unique within its kind, without case.
+    pub name: String,
+    /// Operator annotations.
+    pub labels: Labels,
+    /// Whether each task expands the data as a template.
+    pub is_template: bool,
+}
+
+/// Kind of a [`File`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum FileKind {
+    /// Only tasks can read the data.
+    Secret,
+    /// Clients can read the data too.
+    Config,
+}
+
+impl fmt::Display for FileKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Secret => "secret",
+            Self::Config => "config",
+        })
+    }
+}
+
+/// Docker on one node, as the node reports it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EngineInfo {
+    /// Whether it answers, and may run tasks.
+    pub is_up: bool,
+    /// Docker's version.
+    pub version: String,
+    /// As `uname -m` prints it.
+    pub architecture: String,
+    /// Processors, in billionths.
+    pub nano_cpus: u64,
+    /// Memory in bytes.
+    pub memory: u64,
+    /// Labels of `daemon.json`.
+    pub labels: Labels,
+    /// Drivers by type (`Volume`, `Log`) and name.
+    pub plugins: BTreeSet<(String, String)>,
+    /// Named local volumes.
+    pub volumes: BTreeSet<String>,
+}
+
+/// Change of [`Workloads`]. Each `base` is the version that the client has read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkloadCommand {
+    /// Creates or changes a workload and its service.
+    Put {
+        /// `None` creates it.
+        base: Option<Revision>,
+        /// The new version.
+        definition: Box<Definition>,
+    },
+    /// Restores the previous definition.
+    Rollback {
+        /// The workload.
+        id: ServiceId,
+        /// Its version.
+        base: Revision,
+    },
+    /// Removes a workload and its service. Its tasks remain until they have stopped.
+    Remove(ServiceId),
+    /// Creates or changes a secret or config. New data begins an update of the workloads that use it.
+    PutFile {
+        /// The file.
+        id: FileId,
+        /// `None` creates it.
+        base: Option<Revision>,
+        /// Its settings.
+        spec: FileSpec,
+        /// `None` keeps the data.
+        data: Option<Hidden>,
+    },
+    /// Removes a secret or config that no workload uses.
+    RemoveFile(FileId),
+    /// Applies the leader's decisions, unless another plan came first.
+    Plan {
+        /// [`Workloads::planned`] of the planner's input.
+        base: Revision,
+        /// Those whose workload has changed meanwhile are skipped.
+        plans: Vec<WorkloadPlan>,
+    },
+    /// Records the progress of a node's tasks. States only advance.
+    Report(NodeId, Vec<(TaskId, TaskStatus)>),
+    /// Records a node's Docker.
+    SetEngine(NodeId, Box<EngineInfo>),
+}
+
+/// The planner's changes to one workload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkloadPlan {
+    /// The workload.
+    pub id: ServiceId,
+    /// Its [`Workload::basis`]; `None` after its removal.
+    pub base: Option<(Revision, Revision)>,
+    /// Replaces [`Workload::update`].
+    pub update: Option<Update>,
+    /// New and changed tasks.
+    pub tasks: Vec<(TaskId, TaskPlan)>,
+    /// Tasks to forget.
+    pub removals: Vec<TaskId>,
+}
+
+impl Workload {
+    /// Returns values that change whenever a plan for it becomes stale.
+    pub fn basis(&self) -> (Revision, Revision) {
+        (self.stamp.version, self.current)
+    }
+}
+
+impl Workloads {
+    /// Returns the current definition of a workload.
+    pub fn current(&self, id: ServiceId) -> Option<&Arc<Definition>> {
+        self.definitions.get(&(id, self.services.get(&id)?.current))
+    }
+
+    /// Returns the definition that a rollback restores.
+    pub fn previous(&self, id: ServiceId) -> Option<&Arc<Definition>> {
+        self.definitions
+            .get(&(id, self.services.get(&id)?.previous?))
+    }
+
+    /// Returns the definition that a task runs.
+    pub fn definition_of(&self, task: &Task) -> Option<&Arc<Definition>> {
+        self.definitions.get(&(task.service, task.plan.definition))
+    }
+
+    /// Returns the current definitions of all workloads.
+    pub fn all_current(&self) -> impl Iterator<Item = &Arc<Definition>> {
+        self.services.keys().filter_map(|id| self.current(*id))
+    }
+
+    /// Returns a task's name as Swarm forms it: `SERVICE.SLOT.ID`.
+    pub fn name_of(&self, task: &Task) -> String {
+        task.name(self.definition_of(task).map_or("?", |it| &it.service.name))
+    }
+}

@@ -1,0 +1,278 @@
+//! Applies commands that the state machine has accepted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{
+    Definition, Desired, EngineInfo, File, FileSpec, Hidden, Stamp, Task, TaskStatus, Update,
+    UpdatePhase, Workload, WorkloadCommand, WorkloadPlan, Workloads,
+};
+use crate::rows::{FileId, Labels, NodeId, Revision, ServiceId, TaskId};
+
+/// Approximate memory of a row without its texts.
+const ROW: usize = 512;
+
+impl Stamp {
+    fn after(self, earlier: Option<Self>) -> Self {
+        Self {
+            created_ms: earlier.unwrap_or(self).created_ms,
+            ..self
+        }
+    }
+}
+
+impl Definition {
+    /// Approximate memory. The service repeats parts of the spec.
+    pub(crate) fn bytes(&self) -> usize {
+        ROW + 2 * self.spec.0.len() + self.registry_auth.0.len()
+    }
+}
+
+impl EngineInfo {
+    /// Approximate memory.
+    pub(crate) fn bytes(&self) -> usize {
+        let plugins = self.plugins.iter().flat_map(|(kind, name)| [kind, name]);
+        let texts = plugins
+            .chain(&self.volumes)
+            .chain([&self.version, &self.architecture]);
+        ROW + label_bytes(&self.labels) + texts.map(|text| text.len() + 1).sum::<usize>()
+    }
+}
+
+fn label_bytes(labels: &Labels) -> usize {
+    labels
+        .iter()
+        .map(|(key, value)| key.len() + value.len() + 2)
+        .sum()
+}
+
+impl Workloads {
+    /// Approximate memory of all rows.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes + ROW * self.tasks.len()
+    }
+
+    pub(crate) fn apply(&mut self, index: Revision, time_ms: u64, command: &WorkloadCommand) {
+        let now = Stamp {
+            version: index,
+            created_ms: time_ms,
+            updated_ms: time_ms,
+        };
+        self.revision = index;
+        match command {
+            WorkloadCommand::Put { definition, .. } => self.put(now, definition),
+            WorkloadCommand::Rollback { id, .. } => self.roll_back(now, *id),
+            WorkloadCommand::Remove(id) => self.remove(now, *id),
+            WorkloadCommand::PutFile { id, spec, data, .. } => {
+                self.put_file(now, *id, spec, data.as_ref())
+            }
+            WorkloadCommand::RemoveFile(id) => drop(self.files.remove(id)),
+            WorkloadCommand::Plan { plans, .. } => {
+                self.planned = index;
+                plans.iter().for_each(|plan| self.follow(now, plan));
+                if plans.iter().all(|plan| plan.removals.is_empty()) {
+                    return;
+                }
+            }
+            WorkloadCommand::Report(node, statuses) => return self.report(now, *node, statuses),
+            WorkloadCommand::SetEngine(node, engine) => {
+                self.engines.insert(*node, Arc::from(engine.clone()));
+                self.assigned.insert(*node, index);
+            }
+        }
+        self.collect_garbage();
+    }
+
+    pub(crate) fn forget_node(&mut self, node: NodeId) {
+        self.engines.remove(&node);
+        self.assigned.remove(&node);
+    }
+
+    fn put(&mut self, now: Stamp, definition: &Definition) {
+        let id = definition.service.id;
+        let stamp = now.after(self.services.get(&id).map(|old| old.stamp));
+        self.define(stamp, definition.clone(), false);
+    }
+
+    /// Makes a definition current, with the current data of its files.
+    fn define(&mut self, stamp: Stamp, mut definition: Definition, has_new_files: bool) {
+        let (id, current) = (definition.service.id, self.revision);
+        for (file, content) in &mut definition.files {
+            *content = self.files.get(file).map_or(0, |file| file.content);
+        }
+        self.definitions.insert((id, current), Arc::new(definition));
+        let previous = match self.services.get(&id) {
+            Some(old) if old.has_new_files => old.previous,
+            old => old.map(|old| old.current),
+        };
+        let workload = Workload {
+            id,
+            stamp,
+            current,
+            previous,
+            update: None,
+            has_new_files,
+        };
+        self.services.insert(id, Arc::new(workload));
+    }
+
+    fn roll_back(&mut self, now: Stamp, id: ServiceId) {
+        let Some(row) = self.services.get_mut(&id).map(Arc::make_mut) else {
+            return;
+        };
+        let failed = row
+            .update
+            .take()
+            .filter(|update| update.phase == UpdatePhase::Failed);
+        let undone = row.current;
+        row.current = row.previous.unwrap_or(undone);
+        row.previous = failed.is_none().then_some(undone);
+        row.stamp = now.after(Some(row.stamp));
+        row.has_new_files = false;
+        row.update = Some(Update {
+            is_rollback: true,
+            reason: failed.unwrap_or_default().reason,
+            started_ms: now.updated_ms,
+            ..Update::default()
+        });
+    }
+
+    fn remove(&mut self, now: Stamp, id: ServiceId) {
+        self.services.remove(&id);
+        let own = self.tasks.values().filter(|task| task.service == id);
+        for mut task in own.map(|task| Task::clone(task)).collect::<Vec<_>>() {
+            task.plan.desired = Desired::Remove;
+            self.store(now, task);
+        }
+    }
+
+    fn put_file(&mut self, now: Stamp, id: FileId, spec: &FileSpec, data: Option<&Hidden>) {
+        let old = self.files.get(&id);
+        let kept = old
+            .map(|old| old.content)
+            .filter(|content| data.is_none() || data == self.contents.get(&(id, *content)));
+        let file = File {
+            id,
+            stamp: now.after(old.map(|old| old.stamp)),
+            spec: spec.clone(),
+            content: kept.unwrap_or(now.version),
+        };
+        self.files.insert(id, Arc::new(file));
+        if kept.is_some() {
+            return;
+        }
+        self.contents
+            .insert((id, now.version), data.cloned().unwrap_or_default());
+        let users = self.services.values().filter_map(|row| {
+            let definition = self
+                .current(row.id)
+                .filter(|it| it.files.contains_key(&id))?;
+            Some((row.stamp, Definition::clone(definition)))
+        });
+        for (stamp, definition) in users.collect::<Vec<_>>() {
+            self.define(stamp, definition, true);
+        }
+    }
+
+    fn follow(&mut self, now: Stamp, plan: &WorkloadPlan) {
+        if self.services.get(&plan.id).map(|row| row.basis()) != plan.base {
+            return;
+        }
+        if let Some(row) = self
+            .services
+            .get_mut(&plan.id)
+            .filter(|row| row.update != plan.update)
+        {
+            let row = Arc::make_mut(row);
+            row.update.clone_from(&plan.update);
+            row.has_new_files &= plan
+                .update
+                .as_ref()
+                .is_none_or(|it| it.phase <= UpdatePhase::Paused);
+        }
+        for (id, decided) in &plan.tasks {
+            let new = TaskStatus {
+                time_ms: now.updated_ms,
+                ..TaskStatus::default()
+            };
+            let old = self.tasks.get(id);
+            let (stamp, status) = old.map_or((now, new), |old| (old.stamp, old.status.clone()));
+            self.store(
+                now,
+                Task {
+                    id: *id,
+                    service: plan.id,
+                    stamp,
+                    plan: decided.clone(),
+                    status,
+                },
+            );
+        }
+        for id in &plan.removals {
+            let node = self.tasks.remove(id).and_then(|task| task.plan.node);
+            self.notify(node);
+        }
+    }
+
+    fn report(&mut self, now: Stamp, node: NodeId, statuses: &[(TaskId, TaskStatus)]) {
+        for (id, status) in statuses {
+            if let Some(old) = self.tasks.get(id)
+                && old.plan.node == Some(node)
+                && status.follows(&old.status)
+            {
+                self.store(
+                    now,
+                    Task {
+                        status: status.clone(),
+                        ..Task::clone(old)
+                    },
+                );
+            }
+        }
+    }
+
+    fn store(&mut self, now: Stamp, mut task: Task) {
+        task.stamp = now.after(Some(task.stamp));
+        self.notify(task.plan.node);
+        self.tasks.insert(task.id, Arc::new(task));
+    }
+
+    fn notify(&mut self, node: Option<NodeId>) {
+        if let Some(assigned) = node.and_then(|node| self.assigned.get_mut(&node)) {
+            *assigned = self.revision;
+        }
+    }
+
+    /// Removes the definitions and data that nothing refers to, and counts the rest.
+    fn collect_garbage(&mut self) {
+        let of_services = self.services.values().flat_map(|row| {
+            [row.current]
+                .into_iter()
+                .chain(row.previous)
+                .map(|version| (row.id, version))
+        });
+        let key = |task: &Arc<Task>| (task.service, task.plan.definition);
+        let mut used: BTreeSet<_> = of_services.collect();
+        used.extend(self.tasks.values().filter(|task| task.is_wanted()).map(key));
+        let needed = used.iter().filter_map(|key| self.definitions.get(key));
+        let needed: BTreeSet<_> = needed.flat_map(|definition| &definition.files).collect();
+        self.contents.retain(|(id, content), _| {
+            let file = self.files.get(id);
+            file.is_some_and(|file| file.content == *content || needed.contains(&(id, content)))
+        });
+        used.extend(self.tasks.values().map(key));
+        self.definitions.retain(|key, _| used.contains(key));
+        self.bytes = self
+            .definitions
+            .values()
+            .map(|definition| definition.bytes())
+            .chain(self.contents.values().map(|data| data.0.len()))
+            .chain(
+                self.files
+                    .values()
+                    .map(|file| ROW + label_bytes(&file.spec.labels)),
+            )
+            .chain(self.engines.values().map(|engine| engine.bytes()))
+            .sum();
+    }
+}
