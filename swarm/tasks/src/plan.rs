@@ -1,0 +1,171 @@
+//! The planner: compares workloads with their tasks, and returns the next changes.
+//!
+//! It keeps nothing between calls. Its progress is in the rows, so a new leader continues.
+
+mod hosts;
+mod placement;
+mod restart;
+mod rolling;
+mod scale;
+mod slot;
+mod workload;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_model::workload::{UpdatePhase, WorkloadCommand, WorkloadPlan, Workloads};
+use weft_model::{Node, NodeId, TaskId, limits};
+
+use self::hosts::Hosts;
+use self::workload::WorkloadPlanner;
+use crate::summary::by_service;
+use crate::version::Versions;
+
+/// Time for which a node or its Docker must be down before its tasks move. A restart or an upgrade takes less.
+pub const LOST_AFTER: Duration = Duration::from_secs(15);
+/// Changes after which a plan ends, so that it fits into one command. The next plan continues.
+const BATCH: usize = 256;
+
+/// Everything that the planner reads.
+#[derive(Clone, Copy)]
+pub struct Input<'a> {
+    /// Workloads and tasks.
+    pub workloads: &'a Workloads,
+    /// Their decoded definitions.
+    pub versions: &'a Versions,
+    /// All nodes.
+    pub nodes: &'a BTreeMap<NodeId, Arc<Node>>,
+    /// For how long the nodes that are not [up](is_up) have been so.
+    pub down: &'a BTreeMap<NodeId, Duration>,
+    /// Milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// Source of the IDs of new tasks.
+    pub seed: u64,
+}
+
+/// The planner's result.
+#[derive(Debug, Default)]
+pub struct Decisions {
+    /// Commands to propose, before the next plan.
+    pub commands: Vec<WorkloadCommand>,
+    /// Time after which the same rows need another plan.
+    pub again_in: Option<Duration>,
+}
+
+/// State of one call of [`plan`].
+struct Round<'a> {
+    input: Input<'a>,
+    hosts: Hosts<'a>,
+    random: fastrand::Rng,
+    changes: usize,
+    tasks: usize,
+    again_in: Option<Duration>,
+}
+
+/// Whether a node's agent and its Docker answer.
+pub fn is_up(workloads: &Workloads, node: &Node) -> bool {
+    node.status == weft_model::NodeStatus::Ready
+        && workloads
+            .engines
+            .get(&node.id)
+            .is_some_and(|engine| engine.is_up)
+}
+
+/// Returns the next changes.
+pub fn plan(input: Input<'_>) -> Decisions {
+    let workloads = input.workloads;
+    let mut tasks = by_service(workloads);
+    let mut round = Round {
+        input,
+        hosts: Hosts::new(input, tasks.values().flatten().copied()),
+        random: fastrand::Rng::with_seed(input.seed),
+        changes: 0,
+        tasks: workloads.tasks.len(),
+        again_in: input
+            .down
+            .values()
+            .filter(|time| **time < LOST_AFTER)
+            .map(|time| LOST_AFTER - *time)
+            .min(),
+    };
+    let (mut plans, mut commands) = (Vec::new(), Vec::new());
+    // A random start keeps one busy workload from filling every batch.
+    let mut services: Vec<_> = workloads.services.values().collect();
+    services.rotate_left(round.random.usize(..=workloads.services.len()));
+    for workload in services {
+        let tasks = tasks.remove(&workload.id).unwrap_or_default();
+        if workload
+            .update
+            .as_ref()
+            .is_some_and(|update| update.phase == UpdatePhase::Failed)
+        {
+            commands.push(WorkloadCommand::Rollback {
+                id: workload.id,
+                base: workload.stamp.version,
+            });
+        } else if let Some(version) = input
+            .versions
+            .current(workload)
+            .filter(|_| round.has_room())
+        {
+            plans.extend(WorkloadPlanner::new(&mut round, workload, version).run(&tasks));
+        }
+    }
+    for (id, tasks) in tasks {
+        let over = tasks.iter().filter(|task| round.hosts.is_over(task));
+        let removals: Vec<TaskId> = over.map(|task| task.id).take(BATCH).collect();
+        if !removals.is_empty() && round.has_room() {
+            round.changes += removals.len();
+            plans.push(WorkloadPlan {
+                id,
+                base: None,
+                update: None,
+                tasks: Vec::new(),
+                removals,
+            });
+        }
+    }
+    if !plans.is_empty() {
+        commands.insert(
+            0,
+            WorkloadCommand::Plan {
+                base: workloads.planned,
+                plans,
+            },
+        );
+    }
+    Decisions {
+        commands,
+        again_in: round.again_in,
+    }
+}
+
+impl Round<'_> {
+    fn has_room(&self) -> bool {
+        self.changes < BATCH
+    }
+
+    /// Whether the cluster has so many tasks that slots keep no history.
+    fn is_crowded(&self) -> bool {
+        self.tasks >= limits::TASKS
+    }
+
+    /// Whether a period is over. Otherwise its end needs another plan.
+    fn has_passed(&mut self, since_ms: u64, length_ms: u64) -> bool {
+        let left = length_ms.saturating_sub(self.input.now_ms.saturating_sub(since_ms));
+        if left > 0 {
+            self.again_in = self
+                .again_in
+                .into_iter()
+                .chain([Duration::from_millis(left)])
+                .min();
+        }
+        left == 0
+    }
+}
+
+/// Converts a duration of a spec.
+fn millis(nanoseconds: u64) -> u64 {
+    nanoseconds / 1_000_000
+}

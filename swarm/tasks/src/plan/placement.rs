@@ -1,0 +1,387 @@
+//! Chooses the nodes of new tasks.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use weft_model::workload::{Desired, Slot, TaskState};
+use weft_model::{Availability, NodeId, NodeStatus, PublishMode};
+
+use super::hosts::{Host, Usage, local_volumes};
+use super::slot::SlotTasks;
+use super::workload::WorkloadPlanner;
+use crate::short_line;
+use crate::spec::PortConfig;
+
+/// Failures of a workload on a node after which other nodes are preferred, and for how long each counts.
+const FAILURES: usize = 3;
+const FAILURE_MS: u64 = 300_000;
+
+/// Why a node cannot take a task.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle<'a> {
+    Resources,
+    Port(u16),
+    MaxReplicas,
+    Plugin(&'a str),
+    Platform,
+    Constraint(&'a str),
+    Unavailable(&'static str),
+}
+
+/// One workload's tasks on a node.
+#[derive(Clone, Copy, Default)]
+struct Presence {
+    slots: usize,
+    failures: usize,
+}
+
+type Spread = BTreeMap<NodeId, Presence>;
+
+/// A task that needs a node.
+struct Request {
+    slot: Slot,
+    home: Option<NodeId>,
+    volumes: Vec<String>,
+    /// What the earlier tasks of its slot free when they stop.
+    freed: BTreeMap<NodeId, Usage>,
+    starts_first: bool,
+}
+
+impl fmt::Display for Obstacle<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Resources => f.write_str("insufficient resources"),
+            Self::Port(port) => write!(f, "host-mode port {port} already in use"),
+            Self::MaxReplicas => f.write_str("max replicas per node reached"),
+            Self::Plugin(name) => write!(f, "missing plugin {name}"),
+            Self::Platform => f.write_str("unsupported platform"),
+            Self::Constraint(text) => write!(f, "scheduling constraints not satisfied ({text})"),
+            Self::Unavailable(why) => f.write_str(why),
+        }
+    }
+}
+
+impl<'a> WorkloadPlanner<'_, 'a> {
+    pub(super) fn place(&mut self, slots: &mut [SlotTasks<'_>]) {
+        let unplaced = |slot: &SlotTasks<'_>| {
+            slot.head()
+                .filter(|head| slot.tasks[*head].plan.node.is_none())
+        };
+        if !slots.iter().any(|slot| unplaced(slot).is_some()) {
+            return;
+        }
+        let mut spread = self.spread(slots);
+        // Tasks without a past fail alike.
+        let mut known_failure = None;
+        for slot in slots {
+            let is_changed = |head: &usize| matches!(slot.tasks[*head], std::borrow::Cow::Owned(_));
+            let Some(head) =
+                unplaced(slot).filter(|head| self.round.has_room() || is_changed(head))
+            else {
+                continue;
+            };
+            let mut request = self.request(slot, head);
+            let is_plain = request.home.is_none()
+                && request.freed.is_empty()
+                && matches!(slot.key, Slot::Number(_));
+            // The task that is being replaced does not count against its successor.
+            let vacated = slot.predecessor().and_then(|old| slot.tasks[old].plan.node);
+            let count = |spread: &mut Spread, node: Option<NodeId>, step| {
+                if let Some(presence) = node.map(|node| spread.entry(node).or_default()) {
+                    presence.slots = presence.slots.saturating_add_signed(step);
+                }
+            };
+            count(&mut spread, vacated, -1);
+            let mut chosen = known_failure
+                .clone()
+                .filter(|_| is_plain)
+                .map_or_else(|| self.choose(&request, &spread), Err);
+            if chosen.is_err() && std::mem::take(&mut request.starts_first) {
+                chosen = self.choose(&request, &spread);
+            }
+            count(&mut spread, vacated, 1);
+            match chosen {
+                Ok(node) => {
+                    count(
+                        &mut spread,
+                        Some(node).filter(|node| vacated != Some(*node)),
+                        1,
+                    );
+                    self.assign(slot, head, &request, node);
+                }
+                Err(reason) => {
+                    self.explain(slot, head, &reason);
+                    known_failure = known_failure.or(is_plain.then_some(reason));
+                }
+            }
+        }
+    }
+
+    fn spread(&self, slots: &[SlotTasks<'_>]) -> Spread {
+        let mut spread = Spread::new();
+        for slot in slots {
+            let mut counted = None;
+            for task in &slot.tasks {
+                let Some(node) = task.plan.node else { continue };
+                let presence = spread.entry(node).or_default();
+                presence.slots +=
+                    usize::from(task.is_wanted() && counted.replace(node) != Some(node));
+                if self.now_ms().abs_diff(task.plan.since_ms) < FAILURE_MS
+                    && !self.is_outdated(task)
+                {
+                    presence.failures += match task.status.state {
+                        TaskState::Rejected => FAILURES,
+                        state => usize::from(state == TaskState::Failed),
+                    };
+                }
+            }
+        }
+        spread
+    }
+
+    fn request(&self, slot: &SlotTasks<'_>, head: usize) -> Request {
+        let mut freed: BTreeMap<NodeId, Usage> = BTreeMap::new();
+        for task in slot
+            .tasks
+            .iter()
+            .filter(|task| !task.status.state.has_ended() && task.plan.desired != Desired::Remove)
+        {
+            if let Some((node, version)) =
+                task.plan.node.zip(self.round.input.versions.of_task(task))
+            {
+                freed.entry(node).or_default().add(version);
+            }
+        }
+        let plan = &slot.tasks[head].plan;
+        Request {
+            slot: slot.key,
+            home: plan.home,
+            volumes: local_volumes(self.version, slot.key),
+            freed,
+            starts_first: plan.starts_first,
+        }
+    }
+
+    fn assign(&mut self, slot: &mut SlotTasks<'_>, head: usize, request: &Request, node: NodeId) {
+        let left = request
+            .home
+            .filter(|home| *home != node && !request.volumes.is_empty());
+        let warning = left.map(|home| {
+            let name = self
+                .round
+                .hosts
+                .0
+                .get(&home)
+                .map_or_else(|| home.to_string(), |host| host.node.name.clone());
+            short_line(&format!(
+                "moved without its local volume {}, which stays on node {name}",
+                request.volumes.join(", ")
+            ))
+        });
+        let plan = self.edit(slot, head);
+        (plan.node, plan.starts_first) = (Some(node), request.starts_first);
+        plan.reason.clear();
+        if let Some(warning) = warning {
+            plan.warning = warning;
+        }
+        if let Some(host) = self.round.hosts.0.get_mut(&node) {
+            host.usage.add(self.version);
+        }
+    }
+
+    /// Returns the only node that a task may have, and the reason.
+    fn bond(&self, request: &Request) -> Option<(NodeId, String)> {
+        if let Slot::Node(node) = request.slot {
+            return Some((node, "global service".to_owned()));
+        }
+        let home = request.home?;
+        let host = self.round.hosts.0.get(&home);
+        if self.version.options.never_moves {
+            return Some((home, "weft.reschedule=never".to_owned()));
+        }
+        // A restart of Docker may take long, and is no reason to leave data behind.
+        let Host {
+            node,
+            engine,
+            is_lost,
+            ..
+        } = host?;
+        let must_move = *is_lost && node.status == NodeStatus::Down
+            || node.availability == Availability::Drain
+            || self.version.violated(node, engine).is_some();
+        let volume = request.volumes.first().filter(|_| !must_move)?;
+        Some((home, format!("it has the local volume {volume}")))
+    }
+
+    /// Returns the best node, or why there is none.
+    fn choose(&self, request: &Request, spread: &Spread) -> Result<NodeId, String> {
+        let hosts = &self.round.hosts.0;
+        let presence = |host: &Host<'_>| spread.get(&host.node.id).copied().unwrap_or_default();
+        if let Some((node, why)) = self.bond(request) {
+            let host = hosts
+                .get(&node)
+                .ok_or_else(|| format!("waits for node {node} ({why}), which was removed"))?;
+            return match self.obstacle(host, request, presence(host)) {
+                Some(obstacle) => Err(format!(
+                    "waits for node {} ({why}): {obstacle}",
+                    host.node.name
+                )),
+                None => Ok(node),
+            };
+        }
+        let (mut fitting, mut obstacles) = (Vec::new(), BTreeMap::<_, Vec<&str>>::new());
+        for host in hosts.values() {
+            match self.obstacle(host, request, presence(host)) {
+                Some(obstacle) => obstacles.entry(obstacle).or_default().push(&host.node.name),
+                None => fitting.push(host),
+            }
+        }
+        keep_least(&mut fitting, |host| presence(host).failures >= FAILURES);
+        self.apply_preferences(&mut fitting, spread);
+        let rank = |host: &&Host<'_>| {
+            let volumes = request
+                .volumes
+                .iter()
+                .filter(|name| host.engine.volumes.contains(*name));
+            (
+                presence(host).slots,
+                Reverse(volumes.count()),
+                request.home != Some(host.node.id),
+                host.usage.tasks,
+            )
+        };
+        fitting
+            .into_iter()
+            .min_by_key(rank)
+            .map(|host| host.node.id)
+            .ok_or_else(|| {
+                let reasons = obstacles.iter().map(|(obstacle, nodes)| match nodes[..] {
+                    [name] => format!("{obstacle} on node {name}"),
+                    _ => format!("{obstacle} on {} nodes", nodes.len()),
+                });
+                format!(
+                    "no suitable node ({})",
+                    reasons.collect::<Vec<_>>().join("; ")
+                )
+            })
+    }
+
+    /// Keeps the nodes in the emptiest groups, level by level.
+    fn apply_preferences(&self, fitting: &mut Vec<&Host<'a>>, spread: &Spread) {
+        for depth in 1..=self.version.preferences.len() {
+            let levels = &self.version.preferences[..depth];
+            let group = |host: &Host<'a>| {
+                levels
+                    .iter()
+                    .map(|label| label.of(host.node, host.engine))
+                    .collect::<Vec<_>>()
+            };
+            let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+            for (node, presence) in spread {
+                if let Some(host) = self.round.hosts.0.get(node) {
+                    *counts.entry(group(host)).or_default() += presence.slots;
+                }
+            }
+            keep_least(fitting, |host| {
+                counts.get(&group(host)).copied().unwrap_or(0)
+            });
+        }
+    }
+
+    fn obstacle(
+        &self,
+        host: &Host<'_>,
+        request: &Request,
+        presence: Presence,
+    ) -> Option<Obstacle<'a>> {
+        let (
+            version,
+            Host {
+                node,
+                engine,
+                usage,
+                ..
+            },
+        ) = (self.version, host);
+        let task = &version.spec.task_template;
+        let states = [
+            (node.status == NodeStatus::Down, "status is down"),
+            (
+                node.availability == Availability::Drain,
+                "availability is drain",
+            ),
+            (
+                node.availability == Availability::Pause,
+                "availability is pause",
+            ),
+            (!engine.is_up, "Docker is stopped or excluded"),
+        ];
+        let nothing = Usage::default();
+        let freed = request
+            .freed
+            .get(&node.id)
+            .filter(|_| !request.starts_first)
+            .unwrap_or(&nothing);
+        let exceeds = |needed: u64, total: u64, used: u64| needed > total.saturating_sub(used);
+        let reserved = &task.resources.reservations;
+        let is_full = exceeds(
+            reserved.nano_cpus,
+            engine.nano_cpus,
+            usage.nano_cpus.saturating_sub(freed.nano_cpus),
+        ) || exceeds(
+            reserved.memory_bytes,
+            engine.memory,
+            usage.memory.saturating_sub(freed.memory),
+        );
+        let mut ports = version
+            .spec
+            .ports(PublishMode::Host)
+            .filter_map(PortConfig::key);
+        let limit = task.placement.max_replicas;
+        version
+            .violated(node, engine)
+            .map(Obstacle::Constraint)
+            .or_else(|| {
+                states
+                    .iter()
+                    .find(|(applies, _)| *applies)
+                    .map(|(_, why)| Obstacle::Unavailable(why))
+            })
+            .or_else(|| (!version.runs_on(engine)).then_some(Obstacle::Platform))
+            .or_else(|| self.missing_plugin(host).map(Obstacle::Plugin))
+            .or((limit > 0 && presence.slots as u64 >= limit).then_some(Obstacle::MaxReplicas))
+            .or_else(|| {
+                ports
+                    .find(|port| usage.ports.get(port) > freed.ports.get(port))
+                    .map(|(_, port)| Obstacle::Port(port))
+            })
+            .or(is_full.then_some(Obstacle::Resources))
+    }
+
+    fn missing_plugin(&self, host: &Host<'_>) -> Option<&'a str> {
+        let task = &self.version.spec.task_template;
+        let volumes = task
+            .container_spec
+            .mounts
+            .iter()
+            .map(|mount| ("Volume", &mount.volume_options.driver_config));
+        let drivers = volumes.chain(task.log_driver.iter().map(|driver| ("Log", driver)));
+        let is_missing = |(kind, name): &(&str, &str)| {
+            let mut present = host.engine.plugins.iter().filter(|(of, _)| of == kind);
+            !matches!(*name, "" | "local" | "none")
+                && !present.any(|(_, other)| {
+                    other.trim_end_matches(":latest") == name.trim_end_matches(":latest")
+                })
+        };
+        drivers
+            .map(|(kind, driver)| (kind, driver.name.as_str()))
+            .find(is_missing)
+            .map(|(_, name)| name)
+    }
+}
+
+fn keep_least<T, K: Ord>(items: &mut Vec<&T>, key: impl Fn(&T) -> K) {
+    let least = items.iter().map(|item| key(item)).min();
+    items.retain(|item| Some(key(item)) == least);
+}

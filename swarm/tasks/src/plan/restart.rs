@@ -1,0 +1,143 @@
+//! Notices tasks that run, have ended or are lost, and applies the restart policy.
+
+use std::time::Duration;
+
+use weft_base::backoff::Backoff;
+use weft_model::NodeStatus;
+use weft_model::workload::{Cause, Desired, Restarts, Task, TaskState};
+
+use super::millis;
+use super::slot::SlotTasks;
+use super::workload::WorkloadPlanner;
+use crate::spec::{Condition, RestartPolicy};
+
+/// Delays of the restarts after the first, unless the policy has one.
+const DELAYS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
+/// A run of this length ends a streak of failures.
+const STABLE_MS: u64 = 10_000;
+/// Restarts that a slot remembers within the policy's window.
+const REMEMBERED: usize = 100;
+
+impl WorkloadPlanner<'_, '_> {
+    pub(super) fn policy(&self) -> RestartPolicy {
+        self.version
+            .spec
+            .task_template
+            .restart_policy
+            .clone()
+            .unwrap_or_default()
+    }
+
+    pub(super) fn observe(&mut self, slot: &mut SlotTasks<'_>) {
+        self.stamp(slot);
+        let is_gone = |this: &Self, task: &Task| {
+            task.status.state.has_ended() || this.round.hosts.has_lost(task)
+        };
+        if let Some(old) = slot
+            .predecessor()
+            .filter(|old| is_gone(self, &slot.tasks[*old]))
+        {
+            self.desire(slot, old, Desired::Shutdown);
+        }
+        let Some(head) = slot.head().filter(|head| is_gone(self, &slot.tasks[*head])) else {
+            return;
+        };
+        let task = Task::clone(&slot.tasks[head]);
+        self.desire(slot, head, Desired::Shutdown);
+        if !task.status.state.has_ended() {
+            let reason = match self.round.hosts.of(&task).map(|host| host.node) {
+                Some(node) if node.status == NodeStatus::Ready => {
+                    format!("Docker on node {} was down", node.name)
+                }
+                Some(node) => format!("node {} was down", node.name),
+                None => "its node was removed".to_owned(),
+            };
+            self.explain(slot, head, &reason);
+        }
+        if self.is_outdated(&task) {
+            if slot.head().is_none() {
+                self.add(slot, Cause::Update);
+            }
+            return;
+        }
+        let restart = self.restart(&task);
+        if task.status.state.has_ended()
+            && (restart.is_some() || task.status.state != TaskState::Complete)
+        {
+            self.count_failure(&task);
+        }
+        match restart {
+            Some((restarts, delay_ms)) => {
+                let plan = self.add(slot, Cause::Restart);
+                (plan.restarts, plan.delay_ms) = (restarts, delay_ms);
+            }
+            None => self.edit(slot, head).is_final = true,
+        }
+    }
+
+    /// Records when tasks have settled. Times from a leader whose clock was ahead begin anew.
+    fn stamp(&mut self, slot: &mut SlotTasks<'_>) {
+        let now = self.now_ms();
+        for place in 0..slot.tasks.len() {
+            let Task { plan, status, .. } = &*slot.tasks[place];
+            let has_settled =
+                plan.desired <= Desired::Running && status.state >= TaskState::Running;
+            let times = (
+                plan.since_ms.min(now),
+                plan.settled_ms
+                    .map(|at| at.min(now))
+                    .or(has_settled.then_some(now)),
+            );
+            if times != (plan.since_ms, plan.settled_ms) {
+                let plan = self.edit(slot, place);
+                (plan.since_ms, plan.settled_ms) = times;
+            }
+        }
+    }
+
+    /// Returns the counters and the delay of a task's successor; `None` if the policy permits none.
+    fn restart(&self, task: &Task) -> Option<(Restarts, u64)> {
+        let (policy, now) = (self.policy(), self.now_ms());
+        let mut restarts = task.plan.restarts.clone();
+        let is_lost = !task.status.state.has_ended();
+        if is_lost && task.plan.desired == Desired::Ready {
+            return Some((restarts, 0));
+        }
+        let is_due = match policy.condition.unwrap_or_default() {
+            Condition::None => false,
+            Condition::Any if !self.version.spec.mode.is_job() => true,
+            _ => task.status.state != TaskState::Complete,
+        };
+        let (limit, window) = (
+            policy.max_attempts.unwrap_or(0),
+            millis(policy.window.unwrap_or(0)),
+        );
+        restarts.recent_ms.retain(|at| now.abs_diff(*at) < window);
+        let attempts = if window > 0 {
+            restarts.recent_ms.len() as u64
+        } else {
+            restarts.count
+        };
+        if !is_due || limit > 0 && attempts >= limit {
+            return None;
+        }
+        if window > 0 && limit > 0 && restarts.recent_ms.len() < REMEMBERED {
+            restarts.recent_ms.push(now);
+        }
+        if task.plan.settled_ms.is_some_and(|at| now - at >= STABLE_MS) {
+            restarts.streak = 0;
+        }
+        let growing = restarts
+            .streak
+            .checked_sub(1)
+            .map_or(0, |earlier| DELAYS.nth(earlier).as_millis() as u64);
+        restarts.count += 1;
+        restarts.streak = restarts.streak.saturating_add(1);
+        // Clients send 0 for no setting, and a loop of failures must not occupy the cluster.
+        let delay = policy
+            .delay
+            .filter(|delay| *delay > 0)
+            .map_or(growing, millis);
+        Some((restarts, if is_lost { 0 } else { delay }))
+    }
+}

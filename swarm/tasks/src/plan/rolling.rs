@@ -1,0 +1,255 @@
+//! Replaces tasks a few at a time: outdated ones, and those that must leave their node.
+
+use weft_model::Availability;
+use weft_model::workload::{Cause, Desired, Slot, Task, TaskState, Update, UpdatePhase};
+
+use super::millis;
+use super::slot::SlotTasks;
+use super::workload::WorkloadPlanner;
+use crate::short_line;
+use crate::spec::{Condition, FailureAction};
+use crate::version::Version;
+
+/// Time for which a drain waits for a replacement that does not get ready.
+const DRAIN_PATIENCE_MS: u64 = 300_000;
+/// Failed replacements after which a drain continues.
+const DRAIN_ATTEMPTS: u32 = 5;
+
+pub(super) fn is_rolling_back(update: &Update) -> bool {
+    update.is_rollback && update.phase == UpdatePhase::Running
+}
+
+impl WorkloadPlanner<'_, '_> {
+    pub(super) fn is_outdated(&self, task: &Task) -> bool {
+        let host = || {
+            self.round
+                .hosts
+                .of(task)
+                .map(|host| (host.node, host.engine))
+        };
+        task.plan.definition != self.workload.current
+            && task.plan.iteration.is_none()
+            && !self
+                .round
+                .input
+                .versions
+                .is_up_to_date(self.workload, task, host())
+    }
+
+    /// Whether a task's node is drained, or has ceased to satisfy its constraints. New constraints cause an update instead.
+    fn must_leave(&self, task: &Task) -> bool {
+        self.round.hosts.of(task).is_some_and(|host| {
+            let excludes = |version: &Version| version.violated(host.node, host.engine).is_some();
+            host.node.availability == Availability::Drain
+                || excludes(self.version)
+                    && self.round.input.versions.of_task(task).is_none_or(excludes)
+        })
+    }
+
+    fn needs_update(&self, slot: &SlotTasks<'_>) -> bool {
+        slot.current()
+            .is_some_and(|task| (task.is_wanted() || task.plan.is_final) && self.is_outdated(task))
+            && !self.has_given_up(slot)
+            && !matches!(slot.key, Slot::Node(node) if !self.is_eligible(node))
+    }
+
+    /// Whether the replacement of a task that still serves has failed for good.
+    fn has_given_up(&self, slot: &SlotTasks<'_>) -> bool {
+        slot.tasks
+            .first()
+            .is_some_and(|task| task.plan.is_final && task.plan.definition == self.workload.current)
+    }
+
+    fn is_updating(&self) -> bool {
+        self.update
+            .as_ref()
+            .is_some_and(|update| update.phase == UpdatePhase::Running)
+    }
+
+    pub(super) fn begin_update(&mut self, slots: &[SlotTasks<'_>]) {
+        // A repeated deployment clears the status while tasks are still being replaced.
+        let is_under_way = |task: &Task| {
+            task.is_wanted() && task.plan.cause == Cause::Update && task.plan.settled_ms.is_none()
+        };
+        let affected = slots
+            .iter()
+            .filter(|slot| self.needs_update(slot) || slot.current().is_some_and(is_under_way));
+        let count = affected.count() as u64;
+        let started_ms = self.now_ms();
+        match &mut self.update {
+            Some(update) if update.phase <= UpdatePhase::Paused => {
+                update.slots = update.slots.max(count)
+            }
+            update if count > 0 => {
+                *update = Some(Update {
+                    started_ms,
+                    slots: count,
+                    ..Update::default()
+                })
+            }
+            _ => {}
+        }
+    }
+
+    /// Applies the failure action if too many new tasks have ended early.
+    pub(super) fn count_failure(&mut self, task: &Task) {
+        let is_early = task
+            .plan
+            .settled_ms
+            .is_none_or(|at| self.now_ms() - at <= millis(self.config.monitor));
+        let counts = is_early && task.plan.cause == Cause::Update && self.is_updating();
+        let Some(update) = self.update.as_mut().filter(|_| counts) else {
+            return;
+        };
+        update.failures += 1;
+        if update.failures as f32 / update.slots.max(1) as f32
+            <= self.config.max_failure_ratio.unwrap_or(0.0)
+        {
+            return;
+        }
+        update.phase = match self.config.failure_action.unwrap_or_default() {
+            FailureAction::Continue => return,
+            FailureAction::Rollback if !update.is_rollback => UpdatePhase::Failed,
+            _ => UpdatePhase::Paused,
+        };
+        let error = Some(task.status.error.as_str()).filter(|error| !error.is_empty());
+        update.reason = short_line(&format!(
+            "task {} ended early: {}",
+            task.id,
+            error.unwrap_or("exit status 0")
+        ));
+    }
+
+    /// Begins as many replacements as the parallelism allows.
+    pub(super) fn roll(&mut self, slots: &mut [SlotTasks<'_>]) {
+        self.each(slots, Self::replace_idle);
+        let parallelism = self
+            .config
+            .parallelism
+            .filter(|count| *count > 0)
+            .map_or(usize::MAX, |count| count as usize);
+        for cause in [Cause::Eviction, Cause::Update] {
+            let mut due: Vec<usize> = (0..slots.len())
+                .filter(|place| self.is_due(&slots[*place], cause))
+                .collect();
+            if due.is_empty() {
+                continue;
+            }
+            due.sort_by_key(|place| slots[*place].is_serving());
+            let busy = slots
+                .iter()
+                .filter(|slot| self.is_busy(slot, cause))
+                .count();
+            for place in due.into_iter().take(parallelism.saturating_sub(busy)) {
+                if self.round.has_room() {
+                    self.replace(&mut slots[place], cause);
+                }
+            }
+        }
+    }
+
+    fn is_due(&self, slot: &SlotTasks<'_>, cause: Cause) -> bool {
+        slot.predecessor().is_none()
+            && match cause {
+                Cause::Update => self.is_updating() && self.needs_update(slot),
+                _ => slot
+                    .head()
+                    .is_some_and(|head| self.must_leave(&slot.tasks[head])),
+            }
+    }
+
+    /// Withdraws a head that is outdated or misplaced before it serves. That interrupts nothing, so it need not wait.
+    fn replace_idle(&mut self, slot: &mut SlotTasks<'_>) {
+        let Some(head) = slot.head().filter(|head| !slot.tasks[*head].is_serving()) else {
+            return;
+        };
+        let cause = if self.is_updating() && self.needs_update(slot) {
+            Cause::Update
+        } else if self.must_leave(&slot.tasks[head]) {
+            Cause::Eviction
+        } else {
+            return;
+        };
+        self.desire(slot, head, Desired::Shutdown);
+        if slot.head().is_none() {
+            self.add(slot, cause);
+        }
+    }
+
+    fn replace(&mut self, slot: &mut SlotTasks<'_>, cause: Cause) {
+        let is_last = self.policy().condition == Some(Condition::None) || self.has_given_up(slot);
+        match slot.head() {
+            Some(head) if cause == Cause::Eviction && is_last => {
+                self.desire(slot, head, Desired::Shutdown);
+                self.explain(slot, head, "it had to leave its node");
+                self.edit(slot, 0).is_final = true;
+            }
+            // Its failure must count, whatever else has caused the replacement.
+            Some(head) if self.is_outdated(&slot.tasks[head]) => _ = self.add(slot, Cause::Update),
+            _ => _ = self.add(slot, cause),
+        }
+    }
+
+    /// Whether a slot counts against the parallelism of replacements with this cause.
+    fn is_busy(&mut self, slot: &SlotTasks<'_>, cause: Cause) -> bool {
+        let head = slot.head().map(|head| &*slot.tasks[head]);
+        let starting = head.filter(|task| !task.is_serving() || slot.predecessor().is_some());
+        if cause == Cause::Eviction {
+            return starting.is_some_and(|task| !self.is_hopeless(task));
+        }
+        // After a failure, the failure action decides whether the update continues.
+        let is_first_attempt = |task: &Task| match task.plan.cause {
+            Cause::Update => true,
+            Cause::Eviction => task.plan.node.is_some(),
+            Cause::Vacancy | Cause::Restart => false,
+        };
+        starting.is_some_and(is_first_attempt) || !self.has_rested(slot, millis(self.config.delay))
+    }
+
+    /// Whether a time has passed since the slot's task of this update has settled.
+    fn has_rested(&mut self, slot: &SlotTasks<'_>, length_ms: u64) -> bool {
+        let updated = slot
+            .tasks
+            .iter()
+            .find(|task| task.plan.cause == Cause::Update && !self.is_outdated(task));
+        updated
+            .and_then(|task| task.plan.settled_ms)
+            .is_none_or(|at| self.round.has_passed(at, length_ms))
+    }
+
+    /// Whether a drain no longer waits for a task. One that was just added has had no chance of a node yet.
+    fn is_hopeless(&mut self, task: &Task) -> bool {
+        task.plan.node.is_none() && task.plan.reason != super::workload::UNPLACED
+            || task.plan.restarts.streak >= DRAIN_ATTEMPTS
+            || self.round.has_passed(task.plan.since_ms, DRAIN_PATIENCE_MS)
+    }
+
+    /// Whether a task gives way to its replacement now.
+    pub(super) fn may_stop(&mut self, old: &Task, new: &Task) -> bool {
+        let needed = if new.plan.starts_first {
+            TaskState::Running
+        } else {
+            TaskState::Ready
+        };
+        new.status.state >= needed || self.must_leave(old) && self.is_hopeless(new)
+    }
+
+    pub(super) fn finish_update(&mut self, slots: &[SlotTasks<'_>]) {
+        if !self.is_updating() || !self.round.has_room() {
+            return;
+        }
+        let monitor = millis(self.config.monitor);
+        let is_starting = |task: &Task| {
+            task.is_wanted() && task.plan.cause == Cause::Update && !task.is_serving()
+        };
+        let is_done = slots.iter().all(|slot| {
+            !self.needs_update(slot)
+                && !slot.current().is_some_and(is_starting)
+                && self.has_rested(slot, monitor)
+        });
+        let now = self.now_ms();
+        if let Some(update) = self.update.as_mut().filter(|_| is_done) {
+            update.phase = UpdatePhase::Completed(now);
+        }
+    }
+}

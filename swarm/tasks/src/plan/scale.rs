@@ -1,0 +1,133 @@
+//! Keeps the slots that a workload's mode requires.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_model::workload::{Cause, Desired, Slot};
+use weft_model::{Availability, NodeId};
+
+use super::is_up;
+use super::slot::SlotTasks;
+use super::workload::WorkloadPlanner;
+
+impl WorkloadPlanner<'_, '_> {
+    /// Ends surplus slots.
+    pub(super) fn shrink(&mut self, slots: &mut [SlotTasks<'_>]) {
+        self.each(slots, |this, slot| {
+            if let Some(desired) = this.fate(slot) {
+                this.end(slot, desired);
+            }
+        });
+        let used = slots.iter().filter(|slot| slot.current().is_some()).count() as u64;
+        let surplus = self
+            .version
+            .spec
+            .mode
+            .slots()
+            .map_or(0, |wanted| used.saturating_sub(wanted));
+        if surplus == 0 {
+            return;
+        }
+        let mut by_worth: Vec<_> = slots
+            .iter_mut()
+            .filter(|slot| slot.current().is_some())
+            .collect();
+        // Slots that do not serve go first, then those on the fullest nodes, then high numbers.
+        let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+        let ranks = by_worth.iter().map(|slot| {
+            let class = (
+                !slot.is_serving(),
+                slot.current().and_then(|task| task.plan.node),
+            );
+            let count = counts.entry(class).or_default();
+            *count += 1;
+            (slot.key, (class.0, class.1.is_none(), *count))
+        });
+        let ranks: BTreeMap<_, _> = ranks.collect();
+        by_worth.sort_by_key(|slot| ranks.get(&slot.key));
+        for slot in by_worth.into_iter().rev().take(surplus as usize) {
+            if self.round.has_room() {
+                self.end(slot, Desired::Remove);
+            }
+        }
+    }
+
+    /// Returns how a slot ends if it belongs to an earlier run of a job, or to a node that must not have it.
+    fn fate(&self, slot: &SlotTasks<'_>) -> Option<Desired> {
+        if slot
+            .current()?
+            .plan
+            .iteration
+            .is_some_and(|run| run != self.workload.stamp.version)
+        {
+            return Some(Desired::Remove);
+        }
+        let Slot::Node(node) = slot.key else {
+            return None;
+        };
+        let Some(host) = self.round.hosts.0.get(&node) else {
+            return Some(Desired::Remove);
+        };
+        let must_leave = host.is_lost
+            || host.node.availability == Availability::Drain
+            || self.version.violated(host.node, host.engine).is_some();
+        must_leave.then_some(Desired::Shutdown)
+    }
+
+    fn end(&mut self, slot: &mut SlotTasks<'_>, desired: Desired) {
+        for place in 0..slot.tasks.len() {
+            self.desire(slot, place, desired);
+        }
+    }
+
+    /// Whether a global workload starts a task on a node.
+    pub(super) fn is_eligible(&self, node: NodeId) -> bool {
+        self.round.hosts.0.get(&node).is_some_and(|host| {
+            is_up(self.round.input.workloads, host.node)
+                && host.node.availability == Availability::Active
+                && self.version.violated(host.node, host.engine).is_none()
+                && self.version.runs_on(host.engine)
+        })
+    }
+
+    /// Fills missing slots.
+    pub(super) fn grow(&mut self, slots: &mut Vec<SlotTasks<'_>>) {
+        let mode = &self.version.spec.mode;
+        let taken = slots
+            .iter()
+            .filter(|slot| slot.head().is_some() || slot.is_finished());
+        let taken: BTreeSet<Slot> = taken.map(|slot| slot.key).collect();
+        let missing: Vec<Slot> = match mode.slots().zip(mode.concurrent()) {
+            Some((wanted, concurrent)) => {
+                let active = slots.iter().filter(|slot| slot.head().is_some()).count();
+                let count = (wanted as usize)
+                    .saturating_sub(taken.len())
+                    .min((concurrent as usize).saturating_sub(active));
+                // Docker's command line waits for ever unless a job's slots begin at 0.
+                let numbers = (u64::from(!mode.is_job())..).map(Slot::Number);
+                numbers
+                    .filter(|key| !taken.contains(key))
+                    .take(count)
+                    .collect()
+            }
+            None => {
+                let nodes = self.round.hosts.0.keys().copied();
+                nodes
+                    .filter(|node| !taken.contains(&Slot::Node(*node)) && self.is_eligible(*node))
+                    .map(Slot::Node)
+                    .collect()
+            }
+        };
+        for key in missing {
+            if !self.round.has_room() {
+                return;
+            }
+            let place = slots
+                .binary_search_by_key(&key, |slot| slot.key)
+                .unwrap_or_else(|place| {
+                    slots.insert(place, SlotTasks::empty(key));
+                    place
+                });
+            self.add(&mut slots[place], Cause::Vacancy);
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Plans one workload. The steps of [`WorkloadPlanner::run`] have their own modules.
+
+use std::borrow::Cow;
+
+use weft_model::workload::{
+    Cause, Desired, Restarts, Stamp, Task, TaskPlan, TaskStatus, Update, Workload, WorkloadPlan,
+};
+use weft_model::{TaskId, limits};
+
+use super::Round;
+use super::hosts::local_volumes;
+use super::slot::SlotTasks;
+use crate::short_line;
+use crate::spec::{Order, UpdateConfig};
+use crate::version::Version;
+
+/// Reason of a task for which the planner has not looked at the nodes yet.
+pub(super) const UNPLACED: &str = "waits for its placement";
+
+pub(super) struct WorkloadPlanner<'r, 'a> {
+    pub(super) round: &'r mut Round<'a>,
+    pub(super) workload: &'a Workload,
+    pub(super) version: &'a Version,
+    pub(super) update: Option<Update>,
+    /// Settings of the update or rollback in progress.
+    pub(super) config: UpdateConfig,
+}
+
+impl<'r, 'a> WorkloadPlanner<'r, 'a> {
+    pub(super) fn new(
+        round: &'r mut Round<'a>,
+        workload: &'a Workload,
+        version: &'a Version,
+    ) -> Self {
+        let update = workload.update.clone();
+        let config = version
+            .spec
+            .rolling(update.as_ref().is_some_and(super::rolling::is_rolling_back));
+        Self {
+            round,
+            workload,
+            version,
+            update,
+            config,
+        }
+    }
+
+    /// `tasks` are sorted by slot, the newest first.
+    pub(super) fn run(mut self, tasks: &[&'a Task]) -> Option<WorkloadPlan> {
+        let slots = tasks
+            .chunk_by(|one, other| one.plan.slot == other.plan.slot)
+            .map(|tasks| SlotTasks {
+                key: tasks[0].plan.slot,
+                tasks: tasks.iter().copied().map(Cow::Borrowed).collect(),
+            });
+        let mut slots: Vec<SlotTasks<'_>> = slots.collect();
+        self.shrink(&mut slots);
+        self.begin_update(&slots);
+        self.each(&mut slots, Self::observe);
+        self.grow(&mut slots);
+        self.roll(&mut slots);
+        self.place(&mut slots);
+        self.each(&mut slots, Self::advance);
+        self.finish_update(&slots);
+        self.changes(slots)
+    }
+
+    /// Applies a step to slots until the batch is full. A slot's step is never split.
+    pub(super) fn each(
+        &mut self,
+        slots: &mut [SlotTasks<'_>],
+        step: impl Fn(&mut Self, &mut SlotTasks<'_>),
+    ) {
+        for slot in slots {
+            if self.round.has_room() {
+                step(self, slot);
+            }
+        }
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.round.input.now_ms
+    }
+
+    pub(super) fn edit<'s>(
+        &mut self,
+        slot: &'s mut SlotTasks<'_>,
+        place: usize,
+    ) -> &'s mut TaskPlan {
+        slot.edit(place, &mut self.round.changes)
+    }
+
+    /// Advances the desired state of a task.
+    pub(super) fn desire(&mut self, slot: &mut SlotTasks<'_>, place: usize, desired: Desired) {
+        if slot.tasks[place].plan.desired < desired {
+            let plan = self.edit(slot, place);
+            plan.desired = desired;
+            plan.reason.clear();
+        }
+    }
+
+    pub(super) fn explain(&mut self, slot: &mut SlotTasks<'_>, place: usize, reason: &str) {
+        let reason = short_line(reason);
+        if slot.tasks[place].plan.reason != reason {
+            self.edit(slot, place).reason = reason;
+        }
+    }
+
+    /// Adds a head with the current definition.
+    pub(super) fn add<'s>(
+        &mut self,
+        slot: &'s mut SlotTasks<'_>,
+        cause: Cause,
+    ) -> &'s mut TaskPlan {
+        let last = slot.current();
+        let home = last.and_then(|task| {
+            task.plan
+                .node
+                .filter(|_| task.status.has_started)
+                .or(task.plan.home)
+        });
+        let is_job = self.version.spec.mode.is_job();
+        let plan = TaskPlan {
+            slot: slot.key,
+            serial: slot.tasks.first().map_or(0, |task| task.plan.serial + 1),
+            definition: self.workload.current,
+            iteration: is_job.then_some(self.workload.stamp.version),
+            node: None,
+            home,
+            desired: Desired::Ready,
+            cause,
+            starts_first: slot.head().is_some()
+                && !is_job
+                && self.config.order == Some(Order::StartFirst),
+            is_final: false,
+            restarts: Restarts::default(),
+            since_ms: self.now_ms(),
+            delay_ms: 0,
+            settled_ms: None,
+            reason: UNPLACED.to_owned(),
+            // The volume is still elsewhere after a restart.
+            warning: last
+                .filter(|_| cause == Cause::Restart)
+                .map(|task| task.plan.warning.clone())
+                .unwrap_or_default(),
+        };
+        let id = TaskId::new(std::array::from_fn(|_| self.round.random.u8(..)));
+        let task = Task {
+            id,
+            service: self.workload.id,
+            stamp: Stamp::default(),
+            plan,
+            status: TaskStatus::default(),
+        };
+        slot.tasks.insert(0, Cow::Owned(task));
+        self.round.changes += 1;
+        self.round.tasks += 1;
+        self.edit(slot, 0)
+    }
+
+    /// Stops the predecessor and starts the head, each when its time has come.
+    fn advance(&mut self, slot: &mut SlotTasks<'_>) {
+        let Some(head) = slot.head() else { return };
+        if let Some(old) = slot.predecessor()
+            && self.may_stop(&slot.tasks[old], &slot.tasks[head])
+        {
+            self.desire(slot, old, Desired::Shutdown);
+        }
+        let plan = &slot.tasks[head].plan;
+        if plan.desired == Desired::Ready && plan.node.is_some() {
+            match self.hindrance(slot, &slot.tasks[head]) {
+                Some(reason) => self.explain(slot, head, &reason),
+                None => self.desire(slot, head, Desired::Running),
+            }
+        }
+    }
+
+    /// Returns why a placed task must not start yet.
+    fn hindrance(&mut self, slot: &SlotTasks<'_>, task: &Task) -> Option<String> {
+        if !self
+            .round
+            .has_passed(task.plan.since_ms, task.plan.delay_ms)
+        {
+            let delay = std::time::Duration::from_millis(task.plan.delay_ms);
+            return Some(format!(
+                "waits for its restart delay of {}",
+                weft_base::duration::text(delay)
+            ));
+        }
+        let hosts = &self.round.hosts;
+        let is_in_the_way = |old: &Task| {
+            old.id != task.id
+                && old.plan.desired != Desired::Remove
+                && !hosts.is_over(old)
+                && !hosts.has_lost(old)
+        };
+        if !task.plan.starts_first && slot.tasks.iter().any(|old| is_in_the_way(old)) {
+            return Some("waits for the previous task to stop".to_owned());
+        }
+        let closing = &hosts.of(task)?.closing;
+        let volume = local_volumes(self.version, slot.key)
+            .into_iter()
+            .find(|name| closing.contains(name))?;
+        Some(format!(
+            "waits for a removed task that still uses volume {volume}"
+        ))
+    }
+
+    /// Collects the changed tasks, and forgets those beyond the history.
+    fn changes(self, slots: Vec<SlotTasks<'_>>) -> Option<WorkloadPlan> {
+        let (mut tasks, mut removals) = (Vec::new(), Vec::new());
+        let history = if self.round.is_crowded() {
+            1
+        } else {
+            limits::TASK_HISTORY
+        };
+        for (place, task) in slots
+            .into_iter()
+            .flat_map(|slot| slot.tasks.into_iter().enumerate())
+        {
+            let is_obsolete = place >= history
+                || task.plan.desired == Desired::Remove
+                || task.plan.node.is_none();
+            if !task.is_wanted()
+                && is_obsolete
+                && self.round.hosts.is_over(&task)
+                && self.round.has_room()
+            {
+                self.round.changes += 1;
+                removals.push(task.id);
+            } else if let Cow::Owned(task) = task {
+                tasks.push((task.id, task.plan));
+            }
+        }
+        let is_changed =
+            !tasks.is_empty() || !removals.is_empty() || self.update != self.workload.update;
+        self.round.changes += usize::from(is_changed);
+        is_changed.then(|| WorkloadPlan {
+            id: self.workload.id,
+            base: Some(self.workload.basis()),
+            update: self.update,
+            tasks,
+            removals,
+        })
+    }
+}

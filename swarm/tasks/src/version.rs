@@ -1,0 +1,171 @@
+//! Decoded definitions of workloads.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+
+use serde_json::json;
+use weft_model::workload::{Definition, EngineInfo, Task, Workload, Workloads};
+use weft_model::{Node, PublishMode, Revision, ServiceId};
+
+use crate::constraint::{Constraint, Property, architecture};
+use crate::decode::decode;
+use crate::options::TaskOptions;
+use crate::spec::{Placement, Platform, STOP_GRACE, Spec};
+
+/// One version of a workload.
+#[derive(Default)]
+pub struct Version {
+    /// Swarm's spec.
+    pub spec: Spec,
+    /// Options from its labels.
+    pub options: TaskOptions,
+    constraints: Vec<Constraint>,
+    pub(crate) preferences: Vec<Property>,
+    /// Equal for versions whose containers are equal. It is never stored.
+    pub(crate) fingerprint: u64,
+}
+
+/// Cache of all versions.
+#[derive(Clone, Default)]
+pub struct Versions(BTreeMap<(ServiceId, Revision), (Arc<Definition>, Arc<Version>)>);
+
+impl Version {
+    pub(crate) fn new(spec: Spec) -> Result<Self, String> {
+        let placement = &spec.task_template.placement;
+        let constraints: Result<_, _> = placement
+            .constraints
+            .iter()
+            .map(|text| Constraint::parse(text))
+            .collect();
+        let descriptors = placement
+            .preferences
+            .iter()
+            .map(|one| &one.spread.spread_descriptor);
+        Ok(Self {
+            options: TaskOptions::of(&spec.labels)?,
+            constraints: constraints
+                .map_err(|why| format!("TaskTemplate.Placement.Constraints: {why}"))?,
+            preferences: descriptors
+                .filter_map(|text| Property::parse(text).ok())
+                .collect(),
+            fingerprint: 0,
+            spec,
+        })
+    }
+
+    /// Returns warnings about preferences without effect, which Swarm accepts too.
+    pub fn ignored_preferences(spec: &Spec) -> impl Iterator<Item = String> {
+        let all = spec.task_template.placement.preferences.iter();
+        all.filter_map(|one| Property::parse(&one.spread.spread_descriptor).err())
+            .map(|why| {
+                crate::short_line(&format!(
+                    "TaskTemplate.Placement.Preferences is ignored: {why}"
+                ))
+            })
+    }
+
+    /// Decodes a stored definition.
+    pub fn of(definition: &Definition) -> Result<Self, String> {
+        let mut version = Self::new(decode(&definition.spec.0)?.0)?;
+        let mut task = version.spec.task_template.clone();
+        // Only the planner reads these.
+        (task.placement, task.restart_policy) = (Placement::default(), None);
+        // Clients reorder lists, and write defaults back.
+        task.networks.sort_by_key(|network| network.target.clone());
+        let container = &mut task.container_spec;
+        container.stop_grace_period.get_or_insert(STOP_GRACE);
+        container.mounts.sort_by_key(|mount| mount.target.clone());
+        container.ulimits.sort_by_key(|limit| limit.name.clone());
+        container.secrets.sort_by_key(|one| one.file.name.clone());
+        container.configs.sort_by_key(|one| one.file.name.clone());
+        let mut ports: Vec<_> = version.spec.ports(PublishMode::Host).collect();
+        ports.sort_by_key(|port| (port.target_port, port.key(), port.protocol));
+        let mut networks = definition.service.networks.clone();
+        networks.sort();
+        let settings = json!([task, ports, version.options.host_config]).to_string();
+        version.fingerprint = BuildHasherDefault::<DefaultHasher>::new().hash_one((
+            settings,
+            networks,
+            &definition.files,
+        ));
+        Ok(version)
+    }
+
+    /// Returns the first constraint that a node violates.
+    pub(crate) fn violated(&self, node: &Node, engine: &EngineInfo) -> Option<&str> {
+        let violated = self.constraints.iter().find(|one| !one.holds(node, engine));
+        violated.map(|one| one.text.as_str())
+    }
+
+    /// Whether the image exists for a node's platform.
+    pub(crate) fn runs_on(&self, engine: &EngineInfo) -> bool {
+        let platforms = &self.spec.task_template.placement.platforms;
+        let fits = |one: &Platform| {
+            matches!(one.os.as_str(), "" | "linux")
+                && (one.architecture.is_empty()
+                    || architecture(&one.architecture) == architecture(&engine.architecture))
+        };
+        platforms.is_empty() || platforms.iter().any(fits)
+    }
+}
+
+impl Versions {
+    /// Decodes all definitions.
+    pub fn of(workloads: &Workloads) -> Self {
+        Self::default().refreshed(workloads)
+    }
+
+    /// Like [`Self::of`], but decodes only new definitions. The planner leaves workloads alone that this release cannot
+    /// decode.
+    pub fn refreshed(&self, workloads: &Workloads) -> Self {
+        let versions = workloads
+            .definitions
+            .iter()
+            .filter_map(|(key, definition)| {
+                let version = match self.0.get(key) {
+                    Some((known, version)) if Arc::ptr_eq(known, definition) => version.clone(),
+                    _ => Arc::new(Version::of(definition).ok()?),
+                };
+                Some((*key, (definition.clone(), version)))
+            });
+        Self(versions.collect())
+    }
+
+    /// Returns one version of a workload.
+    pub fn get(&self, id: ServiceId, definition: Revision) -> Option<&Version> {
+        self.0.get(&(id, definition)).map(|(_, version)| &**version)
+    }
+
+    /// Returns a workload's current version.
+    pub fn current(&self, workload: &Workload) -> Option<&Version> {
+        self.get(workload.id, workload.current)
+    }
+
+    /// Returns the version that a task runs.
+    pub fn of_task(&self, task: &Task) -> Option<&Version> {
+        self.get(task.service, task.plan.definition)
+    }
+
+    /// Whether a task needs no update. A changed placement counts only if the task's `host` violates it.
+    pub fn is_up_to_date(
+        &self,
+        workload: &Workload,
+        task: &Task,
+        host: Option<(&Node, &EngineInfo)>,
+    ) -> bool {
+        let is_equivalent = |(own, current): (&Version, &Version)| {
+            own.fingerprint == current.fingerprint
+                && (own.spec.task_template.placement == current.spec.task_template.placement
+                    || host.is_some_and(|(node, engine)| current.violated(node, engine).is_none()))
+                && (!task.plan.is_final
+                    || own.spec.task_template.restart_policy
+                        == current.spec.task_template.restart_policy)
+        };
+        task.plan.definition == workload.current
+            || self
+                .of_task(task)
+                .zip(self.current(workload))
+                .is_some_and(is_equivalent)
+    }
+}
