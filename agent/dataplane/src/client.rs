@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::Duration;
 
@@ -208,6 +209,44 @@ impl DataplaneClient {
         }
     }
 
+    /// Lets the process keep the socket of tasks, or release it. The process must run this program or
+    /// [have the socket](Hello::has_task_socket).
+    ///
+    /// # Errors
+    /// As [`want`](Self::want).
+    pub async fn keep_task_socket(&mut self, socket: Option<&UnixListener>) -> io::Result<()> {
+        let request = match socket {
+            Some(_) => DataplaneRequest::KeepTaskSocket,
+            None => DataplaneRequest::ReleaseTaskSocket,
+        };
+        let talk = async {
+            wire::write(&mut self.stream, &request).await?;
+            descriptors::send(&self.stream, socket.map(AsFd::as_fd).as_slice()).await?;
+            wire::read(&mut self.stream).await
+        };
+        match timeout(ANSWER, talk).await?? {
+            DataplaneResponse::Done => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns a descriptor of the socket of tasks, if the process keeps it.
+    ///
+    /// # Errors
+    /// As [`want`](Self::want).
+    pub(super) async fn hand_over_task_socket(&mut self) -> io::Result<Option<OwnedFd>> {
+        if !self.hello.has_task_socket {
+            return Ok(None);
+        }
+        match call(&mut self.stream, &DataplaneRequest::HandOverTaskSocket).await? {
+            DataplaneResponse::TaskSocket(follows) => {
+                let receive = descriptors::receive(&self.stream, follows.into());
+                Ok(timeout(ANSWER, receive).await??.pop())
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Reports that the successor listens.
     ///
     /// # Errors
@@ -276,6 +315,7 @@ mod tests {
                 build: String::new(),
                 version: String::new(),
                 pid: 1,
+                has_task_socket: false,
             },
         };
         let serving = tokio::spawn(async move {

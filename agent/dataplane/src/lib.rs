@@ -5,6 +5,7 @@
 //! carries encrypted networks where the kernel has no ESP ([`weft_encrypt::userspace`]). It receives its
 //! complete configuration, applies it and reports its state; it makes no other decisions and stores nothing
 //! on disk. Its clients are the agent, including later agents after a restart, and its own successor.
+//! It also keeps the [`task_socket`] open between two agents.
 //!
 //! # Upgrade
 //!
@@ -28,6 +29,7 @@ mod listening;
 mod paths;
 mod process;
 mod relay;
+pub mod task_socket;
 pub mod wire;
 
 use std::path::Path;

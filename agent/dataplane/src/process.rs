@@ -1,6 +1,8 @@
 //! Lifecycle of the data-plane process: start, takeover from a predecessor, clients and exit.
 
 mod take_over;
+#[cfg(test)]
+mod tests;
 
 use std::ffi::CStr;
 use std::io;
@@ -24,6 +26,7 @@ use crate::dns::{self, Dns, DnsSocket};
 use crate::esp::Esp;
 use crate::paths::DataplanePaths;
 use crate::relay::Relay;
+use crate::task_socket::KeptSocket;
 use crate::wire::{
     self, DataplaneRequest, DataplaneResponse, Hello, KeyBytes, PROTOCOL, check_peer,
 };
@@ -75,19 +78,41 @@ struct ProcessTasks {
     relay: Arc<Relay>,
     esp: Esp,
     dns: Dns,
+    task_socket: KeptSocket,
     hello: Hello,
 }
 
 impl ProcessTasks {
+    fn new(paths: &DataplanePaths, descriptors: u64) -> anyhow::Result<Self> {
+        let hello = Hello {
+            protocol: PROTOCOL,
+            build: build().context("cannot identify this program's file")?,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            pid: std::process::id(),
+            has_task_socket: false,
+        };
+        Ok(Self {
+            relay: Arc::new(Relay::new(descriptors)),
+            esp: Esp::new(paths.run_dir().to_owned()),
+            dns: Dns::new(),
+            task_socket: KeptSocket::default(),
+            hello,
+        })
+    }
+
+    /// Whether anything but the relay needs the process.
+    fn is_needed(&self) -> bool {
+        self.esp.is_needed() || self.dns.is_needed() || self.task_socket.is_needed()
+    }
+
     /// Whether any client has configured it.
     fn is_told(&self) -> bool {
-        self.relay.is_told() || self.esp.is_needed() || self.dns.is_needed()
+        self.relay.is_told() || self.is_needed()
     }
 
     /// Whether no task needs the process.
     fn is_done(&self) -> bool {
-        let needed = self.esp.is_needed() || self.dns.is_needed();
-        self.relay.is_done() && !needed && !self.dns.is_busy()
+        self.relay.is_done() && !self.is_needed() && !self.dns.is_busy()
     }
 
     /// How long the process stays when idle. With a successor it exits at once: new work goes there.
@@ -100,18 +125,7 @@ impl ProcessTasks {
 }
 
 async fn serve(paths: DataplanePaths, descriptors: u64) -> anyhow::Result<()> {
-    let hello = Hello {
-        protocol: PROTOCOL,
-        build: build().context("cannot identify this program's file")?,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        pid: std::process::id(),
-    };
-    let work = Arc::new(ProcessTasks {
-        relay: Arc::new(Relay::new(descriptors)),
-        esp: Esp::new(paths.run_dir().to_owned()),
-        dns: Dns::new(),
-        hello,
-    });
+    let work = Arc::new(ProcessTasks::new(&paths, descriptors)?);
     let listener = take_over(&paths, &work).await?;
     let clients =
         weft_base::task::spawn_endless("control socket", answer_all(listener, work.clone()));
@@ -180,8 +194,10 @@ async fn answer(mut stream: UnixStream, work: &ProcessTasks) -> io::Result<()> {
     let relay = &work.relay;
     loop {
         let request = wire::read(&mut stream).await?;
+        let follows = request == DataplaneRequest::KeepTaskSocket;
+        let received = descriptors::receive(&stream, follows.into()).await?.pop();
         // Blocks: opens sockets and sends a test packet through them.
-        let (response, sockets) = block_in_place(|| work.answer(request));
+        let (response, sockets) = block_in_place(|| work.answer(request, received));
         wire::write(&mut stream, &response).await?;
         let descriptors: Vec<_> = sockets.iter().map(Descriptor::as_fd).collect();
         descriptors::send(&stream, &descriptors).await?;
@@ -194,6 +210,7 @@ enum Descriptor {
     Listener(Arc<TcpListener>),
     Esp(OwnedFd),
     Dns(DnsSocket),
+    Tasks(Arc<OwnedFd>),
 }
 
 impl Descriptor {
@@ -202,14 +219,22 @@ impl Descriptor {
             Self::Listener(listener) => listener.as_fd(),
             Self::Esp(descriptor) => descriptor.as_fd(),
             Self::Dns(socket) => socket.as_fd(),
+            Self::Tasks(socket) => socket.as_fd(),
         }
     }
 }
 
 impl ProcessTasks {
-    fn answer(&self, request: DataplaneRequest) -> (DataplaneResponse, Vec<Descriptor>) {
+    fn answer(
+        &self,
+        request: DataplaneRequest,
+        received: Option<OwnedFd>,
+    ) -> (DataplaneResponse, Vec<Descriptor>) {
         let response = match request {
-            DataplaneRequest::Hello { .. } => DataplaneResponse::Hello(self.hello.clone()),
+            DataplaneRequest::Hello { .. } => DataplaneResponse::Hello(Hello {
+                has_task_socket: self.task_socket.is_needed(),
+                ..self.hello.clone()
+            }),
             DataplaneRequest::Want { relay, esp, dns } => {
                 // Must precede the relay's configuration, after which the process may find itself idle.
                 if let Some(needed) = esp {
@@ -223,21 +248,13 @@ impl ProcessTasks {
                     Err(error) => DataplaneResponse::Refused(error.to_string()),
                 }
             }
-            DataplaneRequest::HandOver => {
-                let (wanted, sockets) = self.relay.to_hand_over();
-                let listeners = sockets.iter().map(|(at, _)| *at).collect();
-                let sockets = sockets.into_iter();
-                let sockets = sockets.map(|(_, socket)| Descriptor::Listener(socket));
-                return (
-                    DataplaneResponse::HandOver { wanted, listeners },
-                    sockets.collect(),
-                );
-            }
+            DataplaneRequest::HandOver => return self.hand_over_relay(),
             DataplaneRequest::Succeeded => {
                 // An agent that has not noticed the successor connects here, as long as there are
                 // connections.
                 self.esp.succeeded();
                 self.dns.succeeded();
+                self.task_socket.set(None);
                 self.relay.succeeded();
                 DataplaneResponse::State(self.relay.state())
             }
@@ -266,8 +283,28 @@ impl ProcessTasks {
                 let sockets = sockets.into_iter().flatten().map(Descriptor::Dns);
                 return (DataplaneResponse::DnsHandedOver(handed), sockets.collect());
             }
+            DataplaneRequest::KeepTaskSocket | DataplaneRequest::ReleaseTaskSocket => {
+                self.task_socket.set(received);
+                DataplaneResponse::Done
+            }
+            DataplaneRequest::HandOverTaskSocket => {
+                let socket = self.task_socket.get().map(Descriptor::Tasks);
+                let response = DataplaneResponse::TaskSocket(socket.is_some());
+                return (response, Vec::from_iter(socket));
+            }
         };
         (response, Vec::new())
+    }
+
+    fn hand_over_relay(&self) -> (DataplaneResponse, Vec<Descriptor>) {
+        let (wanted, sockets) = self.relay.to_hand_over();
+        let listeners = sockets.iter().map(|(at, _)| *at).collect();
+        let sockets = sockets.into_iter();
+        let sockets = sockets.map(|(_, socket)| Descriptor::Listener(socket));
+        (
+            DataplaneResponse::HandOver { wanted, listeners },
+            sockets.collect(),
+        )
     }
 
     fn hand_over_esp(&self) -> (DataplaneResponse, Vec<Descriptor>) {

@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 use self::esp_update::EspUpdate;
 use crate::dns::{DnsHandedOver, DnsState, DnsUpdate};
 
-/// Protocol version. [`DataplaneRequest::Hello`] and its response are the same in every version.
+/// Protocol version. Every version understands [`DataplaneRequest::Hello`] and its response.
 pub(crate) const PROTOCOL: u32 = 4;
 /// Longest message: the handed-over state of 500,000 endpoints of encrypted networks.
 const MESSAGE_MAX: usize = 64 << 20;
@@ -84,6 +84,13 @@ pub enum DataplaneRequest {
         /// Number of packets to each.
         packets: u8,
     },
+    /// Keeps the [socket of tasks](crate::task_socket), whose descriptor follows. Answered by
+    /// [`DataplaneResponse::Done`].
+    KeepTaskSocket,
+    /// Closes that descriptor. Answered by [`DataplaneResponse::Done`].
+    ReleaseTaskSocket,
+    /// Requests a copy of that descriptor. Answered by [`DataplaneResponse::TaskSocket`].
+    HandOverTaskSocket,
 }
 
 /// Counters of one peer after test packets were sent to it.
@@ -172,6 +179,8 @@ pub enum DataplaneResponse {
     },
     /// Counters of the tested peers that have keys in both directions.
     Tested(BTreeMap<IpAddr, EspCounts>),
+    /// Whether the descriptor of the socket of tasks follows.
+    TaskSocket(bool),
 }
 
 /// Identity of a data-plane process.
@@ -185,6 +194,9 @@ pub struct Hello {
     pub version: String,
     /// Process ID.
     pub pid: u32,
+    /// Whether it keeps the socket of tasks. Older processes close the connection after a request about it.
+    #[serde(default)]
+    pub has_task_socket: bool,
 }
 
 /// Snapshot of the relay.

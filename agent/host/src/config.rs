@@ -18,6 +18,7 @@ use weft_base::log::LogFormat;
 use weft_model::codec;
 
 use self::file::File;
+use crate::files::TASKS;
 
 pub use self::file::{gateway_subnet, metrics_addr};
 pub use weft_model::timing::Timing;
@@ -30,6 +31,8 @@ pub const DEFAULT_DATA_DIR: &str = "/var/lib/weft";
 pub const DEFAULT_RUN_DIR: &str = "/run/weft";
 /// Name of the local API's socket in the run directory.
 pub const SOCKET_NAME: &str = "weft.sock";
+/// Name of the socket for Docker's clients in the run directory.
+pub const SWARM_SOCKET_NAME: &str = "docker.sock";
 /// A full reconciliation costs some milliseconds per network, which is negligible at this interval.
 pub const DEFAULT_RESYNC: Duration = Duration::from_secs(10);
 /// With a shorter interval the agent would do nothing but reconcile.
@@ -83,6 +86,8 @@ pub struct Docker {
     pub enabled: bool,
     /// Names of the networks that Docker offers; `None` for all that accept containers on this node.
     pub networks: Option<BTreeSet<String>>,
+    /// Whether this node runs tasks of services.
+    pub tasks: bool,
     /// Unix socket of Docker's API.
     pub socket: PathBuf,
 }
@@ -179,6 +184,7 @@ impl Default for Docker {
         Self {
             enabled: true,
             networks: None,
+            tasks: true,
             socket: PathBuf::from("/run/docker.sock"),
         }
     }
@@ -214,6 +220,21 @@ impl Config {
     /// Returns the directory of the sandboxes' namespaces.
     pub fn netns_dir(&self) -> PathBuf {
         self.run_dir.join("netns")
+    }
+
+    /// Returns the socket that serves Docker's API with Swarm's routes.
+    pub fn swarm_socket(&self) -> PathBuf {
+        self.run_dir.join(SWARM_SOCKET_NAME)
+    }
+
+    /// Returns the socket that tasks get in place of Docker's.
+    pub fn task_socket(&self) -> PathBuf {
+        self.run_dir.join(TASKS).join(SWARM_SOCKET_NAME)
+    }
+
+    /// Returns the directory with the secrets and configs of tasks.
+    pub fn task_files(&self) -> PathBuf {
+        self.run_dir.join(TASKS).join("files")
     }
 
     fn combine(overrides: Overrides, file: File) -> Result<Self, ConfigError> {
@@ -273,6 +294,12 @@ impl Config {
             return invalid(format!(
                 "data-dir and run-dir are both {}; data-dir must survive reboots, run-dir must not",
                 self.data_dir.display()
+            ));
+        }
+        if self.docker.socket == self.swarm_socket() {
+            return invalid(format!(
+                "docker.socket {} is the socket that weft serves; name the socket of Docker's engine, or choose another run-dir",
+                self.docker.socket.display()
             ));
         }
         if let Some(name) = &self.node_name {

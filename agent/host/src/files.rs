@@ -3,6 +3,9 @@
 /// Directory in the run directory for the namespaces of networks on interfaces of the host.
 pub const SEGMENTS: &str = "segments";
 
+/// Directory in the run directory for everything that tasks mount.
+pub const TASKS: &str = "tasks";
+
 /// File in the run directory with this node's last view of the cluster.
 pub const VIEW_FILE: &str = "view";
 

@@ -2,7 +2,9 @@
 //! configuration and collects its reports.
 
 mod supervisor;
+pub(crate) mod task_socket;
 
+use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +52,9 @@ struct DataplaneConfig {
     esp: Option<bool>,
     /// Whether name resolution inside containers needs the process, once known.
     dns: Option<bool>,
+    /// Whether the process must keep `task_socket`, once known.
+    tasks: Option<bool>,
+    task_socket: Option<Arc<UnixListener>>,
 }
 
 impl DataplaneConfig {
@@ -58,7 +63,7 @@ impl DataplaneConfig {
     }
 
     fn is_nothing(&self) -> bool {
-        let needed = self.esp == Some(true) || self.dns == Some(true);
+        let needed = [self.esp, self.dns, self.tasks].contains(&Some(true));
         self.relay().is_none_or(RelaySpec::is_empty) && !needed
     }
 }

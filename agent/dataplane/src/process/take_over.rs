@@ -22,6 +22,7 @@ pub(super) async fn take_over(
         relay,
         esp,
         dns,
+        task_socket,
         hello,
     } = work;
     let _lock = lock(paths).await?;
@@ -57,6 +58,11 @@ pub(super) async fn take_over(
         }
         take_esp(other, esp).await;
         take_dns(other, dns).await;
+        match other.hand_over_task_socket().await {
+            Ok(None) => {}
+            Ok(socket) => task_socket.set(socket),
+            Err(error) => warn!(pid, %error, "cannot take over the socket of tasks"),
+        }
     }
     let listener = paths.listen().context("cannot create the socket")?;
     let listener = UnixListener::from_std(listener)?;

@@ -44,6 +44,7 @@ pub(super) struct File {
 pub(super) struct FileDocker {
     pub(super) enabled: Option<bool>,
     pub(super) networks: Option<BTreeSet<String>>,
+    pub(super) tasks: Option<bool>,
     pub(super) socket: Option<PathBuf>,
 }
 
@@ -53,6 +54,7 @@ impl FileDocker {
         Docker {
             enabled: self.enabled.unwrap_or(default.enabled),
             networks: self.networks,
+            tasks: self.tasks.unwrap_or(default.tasks),
             socket: self.socket.unwrap_or(default.socket),
         }
     }

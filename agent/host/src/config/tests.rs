@@ -77,10 +77,12 @@ fn example_lists_all_keys_with_defaults() {
     let FileEncryption { path, rekey } = encryption.unwrap();
     assert!(path.is_some() && rekey.is_some());
     let FileDocker {
+        tasks,
         enabled,
         networks,
         socket,
     } = docker.unwrap();
+    assert_eq!(tasks, Some(true));
     assert!(enabled.is_some() && networks.is_some() && socket.is_some());
     let FileTiming {
         heartbeat,
@@ -152,6 +154,7 @@ fn every_key_is_read() {
         [docker]
         enabled = false
         networks = ["app"]
+        tasks = false
         socket = "/s/docker.sock"
         "#,
     );
@@ -182,6 +185,7 @@ fn every_key_is_read() {
         docker: Docker {
             enabled: false,
             networks: Some(["app".to_owned()].into()),
+            tasks: false,
             socket: "/s/docker.sock".into(),
         },
     };
@@ -232,6 +236,7 @@ fn conflicting_values_are_rejected() {
         refusal.contains("`user`") && refusal.contains("userspace-port"),
         "{refusal}"
     );
+    assert!(refused("[docker]\nsocket = '/run/weft/docker.sock'").contains("that weft serves"));
     assert!(refused("[docker]\nnetworks = ['my.app']").contains("docker.networks: `my.app`"));
     for (range, reason) in [
         ("10.200.0.0/12", "/16 to /30"),

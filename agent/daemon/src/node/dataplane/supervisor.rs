@@ -139,7 +139,7 @@ impl DataplaneSupervisor {
             Some(link) => link,
             None => self.active_process().await?,
         };
-        let state = link.want(wanted.relay(), wanted.esp, wanted.dns).await;
+        let state = configure(&mut link, wanted).await;
         if let Err(error) = &state
             && self.kill_if_stalled(error).await
         {
@@ -256,6 +256,9 @@ impl DataplaneSupervisor {
                 let mut link = DataplaneClient::connect(&path).await?;
                 match link.is_understood() {
                     true => {
+                        if wanted.tasks == Some(false) && link.hello().has_task_socket {
+                            link.keep_task_socket(None).await?;
+                        }
                         let (esp, dns) = (wanted.esp, wanted.dns);
                         let (esp, dns) = (esp.filter(|n| !n), dns.filter(|n| !n));
                         link.want(wanted.relay(), esp, dns).await
@@ -273,6 +276,17 @@ impl DataplaneSupervisor {
         }
         states
     }
+}
+
+async fn configure(
+    link: &mut DataplaneClient,
+    wanted: &DataplaneConfig,
+) -> io::Result<RelaySnapshot> {
+    if let Some(needed) = wanted.tasks {
+        let socket = wanted.task_socket.as_deref().filter(|_| needed);
+        link.keep_task_socket(socket).await?;
+    }
+    link.want(wanted.relay(), wanted.esp, wanted.dns).await
 }
 
 async fn process_exited(link: Option<&DataplaneClient>) {
