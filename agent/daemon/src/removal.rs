@@ -17,8 +17,8 @@ use weft_runtimes::container;
 
 use crate::node::kernel_state::KernelState;
 
-/// Time limit for the removal. Commands of `weft run` have ten seconds to end.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// Time limit for the removal. Commands of `weft run` and tasks have ten seconds to end.
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Signals for the supervisors of remaining containers, and their delays. Those of release 0.1.0 do not notice the
 /// removal. A supervisor passes `SIGTERM` on, and its command ends with it.
 const SIGNALS: [(Duration, Signal); 2] = [
@@ -79,6 +79,10 @@ async fn leftovers(config: &Config) -> Result<Vec<String>, anyhow::Error> {
     }
     let running = container::running(&config.run_dir)?;
     left.extend((running > 0).then(|| format!("{running} containers of `weft run`")));
+    if config.docker.enabled {
+        let tasks = weft_docker::task_containers(config).await.into_iter();
+        left.extend(tasks.map(|name| format!("Docker's container {name}")));
+    }
     let networks = weft_docker::unused_networks(config).await.into_iter();
     left.extend(networks.map(|name| format!("Docker's network {name}")));
     Ok(left)

@@ -99,6 +99,17 @@ pub async fn users(config: &Config) -> BTreeSet<String> {
     used.flat_map(|(_, users)| users).collect()
 }
 
+/// Returns the names of the containers of this agent's tasks; none if Docker is not running.
+pub async fn task_containers(config: &Config) -> BTreeSet<String> {
+    let engine = Engine::new(config.docker.socket.clone());
+    let owner = format!("weft.owner={}", config.run_dir.display());
+    let found = engine.containers("label", &owner, TIMEOUT).await;
+    let names = found.into_iter().flatten().flat_map(|task| task.names);
+    names
+        .map(|name| name.trim_start_matches('/').to_owned())
+        .collect()
+}
+
 /// Returns weft's networks in Docker with the names of their containers.
 async fn networks(config: &Config) -> Vec<(String, Vec<String>)> {
     let engine = Engine::new(config.docker.socket.clone());

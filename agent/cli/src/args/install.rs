@@ -17,9 +17,9 @@ pub struct InstallArgs {
 /// `weft uninstall`.
 #[derive(Clone, Copy, Debug, Args)]
 #[command(after_help = "\
-Ends the containers of 'weft run', and removes weft's devices, packet filters, routes, processes,
-unit, configuration and data. Other containers lose their connection to weft's networks. The last
-manager keeps a backup of the cluster in /var/backups.")]
+Ends this host's tasks and the containers of 'weft run', and removes weft's devices, packet filters,
+routes, processes, unit, configuration and data. Volumes remain. Other containers lose their
+connection to weft's networks. The last manager keeps a backup of the cluster in /var/backups.")]
 pub struct UninstallArgs {
     /// Leave the cluster first; a manager hands its role over
     #[arg(long)]

@@ -4,12 +4,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nix::mount::{MntFlags, umount2};
 use weft_base::lock::DirLock;
 use weft_dataplane::DataplanePaths;
 use weft_encrypt::kernel::LEDGER_FILE;
 use weft_host::config::Config;
 use weft_host::files::{
-    APPLIED_REVISION, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS, SEGMENTS, VIEW_FILE,
+    APPLIED_REVISION, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS, SEGMENTS, TASKS, VIEW_FILE,
 };
 use weft_raft::control::DataDir;
 use weft_runtimes::container;
@@ -27,6 +28,7 @@ pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
     let dir = &config.run_dir;
     container::remove_files(dir)?;
     Records::of(&config.socket).clear()?;
+    remove_task_files(config)?;
     let names = [
         APPLIED_REVISION,
         DirLock::FILE,
@@ -39,11 +41,33 @@ pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
     for file in with_temporary(names.map(|name| dir.join(name))).chain([socket_lock]) {
         weft_base::files::remove(&file)?;
     }
-    for empty in [&config.netns_dir(), &dir.join(SEGMENTS), dir] {
+    for empty in [
+        &config.netns_dir(),
+        &dir.join(SEGMENTS),
+        &dir.join(TASKS),
+        dir,
+    ] {
         // It has other files, or is a mount point.
         let _ = fs::remove_dir(empty);
     }
     Ok(())
+}
+
+fn remove_task_files(config: &Config) -> io::Result<()> {
+    let files = config.task_files();
+    if files.is_dir() {
+        // It is a mount point only if the run directory is not on a tmpfs.
+        let _ = umount2(&files, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+        fs::remove_dir_all(&files)?;
+    }
+    let socket = config.swarm_socket();
+    // Without weft's lock, a socket of this name belongs to Docker.
+    if weft_base::files::remove(&socket.with_added_extension("lock"))?
+        && socket != config.docker.socket
+    {
+        weft_base::files::remove(&socket)?;
+    }
+    weft_base::files::remove(&config.task_socket()).map(drop)
 }
 
 fn with_temporary(files: impl IntoIterator<Item = PathBuf>) -> impl Iterator<Item = PathBuf> {

@@ -33,7 +33,9 @@ pub(crate) fn uninstall(args: UninstallArgs, agent: Agent) -> Result<ExitCode, C
     super::check_host("uninstall", "apt purge weft")?;
     let _lock = InstallLock::acquire()?;
     let (config, program) = (settings::config()?, layout::program());
-    let users = block_on(weft_docker::users(&config))?;
+    // Tasks end with the membership. Removed by hand, they would only start again.
+    let tasks = block_on(weft_docker::task_containers(&config))?;
+    let users = &block_on(weft_docker::users(&config))? - &tasks;
     if !users.is_empty() && !args.force {
         let names = users.into_iter().collect::<Vec<_>>().join(" ");
         return Err(CliError::failed(format!(
