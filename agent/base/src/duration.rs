@@ -1,5 +1,6 @@
 //! Parses and formats durations: a whole number and a unit, such as `500ms`, `5s`, `2m`, `1h`, `90d`.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Parses a duration. The error describes the accepted form.
@@ -20,6 +21,32 @@ pub fn parse(text: &str) -> Result<Duration, String> {
         .checked_mul(millis)
         .map(Duration::from_millis)
         .ok_or_else(refused)
+}
+
+/// Parses a duration within a range of milliseconds.
+pub fn millis(text: &str, range: &RangeInclusive<u32>) -> Result<Duration, String> {
+    let bound = |millis: u32| Duration::from_millis(millis.into());
+    between(text, bound(*range.start()), bound(*range.end()))
+}
+
+/// Parses a duration of whole seconds within a range.
+pub fn seconds(text: &str, range: &RangeInclusive<u32>) -> Result<Duration, String> {
+    let bound = |seconds: u32| Duration::from_secs(seconds.into());
+    let duration = between(text, bound(*range.start()), bound(*range.end()))?;
+    match duration.subsec_millis() {
+        0 => Ok(duration),
+        _ => Err("not a whole number of seconds".to_owned()),
+    }
+}
+
+fn between(text: &str, least: Duration, most: Duration) -> Result<Duration, String> {
+    let duration = parse(text)?;
+    if (least..=most).contains(&duration) {
+        Ok(duration)
+    } else {
+        let (least, most) = (self::text(least), self::text(most));
+        Err(format!("out of range; {least} to {most} are accepted"))
+    }
 }
 
 /// Formats a duration for [`parse`], in the largest unit that needs no fraction. Fractions of a millisecond

@@ -37,7 +37,8 @@ pub use request::{
     RuntimeContainer, UnlockRequest, WaitRequest, has_label,
 };
 pub use service::{
-    Affinity, BackendState, Service, ServiceEndpoint, ServiceNetwork, Totals, unassigned_address,
+    Affinity, BackendState, DRAIN_TIMEOUT_MS, Service, ServiceEndpoint, ServiceNetwork, Totals,
+    unassigned_address,
 };
 pub use service_request::{
     PublishRequest, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest,

@@ -2,13 +2,20 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::iter::Sum;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use weft_model::{BackendNumbers, EndpointMode, Scheduler};
+use weft_base::duration;
+use weft_model::{BackendNumbers, EndpointMode, Scheduler, limits};
 
 use super::{HealthCheck, Port, Warning};
+
+/// Default time for connection draining.
+pub const DRAIN_TIMEOUT_MS: u32 = 10_000;
+/// Default affinity timeout, as in Kubernetes.
+const AFFINITY_TIMEOUT: &str = "3h";
 
 /// A group of endpoints with a common name and virtual IP addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -310,6 +317,23 @@ impl BackendState {
             weft_model::BackendState::Unhealthy => Self::Unhealthy,
             weft_model::BackendState::Draining => Self::Draining,
         }
+    }
+}
+
+impl FromStr for Affinity {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let timeout = match (text, text.split_once('=')) {
+            ("none", _) => return Ok(Self::None),
+            ("client-ip", _) => AFFINITY_TIMEOUT,
+            (_, Some(("client-ip", timeout))) => timeout,
+            _ => return Err("not an affinity; write none, client-ip or client-ip=10m".to_owned()),
+        };
+        let timeout = duration::seconds(timeout, &limits::AFFINITY_TIMEOUTS_S)?;
+        // The valid range fits into 32 bits.
+        let timeout_s = u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX);
+        Ok(Self::ClientIp { timeout_s })
     }
 }
 

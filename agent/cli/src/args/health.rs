@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use weft_api::types::Probe;
+use weft_base::duration;
 use weft_model::limits;
 
 use super::value;
@@ -87,11 +88,11 @@ fn words(line: &str) -> Result<Vec<String>, String> {
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
-    value::millis(text, &limits::HEALTH_INTERVALS_MS)
+    duration::millis(text, &limits::HEALTH_INTERVALS_MS)
 }
 
 fn timeout(text: &str) -> Result<Duration, String> {
-    value::millis(text, &limits::HEALTH_TIMEOUTS_MS)
+    duration::millis(text, &limits::HEALTH_TIMEOUTS_MS)
 }
 
 fn retries(text: &str) -> Result<u16, String> {

@@ -92,7 +92,7 @@ pub struct ServiceCreateArgs {
     )]
     pub scheduler: Scheduler,
     /// none, or client-ip[=TIMEOUT] for sticky clients [default: none]
-    #[arg(long, value_name = "AFFINITY", value_parser = value::affinity)]
+    #[arg(long, value_name = "AFFINITY", value_parser = str::parse::<Affinity>)]
     pub affinity: Option<Affinity>,
     /// Time for connection draining [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = value::drain_timeout)]
@@ -143,7 +143,7 @@ pub struct ServiceUpdateArgs {
     #[arg(long, value_enum, value_name = "NAME", hide_possible_values = true)]
     pub scheduler: Option<Scheduler>,
     /// none, or client-ip[=TIMEOUT] for sticky clients
-    #[arg(long, value_name = "AFFINITY", value_parser = value::affinity)]
+    #[arg(long, value_name = "AFFINITY", value_parser = str::parse::<Affinity>)]
     pub affinity: Option<Affinity>,
     /// Time for connection draining
     #[arg(long, value_name = "DURATION", value_parser = value::drain_timeout)]

@@ -1,11 +1,10 @@
 //! Parses argument values that need no agent for validation. Errors state the accepted form.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
-use weft_api::types::{Affinity, Route};
+use weft_api::types::Route;
 use weft_api::{MAX_WAIT, name, publish};
 use weft_base::duration;
 use weft_model::{Driver, MacAddr, limits};
@@ -15,8 +14,6 @@ use super::fleet::Advertise;
 use super::service::{Publish, Unpublish};
 
 const MIN_CERT_EXPIRY: Duration = Duration::from_secs(10);
-/// Default affinity timeout, as in Kubernetes.
-const AFFINITY_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
 pub(super) fn node_name(text: &str) -> Result<String, String> {
     name::check_node(text).map(|()| text.to_owned())
@@ -212,54 +209,18 @@ pub(super) fn port(text: &str) -> Result<u16, String> {
     number(text, 1, u16::MAX)
 }
 
-pub(super) fn affinity(text: &str) -> Result<Affinity, String> {
-    let timeout = match (text, text.split_once('=')) {
-        ("none", _) => return Ok(Affinity::None),
-        ("client-ip", _) => AFFINITY_TIMEOUT,
-        (_, Some(("client-ip", timeout))) => seconds(timeout, &limits::AFFINITY_TIMEOUTS_S)?,
-        _ => return Err("not an affinity; write none, client-ip or client-ip=10m".to_owned()),
-    };
-    // The valid range fits into 32 bits.
-    let timeout_s = u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX);
-    Ok(Affinity::ClientIp { timeout_s })
-}
-
 pub(super) fn drain_timeout(text: &str) -> Result<Duration, String> {
-    millis(text, &limits::DRAIN_TIMEOUTS_MS)
+    duration::millis(text, &limits::DRAIN_TIMEOUTS_MS)
 }
 
 pub(super) fn idle_timeout(text: &str) -> Result<Duration, String> {
-    seconds(text, &limits::IDLE_TIMEOUTS_S)
+    duration::seconds(text, &limits::IDLE_TIMEOUTS_S)
 }
 
 pub(super) fn idle_timeout_or_none(text: &str) -> Result<Duration, String> {
     match duration::parse(text)? {
         Duration::ZERO => Ok(Duration::ZERO),
         _ => idle_timeout(text),
-    }
-}
-
-pub(super) fn millis(text: &str, range: &RangeInclusive<u32>) -> Result<Duration, String> {
-    let bound = |millis: u32| Duration::from_millis(millis.into());
-    between(text, bound(*range.start()), bound(*range.end()))
-}
-
-fn seconds(text: &str, range: &RangeInclusive<u32>) -> Result<Duration, String> {
-    let bound = |seconds: u32| Duration::from_secs(seconds.into());
-    let duration = between(text, bound(*range.start()), bound(*range.end()))?;
-    match duration.subsec_millis() {
-        0 => Ok(duration),
-        _ => Err("not a whole number of seconds".to_owned()),
-    }
-}
-
-fn between(text: &str, least: Duration, most: Duration) -> Result<Duration, String> {
-    let duration = duration::parse(text)?;
-    if (least..=most).contains(&duration) {
-        Ok(duration)
-    } else {
-        let (least, most) = (duration::text(least), duration::text(most));
-        Err(format!("out of range; {least} to {most} are accepted"))
     }
 }
 

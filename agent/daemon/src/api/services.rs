@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_api::types::{
-    ApiError, ErrorCode, Port, PublishRequest, Service, ServiceAnswer, ServiceCreateRequest,
-    ServiceUpdateRequest, Warning, host_wide,
+    ApiError, DRAIN_TIMEOUT_MS, ErrorCode, Port, PublishRequest, Service, ServiceAnswer,
+    ServiceCreateRequest, ServiceUpdateRequest, Warning, host_wide,
 };
 use weft_api::{WaitFor, lookup};
 use weft_model::command::{Command, Object, RefusalKind, ServiceSpec};
@@ -18,9 +18,6 @@ use super::daemon::{Daemon, PROPOSE_TIMEOUT, service_of};
 use super::service_spec::{change, check_ports, networks};
 use super::{idle_services, wait};
 use crate::node::host_ports::{self, HostPorts};
-
-/// Default time for connection draining.
-const DRAIN_TIMEOUT_MS: u32 = 10_000;
 
 /// `PORT_REPORT_TIMEOUT` limits the wait for the other nodes to report obstacles to a new port;
 /// `PORT_REPORT_TIME` is how long they take once they know of the port.
