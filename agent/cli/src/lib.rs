@@ -1,8 +1,9 @@
 //! The `weft` command.
 
 pub mod args;
+pub mod docker_context;
 mod doctor;
-pub mod filter;
+mod filter;
 mod fleet;
 mod help;
 mod install;

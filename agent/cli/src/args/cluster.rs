@@ -159,7 +159,7 @@ pub struct InitArgs {
 /// `weft backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// File to create; it contains the cluster's keys
+    /// File to create; it contains the cluster's keys and the secrets of its services
     pub file: PathBuf,
 }
 

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,8 @@ pub(crate) struct HostReport {
     pub(crate) ssh_address: Option<IpAddr>,
     /// The data-path port of its cluster. Agents before 0.3.0 report it only if they have a peer.
     pub(crate) data_path_port: Option<u16>,
+    /// The socket for Docker's command line, unless Docker is disabled.
+    pub(crate) swarm_socket: Option<PathBuf>,
 }
 
 impl HostReport {
@@ -88,6 +91,7 @@ impl HostReport {
             routes: facts.host.routes.clone(),
             ssh_address: None,
             data_path_port: status.and_then(|status| status.data_path_port).or(tested),
+            swarm_socket: config.docker.enabled.then(|| config.swarm_socket()),
             // Last, because the reader compares it with its own clock on arrival.
             now_ms: now_ms(),
         }

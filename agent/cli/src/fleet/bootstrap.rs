@@ -22,6 +22,7 @@ use super::step::Step;
 use super::verify::{self, Expected};
 use super::{Work, addresses, problems};
 use crate::args::BootstrapArgs;
+use crate::docker_context;
 use crate::doctor::HostReport;
 use crate::table::Table;
 
@@ -202,6 +203,7 @@ fn print_result(
     let (Some(first), Some(last)) = (hosts.first(), hosts.last()) else {
         return Ok(());
     };
+    let socket = first.before.swarm_socket.as_ref();
     let (first, last) = (&first.name, &last.name);
     writeln!(
         out,
@@ -210,5 +212,6 @@ fn print_result(
          {first}# weft run --network web --name a --detach -- sleep infinity\n  \
          {last}# weft run --network web --name b --detach -- sleep infinity\n  \
          {first}# weft exec a -- ping -c 3 b"
-    )
+    )?;
+    socket.map_or(Ok(()), |socket| docker_context::explain(first, socket, out))
 }

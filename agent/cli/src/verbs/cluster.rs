@@ -3,10 +3,11 @@ use std::io::Write;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{InitRequest, JoinRequest, KeyChange, LeaveRequest, Role, Token};
+use weft_host::config::SWARM_SOCKET_NAME;
 
 use super::unlock;
 use crate::args::{InitArgs, JoinArgs, LeaveArgs, TokenArgs, value};
-use crate::secret;
+use crate::{docker_context, secret};
 
 pub(super) async fn init(
     client: &Client,
@@ -36,6 +37,11 @@ pub(super) async fn init(
         out,
         "\nTo add a manager, run 'weft token manager' here and follow the instructions."
     )?;
+    let socket = client.socket().with_file_name(SWARM_SOCKET_NAME);
+    // Docker's own socket has the same name, but no lock.
+    if socket.exists() && socket.with_added_extension("lock").exists() {
+        docker_context::explain("this host", &socket, out)?;
+    }
     if args.autolock {
         writeln!(out)?;
         unlock::explain(&client.unlock_key(KeyChange::Keep).await?, out)?;

@@ -62,7 +62,7 @@ pub(super) async fn backup(
     })?;
     writeln!(
         out,
-        "Saved revision {} of the cluster to {}. Keep this file secret: it contains the cluster's keys.",
+        "Saved revision {} of the cluster to {}. Keep this file secret: it contains the cluster's keys and the secrets of its services.",
         saved.revision,
         path.display()
     )?;
