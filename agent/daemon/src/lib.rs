@@ -36,11 +36,14 @@ use weft_overlay::{Overlay, OverlayConfig, host};
 use weft_raft::control::{ControlConfig, ControlPlane};
 use weft_runtimes::container;
 use weft_runtimes::runtime::records::Records;
+use weft_swarm::Swarm;
 
+use self::api::calls::Callees;
 use self::api::daemon::{Daemon, DaemonParts};
 use self::events::EventBroadcaster;
 use self::metrics::PageSource;
 use self::node::dataplane::Dataplane;
+use self::node::dataplane::task_socket::TaskSocket;
 use self::node::encryption::Encryptor;
 use self::node::health::Health;
 use self::node::names::Names;
@@ -139,7 +142,7 @@ async fn with_control(
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let socket = ApiSocket::bind(&config.socket, config.socket_group)?;
-    let (reconciler, daemon) = assemble(config, control).await?;
+    let (reconciler, daemon, task_socket) = assemble(config, control).await?;
     let problem_tasks = [
         (
             control.renewal_trouble(),
@@ -153,7 +156,6 @@ async fn with_control(
         task::spawn_endless("problem events", publishing)
     });
     let kernel = daemon.kernel.clone();
-    control.serve_nodes(Arc::new(daemon.clone()));
 
     let stop = CancellationToken::new();
     let mut tasks = Tasks::default();
@@ -165,6 +167,7 @@ async fn with_control(
     }
     tasks.spawn("reconciler", reconciler.run(stop.clone()));
     start_upkeep(&mut tasks, &daemon, config, &stop);
+    start_swarm(&mut tasks, &daemon, config, task_socket, &stop)?;
     // Before the service manager starts Docker, which starts containers at once.
     let plugin = weft_docker::start(Arc::new(daemon.clone()), config, stop.clone());
     if let Some(plugin) = plugin {
@@ -197,7 +200,10 @@ async fn with_control(
 }
 
 /// Connects the components that keep this node's kernel with those that answer requests.
-async fn assemble(config: &Config, control: &ControlPlane) -> anyhow::Result<(Reconciler, Daemon)> {
+async fn assemble(
+    config: &Config,
+    control: &ControlPlane,
+) -> anyhow::Result<(Reconciler, Daemon, TaskSocket)> {
     let overlay = Overlay::open(OverlayConfig {
         netns_dir: config.netns_dir(),
     })
@@ -207,6 +213,9 @@ async fn assemble(config: &Config, control: &ControlPlane) -> anyhow::Result<(Re
     let (reasons, probes) = (health.reasons(), health.counters());
     let events = EventBroadcaster::new(reasons.clone());
     let dataplane = Dataplane::start(config);
+    let task_socket = TaskSocket::open(config, &dataplane)
+        .await
+        .context("cannot create the socket of tasks")?;
     let processes = dataplane.reports();
     let encryptor = Encryptor::start(config, control, &dataplane);
     let (protection, esp_tester) = (encryptor.reports(), encryptor.tester());
@@ -246,7 +255,37 @@ async fn assemble(config: &Config, control: &ControlPlane) -> anyhow::Result<(Re
         probes,
     };
     let daemon = Daemon::new(parts, features, config);
-    Ok((reconciler, daemon))
+    Ok((reconciler, daemon, task_socket))
+}
+
+/// Runs tasks, serves Docker's API, and answers other nodes.
+fn start_swarm(
+    tasks: &mut Tasks,
+    daemon: &Daemon,
+    config: &Config,
+    task_socket: TaskSocket,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let mut socket = ApiSocket::bind(&config.swarm_socket(), config.socket_group)?;
+    let listeners = socket
+        .take_listener()
+        .into_iter()
+        .chain([task_socket.listener()?]);
+    let listeners = listeners
+        .map(tokio::net::UnixListener::from_std)
+        .collect::<Result<_, _>>()?;
+    let swarm = Swarm::new(Arc::new(daemon.clone()), config.clone());
+    daemon.control.serve_nodes(Arc::new(Callees {
+        daemon: daemon.clone(),
+        swarm: swarm.clone(),
+    }));
+    let running = swarm.run(listeners, Box::new(move |needed| task_socket.keep(needed)));
+    let running = stop.clone().run_until_cancelled_owned(running);
+    tasks.spawn("tasks", async {
+        running.await;
+        drop(socket);
+    });
+    Ok(())
 }
 
 /// Starts the periodic work beside the reconciler.

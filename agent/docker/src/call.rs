@@ -9,7 +9,7 @@ use std::str::FromStr;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use weft_model::{MacAddr, Network};
+use weft_model::{LABEL_TASK, MacAddr, Network};
 
 /// Option of a Docker network: the weft network that it stands for.
 pub(super) const NETWORK: &str = "weft.network";
@@ -85,6 +85,8 @@ pub(super) struct CreateEndpoint {
     pub(super) mac: Option<MacAddr>,
     /// Name that the user chose for the interface.
     pub(super) ifname: Option<String>,
+    /// Value of the driver option by which the executor names a task.
+    pub(super) task: Option<String>,
 }
 
 /// Request to connect a container.
@@ -263,7 +265,7 @@ struct InterfaceBody {
 impl EndpointBody {
     fn read(self) -> Result<CreateEndpoint, Refused> {
         let options = self.options.unwrap_or_default();
-        let known = |key: &str| ["weft.ip", "weft.ip6"].contains(&key);
+        let known = |key: &str| ["weft.ip", "weft.ip6", LABEL_TASK].contains(&key);
         let mut unknown = options.keys().filter(|key| key.starts_with("weft."));
         if let Some(key) = unknown.find(|key| !known(key)) {
             return Err(Refused::Invalid(format!(
@@ -280,6 +282,10 @@ impl EndpointBody {
                 .map(|text| text.parse())
                 .transpose()
                 .map_err(Refused::Invalid)?,
+            task: options
+                .get(LABEL_TASK)
+                .and_then(Value::as_str)
+                .map(str::to_owned),
             ifname: options
                 .get(IFNAME)
                 .and_then(Value::as_str)

@@ -115,7 +115,7 @@ fn gave_up(container: &Container, is_cause: fn(&str) -> bool) -> bool {
 }
 
 /// Whether an error of Docker means that this plugin was away or refused a call.
-fn blames_weft(error: &str) -> bool {
+pub fn blames_weft(error: &str) -> bool {
     let causes = [
         "plugin \"weft\"",
         "weft.sock",

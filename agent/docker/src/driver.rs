@@ -29,6 +29,7 @@ use self::joining::{Joining, PREFIX, prefix};
 use crate::call::{Call, CreateEndpoint, CreateNetwork, Interface, NETWORK};
 use crate::known::KnownNetworks;
 use crate::server::Handler;
+use crate::task::TaskOption;
 
 /// Time until Docker lists a network that a user creates.
 const CREATION_TIME: Duration = Duration::from_secs(10);
@@ -190,13 +191,22 @@ impl Driver {
         let find = |view: &View| lookup::network(view, &network).cloned();
         let network = self.daemon.with_view(find)?;
         let former = request.address_of_mac(&network);
+        let task = request
+            .task
+            .as_deref()
+            .map(str::parse::<TaskOption>)
+            .transpose();
+        let task = task.map_err(|_| {
+            ApiError::invalid("driver option weft.task is reserved for tasks; omit it")
+        })?;
+        let of_task = task.map(|task| self.daemon.with_view(|view| task.request(view, network.id)));
         let wanted = AttachRequest {
             ip: request.ip,
             ip6: request.ip6,
             mac: request.mac.filter(|_| former.is_none()),
             // Docker may give these names to other interfaces.
             ifname: { request.ifname.clone() }.filter(|name| prefix(name) != PREFIX),
-            ..AttachRequest::new(network.id.to_string())
+            ..of_task.unwrap_or_else(|| AttachRequest::new(network.id.to_string()))
         };
         let kind = EndpointKind::Docker {
             endpoint: request.endpoint.clone(),

@@ -324,6 +324,10 @@ impl Follower {
                 continue;
             };
             let mut lacks = Vec::new();
+            // The executor decides when a task has started, and gives it its names and service.
+            let is_task = row.is_of_task();
+            let can_hold =
+                can_hold && !(is_task && [row.hold, hold].contains(&Some(Hold::Starting)));
             let held = EndpointChange {
                 hold: (can_hold && row.service.is_some() && row.hold != hold).then_some(hold),
                 ..EndpointChange::default()
@@ -333,31 +337,9 @@ impl Follower {
                 let netns = &container.network_settings.sandbox_key;
                 note(driver.daemon.complete(row.id, netns).await, &mut lacks)?;
             }
-            match &identity.service {
-                Some(Ok(wish)) => {
-                    let (endpoint, networks) = (row.id, &self.networks());
-                    let applicant = Applicant {
-                        daemon: &*driver.daemon,
-                        endpoint,
-                        wish,
-                        networks,
-                        hold,
-                    };
-                    let lack = note(applicant.join().await, &mut lacks)?;
-                    lacks.extend(lack.flatten());
-                }
-                Some(Err(why)) => lacks.push(why.clone()),
-                None => {}
+            if !is_task {
+                lacks.extend(self.identify(&row, identity, connection, hold).await?);
             }
-            let refused = note(
-                driver
-                    .daemon
-                    .name(row.id, &identity.names(&connection.aliases))
-                    .await,
-                &mut lacks,
-            )?;
-            let refused = refused.into_iter().flatten();
-            lacks.extend(refused.map(|(name, why)| format!("lacks the name {name}: {why}")));
             lacks.extend(check_addresses(&connection.requested, &row, network).err());
             problems.extend(
                 lacks
@@ -367,6 +349,43 @@ impl Follower {
         }
         driver.correct_hosts(container.hosts_path.clone()).await;
         Ok(())
+    }
+
+    /// Gives an endpoint its service and names. Returns what it still lacks.
+    async fn identify(
+        &self,
+        row: &Endpoint,
+        identity: &Identity,
+        connection: &Connection,
+        hold: Option<Hold>,
+    ) -> Result<Vec<String>, ApiError> {
+        let (driver, mut lacks) = (&*self.shared.driver, Vec::new());
+        match &identity.service {
+            Some(Ok(wish)) => {
+                let (endpoint, networks) = (row.id, &self.networks());
+                let applicant = Applicant {
+                    daemon: &*driver.daemon,
+                    endpoint,
+                    wish,
+                    networks,
+                    hold,
+                };
+                let lack = note(applicant.join().await, &mut lacks)?;
+                lacks.extend(lack.flatten());
+            }
+            Some(Err(why)) => lacks.push(why.clone()),
+            None => {}
+        }
+        let refused = note(
+            driver
+                .daemon
+                .name(row.id, &identity.names(&connection.aliases))
+                .await,
+            &mut lacks,
+        )?;
+        let refused = refused.into_iter().flatten();
+        lacks.extend(refused.map(|(name, why)| format!("lacks the name {name}: {why}")));
+        Ok(lacks)
     }
 
     /// Returns values that change with the rows on which the container's endpoints depend.

@@ -22,6 +22,7 @@ mod service_plan;
 mod state;
 mod swarm;
 mod sync;
+mod task;
 
 use std::collections::BTreeSet;
 use std::fs::DirBuilder;
@@ -35,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use weft_api::plugin::{DockerReport, PluginBackend};
 use weft_api::socket::{ApiSocket, SocketError};
-use weft_engine::{Engine, TIMEOUT};
+use weft_engine::{Engine, OWNER, TIMEOUT};
 use weft_host::config::Config;
 
 use self::driver::Driver;
@@ -43,7 +44,10 @@ use self::known::KnownNetworks;
 use self::networks::DRIVER;
 use self::sync::Synchroniser;
 
+pub use self::containers::blames_weft;
+pub use self::networks::weft_network;
 pub use self::swarm::Swarm;
+pub use self::task::{TaskOption, task_network};
 
 /// Socket by which Docker finds the driver `weft`.
 const PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";
@@ -102,7 +106,7 @@ pub async fn users(config: &Config) -> BTreeSet<String> {
 /// Returns the names of the containers of this agent's tasks; none if Docker is not running.
 pub async fn task_containers(config: &Config) -> BTreeSet<String> {
     let engine = Engine::new(config.docker.socket.clone());
-    let owner = format!("weft.owner={}", config.run_dir.display());
+    let owner = format!("{OWNER}={}", config.run_dir.display());
     let found = engine.containers("label", &owner, TIMEOUT).await;
     let names = found.into_iter().flatten().flat_map(|task| task.names);
     names

@@ -12,6 +12,9 @@ use crate::call::{MANAGED, NETWORK};
 /// Name of the plugin, and of the driver that Docker finds by it.
 pub(super) const DRIVER: &str = "weft";
 
+/// Value of [`MANAGED`] for a network that only tasks use. It stays as long as its weft network.
+pub(super) const FOR_TASKS: &str = "tasks";
+
 /// A weft network that Docker offers to its containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Offer {
@@ -35,7 +38,7 @@ impl Offer {
 }
 
 /// Returns the name of the weft network that a network of Docker stands for.
-pub(super) fn weft_network(network: &Network) -> Option<&str> {
+pub fn weft_network(network: &Network) -> Option<&str> {
     let name = network.options.get(NETWORK)?;
     (network.driver == DRIVER).then_some(name)
 }
@@ -68,6 +71,7 @@ pub(super) fn offers(view: &View, this: NodeId, wanted: Option<&BTreeSet<String>
 /// Compares the networks with Docker's. `known` are the names of all weft networks, offered or not.
 pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network]) -> Plan {
     let mut plan = Plan::default();
+    let is_for_tasks = |one: &Network| one.options.get(MANAGED).is_some_and(|it| it == FOR_TASKS);
     for network in docker {
         let Some(target) = weft_network(network) else {
             continue;
@@ -76,13 +80,13 @@ pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network
             .iter()
             .find(|offer| offer.name.eq_ignore_ascii_case(target));
         let fits = offer.is_some_and(|offer| offer.internal == network.internal);
-        let managed = network.options.contains_key(MANAGED);
+        let managed = network.options.contains_key(MANAGED) && !is_for_tasks(network);
         if !contains(known, target) || (managed && !fits) {
             plan.remove.push(network.clone());
         }
     }
     for offer in offers {
-        let reachable = docker.iter().any(|one| {
+        let reachable = docker.iter().filter(|one| !is_for_tasks(one)).any(|one| {
             weft_network(one).is_some_and(|name| name.eq_ignore_ascii_case(&offer.name))
         });
         match docker.iter().find(|one| one.name == offer.name) {

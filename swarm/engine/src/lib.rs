@@ -6,6 +6,7 @@
 
 mod activation;
 pub mod objects;
+mod tasks;
 
 use std::io;
 use std::path::PathBuf;
@@ -34,6 +35,8 @@ pub const DURING_CALL: Duration = Duration::from_millis(500);
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent requests about single containers.
 pub const REQUESTS: usize = 16;
+/// Label of a task's container: the run directory of the agent that has created it.
+pub const OWNER: &str = "weft.owner";
 /// Timeout for starting a container, which includes several calls to the plugin.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum size of a response, for a host with thousands of containers.
@@ -167,12 +170,24 @@ impl Engine {
                 "unpause", "health_status",
             ],
         });
+        self.events_of(&filters).await
+    }
+
+    /// Follows the changes that match filters of `docker events`.
+    pub async fn events_of(&self, filters: &Value) -> Result<Events, EngineError> {
         let path = format!("/events?filters={}", segment(&filters.to_string()));
-        let response = self.send(Method::GET, &path, None);
-        let response = timeout(TIMEOUT, response)
-            .await
-            .map_err(|_| EngineError::TimedOut(TIMEOUT))??;
-        Ok(Events(Lines::new(response.into_body(), MAX_EVENT_BYTES)))
+        Ok(Events(Lines::new(
+            self.stream(&path).await?,
+            MAX_EVENT_BYTES,
+        )))
+    }
+
+    /// Returns a response that arrives over time.
+    pub async fn stream(&self, path: &str) -> Result<Incoming, EngineError> {
+        let response = timeout(TIMEOUT, self.send(Request::get(path), None)).await;
+        Ok(response
+            .map_err(|_| EngineError::TimedOut(TIMEOUT))??
+            .into_body())
     }
 
     /// Reads any object.
@@ -194,7 +209,8 @@ impl Engine {
         body: Option<&Value>,
         limit: Duration,
     ) -> Result<Bytes, EngineError> {
-        let exchange = async { read(self.send(method, path, body).await?).await };
+        let head = Request::builder().method(method).uri(path);
+        let exchange = async { read(self.send(head, body).await?).await };
         timeout(limit, exchange)
             .await
             .unwrap_or(Err(EngineError::TimedOut(limit)))
@@ -203,8 +219,7 @@ impl Engine {
     /// Returns the head of a successful response.
     async fn send(
         &self,
-        method: Method,
-        path: &str,
+        head: hyper::http::request::Builder,
         body: Option<&Value>,
     ) -> Result<Response<Incoming>, EngineError> {
         let unreachable = |error: io::Error| EngineError::Unreachable(error.to_string());
@@ -213,9 +228,7 @@ impl Engine {
         }
         let stream = UnixStream::connect(&self.socket).await;
         let body = body.map(Value::to_string).unwrap_or_default();
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
+        let request = head
             .header(HOST, "docker")
             .header(CONTENT_TYPE, "application/json")
             .body(Full::new(Bytes::from(body)))
@@ -223,7 +236,8 @@ impl Engine {
         let response = http::send(stream.map_err(unreachable)?, request)
             .await
             .map_err(|error| unreachable(io::Error::other(error)))?;
-        if response.status().is_success() {
+        // A container that is started or stopped already counts as success.
+        if response.status().is_success() || response.status() == StatusCode::NOT_MODIFIED {
             return Ok(response);
         }
         let status = response.status();

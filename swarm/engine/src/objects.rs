@@ -1,12 +1,12 @@
 //! Objects of Docker's API, reduced to the fields that weft reads.
 #![expect(missing_docs, reason = "Docker documents the fields")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer};
-use weft_model::Labels;
 use weft_model::name::SHORT_ID;
+use weft_model::{Labels, Protocol};
 
 /// A network of Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -90,6 +90,13 @@ pub struct Container {
 #[serde(rename_all = "PascalCase", default)]
 pub struct ContainerConfig {
     pub hostname: String,
+    pub tty: bool,
+    /// Seconds between the stop signal and `SIGKILL`, if set.
+    #[serde(deserialize_with = "or_default")]
+    pub stop_timeout: i64,
+    /// By `PORT/PROTOCOL`.
+    #[serde(deserialize_with = "or_default")]
+    pub exposed_ports: BTreeMap<String, serde::de::IgnoredAny>,
     /// Name or number; empty for `SIGTERM`.
     #[serde(deserialize_with = "or_default")]
     pub stop_signal: String,
@@ -105,6 +112,10 @@ pub struct ContainerState {
     pub status: String,
     /// Why it could not be started; empty otherwise.
     pub error: String,
+    pub pid: u32,
+    pub exit_code: i32,
+    #[serde(rename = "OOMKilled")]
+    pub oom_killed: bool,
     #[serde(deserialize_with = "or_default")]
     pub health: Health,
 }
@@ -114,6 +125,8 @@ pub struct ContainerState {
 pub struct Health {
     /// `starting`, `healthy` or `unhealthy`; empty or `none` without a health check.
     pub status: String,
+    /// Consecutive failed checks. A paused container is unhealthy without any.
+    pub failing_streak: u64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -139,6 +152,15 @@ pub struct NetworkSettings {
     /// By the network's name, or by its id until the first start.
     #[serde(deserialize_with = "or_default")]
     pub networks: BTreeMap<String, Connection>,
+    /// Published ports by `PORT/PROTOCOL`.
+    #[serde(deserialize_with = "or_default")]
+    pub ports: BTreeMap<String, Option<Vec<PortBinding>>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PortBinding {
+    pub host_port: String,
 }
 
 /// A container's connection to a network.
@@ -176,6 +198,35 @@ impl Network {
 }
 
 impl Container {
+    /// Returns protocol, target and number of each published port.
+    pub fn host_ports(&self) -> Vec<(Protocol, u16, u16)> {
+        let ports = self
+            .network_settings
+            .ports
+            .iter()
+            .flat_map(|(key, bindings)| {
+                bindings.iter().flatten().filter_map(|binding| {
+                    let (target, protocol) = key.split_once('/')?;
+                    let protocol = if protocol == "udp" {
+                        Protocol::Udp
+                    } else {
+                        Protocol::Tcp
+                    };
+                    Some((
+                        protocol,
+                        target.parse().ok()?,
+                        binding.host_port.parse().ok()?,
+                    ))
+                })
+            });
+        // Docker lists a port once for each IP family.
+        ports
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .take(weft_model::limits::PORTS_PER_SERVICE)
+            .collect()
+    }
+
     /// Whether its processes exist.
     pub fn is_started(&self) -> bool {
         matches!(self.state.status.as_str(), "running" | "paused")

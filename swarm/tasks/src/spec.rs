@@ -417,7 +417,7 @@ impl Mount {
 
 impl PortConfig {
     /// Returns what two ports of a host cannot share; `None` if any free port will do.
-    pub(crate) fn key(&self) -> Option<(Protocol, u16)> {
+    pub fn key(&self) -> Option<(Protocol, u16)> {
         (self.published_port != 0)
             .then_some((self.protocol.unwrap_or_default(), self.published_port))
     }

@@ -123,7 +123,7 @@ impl Server {
 
     async fn connection(
         self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         peer: impl Clone + Send + Sync + 'static,
         router: Router,
         asked: Arc<AtomicBool>,
@@ -140,7 +140,8 @@ impl Server {
             .timer(TokioTimer::new())
             .header_read_timeout(self.header_timeout)
             .keep_alive(self.clients == Clients::Trusted)
-            .serve_connection(TokioIo::new(stream), service);
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades();
         let mut connection = pin!(connection);
         let expired = async {
             match self.clients {

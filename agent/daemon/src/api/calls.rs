@@ -1,16 +1,23 @@
 //! Answers the agents of other nodes.
 
 use anyhow::ensure;
-use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryFutureExt};
 use weft_model::codec::{decode, encode};
 use weft_model::topic::Topic;
 use weft_model::{NodeId, Role, View};
 use weft_raft::control::{NodeHandler, StreamTask};
+use weft_swarm::Swarm;
 
 use super::daemon::Daemon;
 
-impl NodeHandler for Daemon {
+/// The components that other nodes can call.
+pub(crate) struct Callees {
+    pub(crate) daemon: Daemon,
+    pub(crate) swarm: Swarm,
+}
+
+impl NodeHandler for Callees {
     fn call(
         &self,
         caller: NodeId,
@@ -23,27 +30,51 @@ impl NodeHandler for Daemon {
         )
     }
 
-    fn stream(&self, _: NodeId, topic: Topic, _: Vec<u8>) -> Result<StreamTask, String> {
-        Err(format!("topic {topic:?} has no stream; send a call"))
+    fn stream(&self, caller: NodeId, topic: Topic, body: Vec<u8>) -> Result<StreamTask, String> {
+        let mut frames = self.swarm.stream(caller, topic, &body)?;
+        Ok(Box::new(|stream| {
+            Box::pin(async move {
+                let (mut sender, _receiver) = stream.split();
+                loop {
+                    let frame = tokio::select! {
+                        frame = frames.next() => frame,
+                        () = sender.closed() => return,
+                    };
+                    let Some(frame) = frame else {
+                        return sender.finish();
+                    };
+                    // Dropping the stream tells the caller of the failure.
+                    let Ok(frame) = frame else { return };
+                    if sender.send(frame).await.is_err() {
+                        return;
+                    }
+                }
+            })
+        }))
     }
 }
 
-impl Daemon {
+impl Callees {
     async fn answer(&self, caller: NodeId, topic: Topic, body: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+        let daemon = &self.daemon;
         Ok(match topic {
-            Topic::OwnNumbers => encode(&self.own_numbers(Some(decode(&body)?)).await)?,
+            Topic::OwnNumbers => encode(&daemon.own_numbers(Some(decode(&body)?)).await)?,
             Topic::ServiceNumbers => {
-                let role = self.control.member()?.role;
+                let role = daemon.control.member()?.role;
                 ensure!(role == Role::Manager, "this node is not a manager");
-                encode(&self.gather(decode(&body)?, caller).await)?
+                encode(&daemon.gather(decode(&body)?, caller).await)?
             }
-            Topic::Assignments | Topic::TaskDetails | Topic::TaskLogs => {
-                anyhow::bail!("this node runs no tasks")
+            Topic::TaskDetails => self
+                .swarm
+                .details(caller, &body)
+                .map_err(anyhow::Error::msg)?,
+            Topic::Assignments | Topic::TaskLogs => {
+                anyhow::bail!("topic {topic:?} has no call; open a stream")
             }
             Topic::TestTunnel => {
                 let address = |view: &View| Some(view.nodes.get(&caller)?.data_path_addr);
-                let peer = self.control.with_view(address);
-                encode(&peer.and_then(|peer| self.tunnels.answer(peer)))?
+                let peer = daemon.control.with_view(address);
+                encode(&peer.and_then(|peer| daemon.tunnels.answer(peer)))?
             }
         })
     }

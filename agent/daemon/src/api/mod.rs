@@ -3,7 +3,7 @@
 
 mod attach;
 mod backend;
-mod calls;
+pub(crate) mod calls;
 pub(crate) mod daemon;
 pub(super) mod diagnosis;
 mod drain;
@@ -29,5 +29,6 @@ mod service_spec;
 mod services;
 mod source_filter;
 pub(super) mod status;
+mod swarm;
 mod underlay;
 mod wait;

@@ -63,6 +63,7 @@ fn endpoint_options_select_addresses() {
         "weft.ip": "10.0.1.9", "weft.ip6": "fd00::9",
     });
     let created = CreateEndpoint {
+        task: None,
         network: "8ca8e1b9".to_owned(),
         endpoint: "585e92c6".to_owned(),
         ip: Some("10.0.1.9".parse().unwrap()),

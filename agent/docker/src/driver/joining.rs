@@ -90,7 +90,7 @@ impl Driver {
             debug!(%error, "the name of a container is not known yet");
             None
         });
-        if let Some(newcomer) = &newcomer {
+        if let Some(newcomer) = newcomer.as_ref().filter(|_| !row.is_of_task()) {
             self.admit(&row, newcomer).await?;
         }
         self.daemon.programmed(&row).await?;

@@ -1,0 +1,103 @@
+//! Implements the operations that services with tasks need.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use weft_api::ApiFuture;
+use weft_api::types::{ApiError, Port};
+use weft_model::command::{Command, ServiceSpec};
+use weft_model::topic::Topic;
+use weft_model::workload::{WorkloadCommand, Workloads};
+use weft_model::{Endpoint, NodeId};
+use weft_swarm::{Frames, SwarmBackend};
+
+use super::daemon::Daemon;
+use super::service_spec::check_ports;
+use super::services::{PriorState, new_warnings};
+use super::{drain, idle_services};
+
+/// Time to open a stream, and to receive a config over a slow link.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl SwarmBackend for Daemon {
+    fn workloads(&self) -> Option<Arc<Workloads>> {
+        self.control.workloads()
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        self.control.status().leader
+    }
+
+    fn is_leader(&self) -> bool {
+        self.control.is_leader()
+    }
+
+    fn submit(&self, command: WorkloadCommand) -> ApiFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            let before = match &command {
+                WorkloadCommand::Put { definition, .. } => {
+                    self.prepare_ports(&definition.service).await?
+                }
+                _ => None,
+            };
+            let command = Command::Workload(Box::new(command));
+            let Some(before) = before else {
+                return self.propose(command).await.map(|_| Vec::new());
+            };
+            let row = self.propose_service(command).await?;
+            let warnings = new_warnings(self, &row, &before).await.unwrap_or_default();
+            Ok(warnings.iter().map(ToString::to_string).collect())
+        })
+    }
+
+    fn drain<'a>(&'a self, row: &'a Endpoint) -> ApiFuture<'a, ()> {
+        Box::pin(drain::drain(self, row))
+    }
+
+    fn call(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Vec<u8>> {
+        let calling = self.control.call(node, topic, body, CALL_TIMEOUT);
+        Box::pin(async {
+            calling
+                .await
+                .map_err(|error| ApiError::failed(error.to_string()))
+        })
+    }
+
+    fn open(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Frames> {
+        let opening = self.control.open_stream(
+            node,
+            topic,
+            body,
+            self.control.timing().scaled(OPEN_TIMEOUT),
+        );
+        Box::pin(async {
+            let opened = opening
+                .await
+                .map_err(|error| ApiError::failed(error.to_string()))?;
+            let frames = stream::try_unfold(opened, |mut opened| async {
+                let frame = opened.recv().await.map_err(|error| error.to_string())?;
+                Ok(frame.map(|frame| (frame.into(), opened)))
+            });
+            Ok(frames.boxed())
+        })
+    }
+}
+
+impl Daemon {
+    /// Checks the ports of a workload like those of other services. `None` if it has no new ones.
+    async fn prepare_ports(&self, spec: &ServiceSpec) -> Result<Option<PriorState>, ApiError> {
+        let ports: Vec<Port> = spec.ports.iter().map(Port::from).collect();
+        check_ports(self, &ports)?;
+        idle_services::make_room(self, Some(&spec.name), &ports, None).await?;
+        let former = self
+            .control
+            .workloads()
+            .and_then(|all| all.current(spec.id).cloned());
+        if ports.is_empty() || former.is_some_and(|former| former.service.ports == spec.ports) {
+            return Ok(None);
+        }
+        Ok(Some(PriorState::new(self, &spec.ports).await))
+    }
+}

@@ -1,0 +1,90 @@
+//! Networks and endpoints for the containers of tasks.
+
+use std::fmt;
+use std::str::FromStr;
+
+use tokio::sync::Mutex;
+use weft_api::name::{to_name, with_suffix};
+use weft_api::types::AttachRequest;
+use weft_engine::{Engine, EngineError, TIMEOUT};
+use weft_model::{IdError, LABEL_TASK, Network, NetworkId, ServiceId, TaskId, View};
+
+use crate::call::MANAGED;
+use crate::networks::{FOR_TASKS, Offer, weft_network};
+
+/// Value of the driver option [`LABEL_TASK`], which makes an endpoint that of a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskOption {
+    /// Its service.
+    pub service: ServiceId,
+    /// The task.
+    pub task: TaskId,
+    /// `SERVICE.SLOT.TASK`.
+    pub name: String,
+}
+
+impl fmt::Display for TaskOption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.service, self.name)
+    }
+}
+
+impl FromStr for TaskOption {
+    type Err = IdError;
+
+    fn from_str(text: &str) -> Result<Self, IdError> {
+        let (service, name) = text.split_once('/').ok_or(IdError)?;
+        let (_, task) = name.rsplit_once('.').ok_or(IdError)?;
+        Ok(Self {
+            service: service.parse()?,
+            task: task.parse()?,
+            name: name.to_owned(),
+        })
+    }
+}
+
+impl TaskOption {
+    /// Returns the request for its endpoint, so that one command assigns addresses, names and service.
+    pub(crate) fn request(&self, view: &View, network: NetworkId) -> AttachRequest {
+        let service = view
+            .services
+            .get(&self.service)
+            .filter(|row| row.networks.iter().any(|on| on.network == network));
+        AttachRequest {
+            name: self
+                .name
+                .rsplit_once('.')
+                .and_then(|(slot, task)| with_suffix(&to_name(slot)?, task)),
+            aliases: vec![self.name.clone()],
+            service: service.map(|row| row.id.to_string()),
+            labels: [(LABEL_TASK.to_owned(), self.task.to_string())].into(),
+            ..AttachRequest::new(network.to_string())
+        }
+    }
+}
+
+/// Returns the name of a Docker network that connects tasks to a weft network. It creates one if the plugin offers none,
+/// as on a worker if the network is not attachable, or beside a Swarm's network of the same name.
+pub async fn task_network(engine: &Engine, row: &Network) -> Result<String, EngineError> {
+    // Old versions of Docker would create the network twice.
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let _turn = TURN.lock().await;
+    let (own, internal) = (format!("weft-{}", row.id), row.settings.internal);
+    for name in [&row.name, &own] {
+        match engine.network(name, TIMEOUT).await {
+            Ok(found) if weft_network(&found) == Some(&row.name) && found.internal == internal => {
+                return Ok(found.name);
+            }
+            Ok(_) | Err(EngineError::NotFound(_) | EngineError::Refused { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let mut request = Offer {
+        name: row.name.clone(),
+        internal,
+    }
+    .request();
+    request["Name"] = own.as_str().into();
+    request["Options"][MANAGED] = FOR_TASKS.into();
+    engine.create_network(&request).await.map(|()| own)
+}

@@ -1,0 +1,288 @@
+//! Resolves a spec against the cluster, and derives the service that it implies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hyper::StatusCode;
+use serde::de::DeserializeOwned;
+use weft_api::lookup;
+use weft_api::types::{Affinity, DRAIN_TIMEOUT_MS, NetworkCreateRequest};
+use weft_base::duration;
+use weft_model::command::ServiceSpec;
+use weft_model::workload::{Definition, FileKind, Hidden};
+use weft_model::{
+    FileId, LABEL_WORKLOAD, NetworkId, Protocol, PublishMode, PublishedPort, Revision, ServiceId,
+    SourceMode, View, aliases_label, limits,
+};
+use weft_tasks::options::{self, label};
+use weft_tasks::short_line;
+use weft_tasks::spec::Spec;
+use weft_tasks::version::Version;
+
+use super::call::{Answer, Failure};
+use super::cluster::Cluster;
+use super::networks::{BUILT_IN, HIDDEN};
+use crate::shared::Shared;
+
+const SCHEDULER: &str = "weft.scheduler";
+const AFFINITY: &str = "weft.affinity";
+const DRAIN_TIMEOUT: &str = "weft.drain-timeout";
+const IDLE_TIMEOUT: &str = "weft.idle-timeout";
+const SOURCE: &str = "weft.source";
+
+pub(super) async fn define(
+    shared: &Shared,
+    cluster: &Cluster,
+    id: ServiceId,
+    mut spec: Spec,
+    registry_auth: Hidden,
+    warnings: &mut Vec<String>,
+) -> Answer<Box<Definition>> {
+    let mut service = service(id, &spec)?;
+    resolve_networks(&cluster.view, &mut spec, &mut service)?;
+    let files = resolve_files(cluster, &mut spec)?;
+    check_counts(cluster, &spec, &service)?;
+    check_host_ports(cluster, &spec, id)?;
+    warnings.extend(Version::ignored_preferences(&spec).chain(unknown_labels(&spec)));
+    if service.networks.is_empty() && !service.ports.is_empty() {
+        service.networks.push(hidden_network(shared).await?);
+    }
+    Ok(Box::new(Definition {
+        spec: Hidden(spec.to_json().into()),
+        registry_auth,
+        service,
+        files,
+    }))
+}
+
+fn unknown_labels(spec: &Spec) -> Option<String> {
+    let known = [
+        &[SCHEDULER, AFFINITY, DRAIN_TIMEOUT, IDLE_TIMEOUT, SOURCE][..],
+        &options::LABELS,
+    ]
+    .concat();
+    let unknown = spec
+        .labels
+        .keys()
+        .filter(|key| !known.contains(&key.as_str()));
+    let ignored = unknown
+        .chain(spec.container().labels.keys())
+        .filter(|key| key.starts_with("weft."));
+    let ignored = ignored.cloned().collect::<Vec<_>>().join(", ");
+    (!ignored.is_empty()).then(|| short_line(&format!(
+        "label {ignored} is ignored: weft reads only these labels of the service (deploy.labels): {}", known.join(", ")
+    )))
+}
+
+fn variant<T: DeserializeOwned>(text: &str) -> serde_json::Result<T> {
+    serde_json::from_value(text.into())
+}
+
+/// Returns the service without networks.
+fn service(id: ServiceId, spec: &Spec) -> Result<ServiceSpec, String> {
+    let labels = &spec.labels;
+    let source = label(labels, SOURCE, variant::<SourceMode>)?;
+    let ports = spec.ports(PublishMode::Ingress).map(|port| PublishedPort {
+        published: port.published_port,
+        target: port.target_port,
+        protocol: port.protocol.unwrap_or_default(),
+        mode: PublishMode::Ingress,
+        ip: None,
+        source: source
+            .filter(|source| *source != SourceMode::ProxyV2 || port.protocol != Some(Protocol::Udp))
+            .unwrap_or_default(),
+        allow_from: Vec::new(),
+        force: false,
+    });
+    let drain = label(labels, DRAIN_TIMEOUT, |text| {
+        duration::millis(text, &limits::DRAIN_TIMEOUTS_MS)
+    })?;
+    let idle = label(labels, IDLE_TIMEOUT, |text| {
+        duration::seconds(text, &limits::IDLE_TIMEOUTS_S)
+    })?;
+    Ok(ServiceSpec {
+        id,
+        name: spec.name.clone(),
+        networks: Vec::new(),
+        ports: ports.collect(),
+        mode: spec
+            .endpoint_spec
+            .as_ref()
+            .and_then(|endpoint| endpoint.mode)
+            .unwrap_or_default(),
+        scheduler: label(labels, SCHEDULER, variant)?.unwrap_or_default(),
+        affinity: label(labels, AFFINITY, str::parse::<Affinity>)?
+            .unwrap_or_default()
+            .into(),
+        drain_timeout_ms: drain.map_or(DRAIN_TIMEOUT_MS, |time| time.as_millis() as u32),
+        idle_timeout_s: idle.map(|time| time.as_secs() as u32),
+        health: None,
+        labels: [(LABEL_WORKLOAD.to_owned(), spec.mode.name().to_owned())].into(),
+        ends_with_endpoints: false,
+    })
+}
+
+/// Replaces the names of networks by IDs, and puts the service on those that connect all nodes.
+fn resolve_networks(view: &View, spec: &mut Spec, service: &mut ServiceSpec) -> Answer<()> {
+    let networks = &mut spec.task_template.networks;
+    let invalid = |why: String| Err(format!("TaskTemplate.Networks: {why}").into());
+    if networks.iter().any(|one| one.target == "host")
+        && (networks.len() > 1 || !service.ports.is_empty())
+    {
+        return invalid(
+            "network host excludes other networks and ingress ports; remove them".to_owned(),
+        );
+    }
+    let mut seen = BTreeSet::new();
+    for wanted in networks
+        .iter_mut()
+        .filter(|one| !BUILT_IN.contains(&one.target.as_str()))
+    {
+        let row = lookup::network(view, &wanted.target).map_err(|_| {
+            Failure::new(
+                StatusCode::NOT_FOUND,
+                format!(
+                    "TaskTemplate.Networks: network {} not found; create it with driver overlay",
+                    wanted.target
+                ),
+            )
+        })?;
+        if !seen.insert(row.id) {
+            return invalid(format!("network {} appears twice; name it once", row.name));
+        }
+        wanted.target = row.id.to_string();
+        if !row.driver.is_local() {
+            service.networks.push(row.id);
+            let aliases = Some(wanted.aliases.join(" ")).filter(|all| !all.is_empty());
+            service
+                .labels
+                .extend(aliases.map(|all| (aliases_label(row.id), all)));
+        }
+    }
+    Ok(())
+}
+
+fn resolve_files(cluster: &Cluster, spec: &mut Spec) -> Result<BTreeMap<FileId, Revision>, String> {
+    let container = &mut spec.task_template.container_spec;
+    let secrets = container.secrets.iter_mut().map(|one| {
+        (
+            "Secrets",
+            FileKind::Secret,
+            &mut one.secret_id,
+            &mut one.secret_name,
+        )
+    });
+    let configs = container.configs.iter_mut().map(|one| {
+        (
+            "Configs",
+            FileKind::Config,
+            &mut one.config_id,
+            &mut one.config_name,
+        )
+    });
+    let files = secrets.chain(configs).map(|(field, kind, id, name)| {
+        let file = cluster.file(kind, if id.is_empty() { name } else { id });
+        let file = file.map_err(|failure| {
+            format!(
+                "TaskTemplate.ContainerSpec.{field}: {}; create {kind} `{name}` first",
+                failure.message
+            )
+        })?;
+        (*id, *name) = (file.id.to_string(), file.spec.name.clone());
+        Ok((file.id, file.content))
+    });
+    files.collect()
+}
+
+fn check_counts(cluster: &Cluster, spec: &Spec, service: &ServiceSpec) -> Result<(), String> {
+    let networks = service
+        .networks
+        .len()
+        .max(usize::from(!service.ports.is_empty()));
+    let replicas = spec.mode.concurrent().unwrap_or_default() as usize;
+    if replicas * networks > limits::ENDPOINTS_PER_SERVICE {
+        return Err(format!(
+            "Mode: {replicas} Replicas are too many; a service has at most {} endpoints, one per task and network",
+            limits::ENDPOINTS_PER_SERVICE
+        ));
+    }
+    let slots = |spec: &Spec| {
+        spec.mode
+            .slots()
+            .map_or(cluster.workloads.engines.len(), |slots| slots as usize)
+    };
+    let others = cluster
+        .workloads
+        .services
+        .values()
+        .filter(|row| row.id != service.id);
+    let total = slots(spec)
+        + others
+            .filter_map(|row| Some(slots(&cluster.versions.current(row)?.spec)))
+            .sum::<usize>();
+    if total > limits::TASKS {
+        return Err(format!(
+            "Mode: the cluster would have {total} tasks; at most {} are accepted",
+            limits::TASKS
+        ));
+    }
+    Ok(())
+}
+
+/// An ingress port is on every host, so no task could publish it on its own.
+fn check_host_ports(cluster: &Cluster, spec: &Spec, id: ServiceId) -> Result<(), String> {
+    let keys = |spec: &Spec, mode| {
+        spec.ports(mode)
+            .filter_map(|port| port.key())
+            .collect::<BTreeSet<_>>()
+    };
+    let (own_host, own_ingress) = (
+        keys(spec, PublishMode::Host),
+        keys(spec, PublishMode::Ingress),
+    );
+    for other in cluster.view.services.values().filter(|row| row.id != id) {
+        let version = cluster
+            .workloads
+            .services
+            .get(&other.id)
+            .and_then(|row| cluster.versions.current(row));
+        let on_hosts = version
+            .map(|version| keys(&version.spec, PublishMode::Host))
+            .unwrap_or_default();
+        let published = other
+            .ports
+            .iter()
+            .map(|port| (port.protocol, port.published));
+        let mut shared = published
+            .filter(|key| own_host.contains(key))
+            .chain(&on_hosts & &own_ingress);
+        if let Some((protocol, port)) = shared.next() {
+            return Err(format!(
+                "EndpointSpec.Ports: port {port}/{protocol} is already in use by service {}; choose another",
+                other.name
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the network of services that publish ports and have no other, and creates it if necessary.
+async fn hidden_network(shared: &Shared) -> Answer<NetworkId> {
+    let find = || {
+        shared
+            .plugin()
+            .with_view(|view| lookup::network(view, HIDDEN).map(|row| row.id))
+    };
+    if find().is_err() {
+        let mut request = NetworkCreateRequest {
+            name: HIDDEN.to_owned(),
+            ..NetworkCreateRequest::default()
+        };
+        request.settings.attachable = false;
+        if let Err(error) = shared.backend.network_create(request).await {
+            // Another request may have created it.
+            shared.backend.catch_up().await;
+            find().map_err(|_| error)?;
+        }
+    }
+    Ok(find()?)
+}

@@ -1,0 +1,160 @@
+//! Converts Docker's request for a network to weft's.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use weft_api::types::NetworkCreateRequest;
+use weft_model::{Labels, Network};
+use weft_tasks::decode::decode;
+use weft_tasks::short_line;
+
+/// Label of a network with its [`DockerSettings`].
+pub(super) const SETTINGS: &str = "weft.docker";
+const ENCRYPTED: &str = "encrypted";
+const MTU: &str = "com.docker.network.driver.mtu";
+
+/// Settings that clients expect to read back as they have written them.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct DockerSettings {
+    /// Unlike weft's setting of this name, it does not concern workers.
+    pub(super) attachable: bool,
+    pub(super) options: Labels,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Kind {
+    driver: String,
+    scope: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Body {
+    name: String,
+    driver: Option<String>,
+    #[serde(rename = "Scope")]
+    _scope: String,
+    #[serde(rename = "CheckDuplicate")]
+    _check_duplicate: bool,
+    internal: bool,
+    attachable: bool,
+    ingress: bool,
+    enable_ipv4: Option<bool>,
+    enable_ipv6: bool,
+    #[serde(rename = "IPAM")]
+    ipam: Ipam,
+    config_from: Labels,
+    options: Labels,
+    labels: Labels,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Ipam {
+    driver: String,
+    config: Vec<Pool>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Pool {
+    subnet: Option<IpNet>,
+    #[serde(rename = "IPRange")]
+    range: Option<IpNet>,
+    gateway: Option<IpAddr>,
+    auxiliary_addresses: BTreeMap<String, IpAddr>,
+}
+
+impl DockerSettings {
+    pub(super) fn of(row: &Network) -> Self {
+        let stored = row
+            .labels
+            .get(SETTINGS)
+            .and_then(|text| serde_json::from_str(text).ok());
+        let mut settings = stored.unwrap_or(Self {
+            attachable: !row.ingress,
+            options: Labels::new(),
+        });
+        if row.settings.encrypted {
+            settings.options.entry(ENCRYPTED.to_owned()).or_default();
+        } else {
+            settings.options.remove(ENCRYPTED);
+        }
+        settings
+    }
+}
+
+/// Whether a request concerns the cluster rather than this host's engine.
+pub(super) fn is_for_cluster(body: &[u8]) -> bool {
+    decode(body).is_ok_and(|(Kind { driver, scope }, _)| driver == "overlay" || scope == "swarm")
+}
+
+/// Returns the request, and warnings about ignored fields.
+pub(super) fn parse(body: &[u8]) -> Result<(NetworkCreateRequest, Vec<String>), String> {
+    let (body, mut warnings): (Body, _) = decode(body)?;
+    if !matches!(body.ipam.driver.as_str(), "" | "default") {
+        return Err(format!(
+            "IPAM.Driver: `{}` is not supported; use default",
+            body.ipam.driver
+        ));
+    }
+    if body.config_from.values().any(|network| !network.is_empty()) {
+        return Err("ConfigFrom: not supported; pass subnet and parent directly, or use 'weft network create'".to_owned());
+    }
+    let pools = &body.ipam.config;
+    let mut request = NetworkCreateRequest {
+        name: body.name,
+        driver: body.driver,
+        subnets: pools
+            .iter()
+            .filter_map(|pool| Some(pool.subnet?.trunc()))
+            .collect(),
+        gateways: pools.iter().filter_map(|pool| pool.gateway).collect(),
+        ip_ranges: pools.iter().filter_map(|pool| pool.range).collect(),
+        aux_addresses: pools
+            .iter()
+            .flat_map(|pool| pool.auxiliary_addresses.clone())
+            .collect(),
+        ipv6: body.enable_ipv6 && body.enable_ipv4 != Some(false),
+        labels: body.labels,
+        ingress: body.ingress,
+        ..NetworkCreateRequest::default()
+    };
+    if body.enable_ipv4 == Some(false) && request.subnets.is_empty() {
+        return Err(
+            "EnableIPv4: a network without IPv4 needs a subnet; add one of IPv6".to_owned(),
+        );
+    }
+    request.settings.internal = body.internal;
+    for (key, value) in &body.options {
+        match key.as_str() {
+            // As in Swarm, any value encrypts.
+            ENCRYPTED => request.settings.encrypted = true,
+            MTU => {
+                request.mtu = Some(
+                    value
+                        .parse()
+                        .map_err(|_| format!("Options: {MTU}={value} is invalid; use a number"))?,
+                )
+            }
+            "parent" => _ = request.options.insert(key.clone(), value.clone()),
+            "macvlan_mode" | "ipvlan_mode" => {
+                _ = request.options.insert("mode".to_owned(), value.clone())
+            }
+            _ => warnings.push(short_line(&format!(
+                "Options.{key} is ignored: weft does not know this option"
+            ))),
+        }
+    }
+    let settings = DockerSettings {
+        attachable: body.attachable,
+        options: body.options,
+    };
+    request
+        .labels
+        .insert(SETTINGS.to_owned(), serde_json::json!(settings).to_string());
+    Ok((request, warnings))
+}

@@ -1,0 +1,130 @@
+//! `/nodes`.
+
+use axum::response::IntoResponse;
+use hyper::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use weft_api::types::NodeUpdateRequest;
+use weft_model::{Availability, Labels, Node, NodeId, NodeStatus, Role};
+use weft_tasks::decode::decode;
+
+use super::call::{Answer, Call, Failure, list_of, object, ok, without_nulls};
+use super::cluster::Cluster;
+use super::system::stamp;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeSpec {
+    #[serde(default)]
+    labels: Labels,
+    role: Role,
+    availability: Availability,
+}
+
+pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
+    let filters = call.filters(&["id", "name", "role", "membership", "label", "node.label"])?;
+    let leader = call.shared.backend.leader();
+    let nodes = cluster.view.nodes.values().filter(|node| {
+        let engine = cluster
+            .workloads
+            .engines
+            .get(&node.id)
+            .cloned()
+            .unwrap_or_default();
+        filters.prefix("id", &node.id.to_string())
+            && filters.prefix("name", &node.name)
+            && filters.exact("role", &node.role.to_string())
+            && filters.exact("membership", "accepted")
+            && filters.labels("label", &engine.labels)
+            && filters.labels("node.label", &node.labels)
+    });
+    list_of(nodes.map(|node| describe(cluster, node, leader)))
+}
+
+pub(super) fn inspect(call: &Call, cluster: &Cluster, id: &str) -> Answer {
+    ok(describe(
+        cluster,
+        cluster.node(id)?,
+        call.shared.backend.leader(),
+    ))
+}
+
+pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]) -> Answer {
+    let (node, (spec, _)) = (cluster.node(id)?, decode::<NodeSpec>(body)?);
+    if call.version()? != node.revision {
+        let message = format!(
+            "update out of sequence: node {} is at version {}",
+            node.name, node.revision
+        );
+        return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, message));
+    }
+    let settings = NodeUpdateRequest {
+        availability: Some(spec.availability).filter(|wanted| *wanted != node.availability),
+        labels_rm: node
+            .labels
+            .keys()
+            .filter(|key| !spec.labels.contains_key(*key))
+            .cloned()
+            .collect(),
+        labels_add: Some(spec.labels)
+            .filter(|labels| *labels != node.labels)
+            .unwrap_or_default(),
+        ..NodeUpdateRequest::default()
+    };
+    let role = NodeUpdateRequest {
+        role: Some(spec.role).filter(|role| *role != node.role),
+        ..NodeUpdateRequest::default()
+    };
+    for request in [settings, role] {
+        if request != NodeUpdateRequest::default() {
+            call.shared
+                .backend
+                .node_update(node.id.to_string(), request)
+                .await?;
+        }
+    }
+    Ok(().into_response())
+}
+
+pub(super) async fn remove(call: &Call, cluster: &Cluster, id: &str) -> Answer {
+    call.shared
+        .backend
+        .node_remove(cluster.node(id)?.id.to_string(), call.flag("force"))
+        .await?;
+    Ok(().into_response())
+}
+
+fn describe(cluster: &Cluster, node: &Node, leader: Option<NodeId>) -> Value {
+    let engine = cluster
+        .workloads
+        .engines
+        .get(&node.id)
+        .cloned()
+        .unwrap_or_default();
+    let plugins = engine
+        .plugins
+        .iter()
+        .map(|(kind, name)| json!({"Type": kind, "Name": name}));
+    let reachability = if node.status == NodeStatus::Ready {
+        "reachable"
+    } else {
+        "unreachable"
+    };
+    let manager =
+        json!({"Leader": leader == Some(node.id), "Reachability": reachability, "Addr": node.addr});
+    let message =
+        (!engine.is_up).then_some("Docker is stopped or excluded; this node takes no tasks");
+    let fields = json!({
+        "Spec": {"Labels": node.labels, "Role": node.role, "Availability": node.availability},
+        "Description": {
+            "Hostname": node.name,
+            "Platform": {"Architecture": engine.architecture, "OS": "linux"},
+            "Resources": {"NanoCPUs": engine.nano_cpus, "MemoryBytes": engine.memory},
+            "Engine": {"EngineVersion": engine.version, "Labels": engine.labels, "Plugins": Value::from_iter(plugins)},
+            "TLSInfo": {},
+        },
+        "Status": without_nulls(json!({"State": node.status, "Addr": node.addr.ip(), "Message": message})),
+        "ManagerStatus": (node.role == Role::Manager).then_some(manager),
+    });
+    object(node.id, stamp(&cluster.view, node.revision), fields)
+}

@@ -1,0 +1,227 @@
+//! `/services`.
+
+use axum::response::IntoResponse;
+use hyper::StatusCode;
+use serde_json::{Value, json};
+use weft_model::workload::{Hidden, Update, UpdatePhase, Workload, WorkloadCommand};
+use weft_model::{LABEL_WORKLOAD, PublishMode, ServiceId};
+use weft_tasks::spec::{PortConfig, Spec};
+use weft_tasks::summary::{self, update_message, update_state};
+use weft_tasks::validate;
+
+use super::call::{Answer, Call, Failure, created, list_of, object, ok, time, without_nulls};
+use super::cluster::{Cluster, with_prefix};
+use super::definition::define;
+use crate::shared::random;
+
+pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
+    let filters = call.filters(&["id", "name", "label", "mode", "runtime"])?;
+    let all = summary::all(&cluster.workloads, &cluster.versions);
+    let wanted = all.values().filter(|one| {
+        filters.prefix("id", &one.workload.id.to_string())
+            && filters.prefix("name", &one.spec.name)
+            && filters.labels("label", &one.spec.labels)
+            && filters.exact("mode", one.spec.mode.name())
+            && filters.exact("runtime", "container")
+    });
+    list_of(wanted.map(|one| {
+        let mut service = describe(cluster, one.workload, one.spec);
+        if call.flag("status") {
+            let desired = one.spec.mode.concurrent().unwrap_or_else(|| one.desired());
+            service["ServiceStatus"] = json!({"RunningTasks": one.running(), "DesiredTasks": desired, "CompletedTasks": one.completed()});
+        }
+        service
+    }))
+}
+
+pub(super) fn inspect(call: &Call, cluster: &Cluster, id: &str) -> Answer {
+    let workload = cluster.service(id)?;
+    let spec = spec_of(cluster, workload)?.clone();
+    ok(describe(
+        cluster,
+        workload,
+        &if call.flag("insertDefaults") {
+            spec.with_defaults()
+        } else {
+            spec
+        },
+    ))
+}
+
+pub(super) async fn create(call: &Call, cluster: &Cluster, body: &[u8]) -> Answer {
+    let (mut spec, mut warnings) = validate::parse(body)?;
+    let namesake = cluster
+        .view
+        .services
+        .values()
+        .find(|row| row.name.eq_ignore_ascii_case(&spec.name));
+    let id = match namesake {
+        Some(row) if cluster.workloads.services.contains_key(&row.id) => {
+            return Err(Failure::new(
+                StatusCode::CONFLICT,
+                format!("Name: service {} already exists; choose another", row.name),
+            ));
+        }
+        // A restore has lost the workload, and its nodes have registered the service again.
+        Some(row) if row.labels.contains_key(LABEL_WORKLOAD) => row.id,
+        _ => ServiceId::new(random()?),
+    };
+    if spec.name.is_empty() {
+        spec.name = format!("service_{id:.6}");
+    }
+    let definition = define(
+        &call.shared,
+        cluster,
+        id,
+        spec,
+        credentials(call).unwrap_or_default(),
+        &mut warnings,
+    )
+    .await?;
+    warnings.extend(
+        call.shared
+            .backend
+            .submit(WorkloadCommand::Put {
+                base: None,
+                definition,
+            })
+            .await?,
+    );
+    created(without_nulls(
+        json!({"ID": id.to_string(), "Warnings": Some(warnings).filter(|all| !all.is_empty())}),
+    ))
+}
+
+pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]) -> Answer {
+    let (workload, base) = (cluster.service(id)?, call.version()?);
+    let id = workload.id;
+    let (command, mut warnings) = match call.parameter("rollback") {
+        "previous" => (WorkloadCommand::Rollback { id, base }, Vec::new()),
+        "" | "none" => {
+            let (mut spec, mut warnings) = validate::parse(body)?;
+            check_unchanged(&mut spec, spec_of(cluster, workload)?)?;
+            let kept = match call.parameter("registryAuthFrom") {
+                "previous-spec" => cluster.workloads.previous(id),
+                _ => cluster.workloads.current(id),
+            };
+            let credentials = credentials(call).or_else(|| Some(kept?.registry_auth.clone()));
+            let definition = define(
+                &call.shared,
+                cluster,
+                id,
+                spec,
+                credentials.unwrap_or_default(),
+                &mut warnings,
+            )
+            .await?;
+            (
+                WorkloadCommand::Put {
+                    base: Some(base),
+                    definition,
+                },
+                warnings,
+            )
+        }
+        other => {
+            return Err(format!("rollback: `{other}` is unknown; use previous or none").into());
+        }
+    };
+    warnings.extend(call.shared.backend.submit(command).await?);
+    ok(json!({"Warnings": Some(warnings).filter(|all| !all.is_empty())}))
+}
+
+pub(super) async fn remove(call: &Call, cluster: &Cluster, id: &str) -> Answer {
+    call.shared
+        .backend
+        .submit(WorkloadCommand::Remove(cluster.service(id)?.id))
+        .await?;
+    Ok(().into_response())
+}
+
+fn check_unchanged(spec: &mut Spec, former: &Spec) -> Answer<()> {
+    if spec.name.is_empty() {
+        spec.name.clone_from(&former.name);
+    }
+    for (field, new, old) in [
+        ("Name", spec.name.as_str(), former.name.as_str()),
+        ("Mode", spec.mode.name(), former.mode.name()),
+    ] {
+        if new != old {
+            let message =
+                format!("{field}: it cannot change from {old} to {new}; create the service anew");
+            return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, message));
+        }
+    }
+    Ok(())
+}
+
+fn credentials(call: &Call) -> Option<Hidden> {
+    let header = call
+        .head
+        .headers
+        .get("x-registry-auth")
+        .filter(|header| !header.is_empty());
+    header.map(|header| Hidden(header.as_bytes().into()))
+}
+
+fn spec_of<'a>(cluster: &'a Cluster, workload: &Workload) -> Answer<&'a Spec> {
+    let unknown = || {
+        Failure::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "a later weft has stored this spec; upgrade this node",
+        )
+    };
+    Ok(&cluster.versions.current(workload).ok_or_else(unknown)?.spec)
+}
+
+fn describe(cluster: &Cluster, workload: &Workload, spec: &Spec) -> Value {
+    let shown = |spec: &Spec| {
+        let mut shown = json!(spec);
+        shown["Labels"] = json!(spec.labels);
+        shown["TaskTemplate"] = super::tasks::template(spec);
+        shown
+    };
+    let previous = workload
+        .previous
+        .and_then(|previous| cluster.versions.get(workload.id, previous));
+    let job = json!({"JobIteration": {"Index": workload.stamp.version}, "LastExecution": time(workload.stamp.updated_ms)});
+    let fields = json!({
+        "Spec": shown(spec),
+        "PreviousSpec": previous.map(|previous| shown(&previous.spec)),
+        "Endpoint": endpoint(cluster, workload.id, spec),
+        "UpdateStatus": workload.update.as_ref().map(update_status),
+        "JobStatus": spec.mode.is_job().then_some(job),
+    });
+    object(workload.id, workload.stamp, fields)
+}
+
+fn endpoint(cluster: &Cluster, id: ServiceId, spec: &Spec) -> Value {
+    let row = cluster.view.services.get(&id);
+    let assigned = spec
+        .ports(PublishMode::Ingress)
+        .zip(row.iter().flat_map(|row| &row.ports));
+    let assigned = assigned.map(|(wanted, port)| PortConfig {
+        published_port: port.published,
+        ..wanted.clone()
+    });
+    let ports: Vec<_> = assigned
+        .chain(spec.ports(PublishMode::Host).cloned())
+        .collect();
+    let addresses = row.iter().flat_map(|row| &row.networks).filter_map(|on| {
+        let address = with_prefix(cluster.view.networks.get(&on.network)?, on.vips().next()?);
+        Some(json!({"NetworkID": on.network.to_string(), "Addr": address}))
+    });
+    without_nulls(json!({
+        "Spec": spec.endpoint_spec.clone().unwrap_or_default(),
+        "Ports": Some(ports).filter(|ports| !ports.is_empty()),
+        "VirtualIPs": Some(Vec::from_iter(addresses)).filter(|all| !all.is_empty()),
+    }))
+}
+
+fn update_status(update: &Update) -> Value {
+    let mut status = json!({"State": update_state(update), "Message": update_message(update), "StartedAt": time(update.started_ms)});
+    if let UpdatePhase::Completed(at) = update.phase {
+        status["CompletedAt"] = time(at).into();
+    }
+    status
+}

@@ -1,0 +1,136 @@
+//! Routes that describe the engine and the cluster. They also work on a manager without Docker.
+
+use axum::body::Body;
+use axum::response::IntoResponse;
+use hyper::header::HeaderValue;
+use serde_json::{Value, json};
+use weft_model::workload::Stamp;
+use weft_model::{Role, View, limits};
+
+use super::call::{Answer, Call, object, ok};
+use super::cluster::{Cluster, this_node};
+use super::proxy;
+
+/// The newest API whose Swarm fields weft knows.
+const NEWEST_API: &str = "1.52";
+
+fn is_known(version: &str) -> bool {
+    let numbers = |text: &str| {
+        text.split('.')
+            .map(|part| part.parse().ok())
+            .collect::<Vec<Option<u32>>>()
+    };
+    numbers(version) <= numbers(NEWEST_API)
+}
+
+pub(super) async fn ping(call: &Call) -> Answer {
+    let answer = proxy::pass(call, Body::empty()).await;
+    let mut answer = answer.unwrap_or_else(|_| ([("ostype", "linux")], "OK").into_response());
+    let headers = answer.headers_mut();
+    if !headers
+        .get("api-version")
+        .is_some_and(|version| version.to_str().is_ok_and(is_known))
+    {
+        headers.insert("api-version", HeaderValue::from_static(NEWEST_API));
+    }
+    let state = match this_node(&call.shared).map(|node| node.role) {
+        Some(Role::Manager) => "active/manager",
+        Some(Role::Worker) => "active/worker",
+        None => "inactive",
+    };
+    headers.insert("swarm", HeaderValue::from_static(state));
+    Ok(answer)
+}
+
+pub(super) async fn version(call: &Call) -> Answer {
+    let own = json!({"Version": concat!("weft-", env!("CARGO_PKG_VERSION")), "MinAPIVersion": "1.24", "Os": "linux"});
+    let mut version = proxy::ask(call)
+        .await?
+        .filter(Value::is_object)
+        .unwrap_or(own);
+    if !version["ApiVersion"].as_str().is_some_and(is_known) {
+        version["ApiVersion"] = NEWEST_API.into();
+    }
+    ok(version)
+}
+
+pub(super) async fn info(call: &Call) -> Answer {
+    let mut info = proxy::ask(call)
+        .await?
+        .filter(Value::is_object)
+        .unwrap_or_else(|| json!({"OSType": "linux"}));
+    let (node, view) = (this_node(&call.shared), call.shared.view().await);
+    let is_manager = node.as_ref().is_some_and(|node| node.role == Role::Manager);
+    let managers = view
+        .nodes
+        .values()
+        .filter(|node| node.role == Role::Manager);
+    let managers: Vec<_> = managers
+        .map(|node| json!({"NodeID": node.id.to_string(), "Addr": node.addr}))
+        .collect();
+    let state = match (&node, call.shared.backend.local_node()) {
+        (Some(_), _) => "active",
+        (None, Some(_)) => "pending",
+        (None, None) if call.shared.backend.has_state() => "inactive",
+        (None, None) => "locked",
+    };
+    info["Swarm"] = json!({
+        "NodeID": node.as_ref().map(|node| node.id.to_string()).unwrap_or_default(),
+        "NodeAddr": node.map(|node| node.addr.ip().to_string()).unwrap_or_default(),
+        "LocalNodeState": state,
+        "ControlAvailable": is_manager,
+        "Error": "",
+        "RemoteManagers": managers,
+    });
+    if is_manager {
+        info["Swarm"]["Nodes"] = view.nodes.len().into();
+        info["Swarm"]["Managers"] = managers.len().into();
+        info["Swarm"]["Cluster"] = describe(&view);
+    }
+    ok(info)
+}
+
+pub(super) async fn swarm(call: &Call, cluster: &Cluster) -> Answer {
+    let (backend, mut swarm) = (&call.shared.backend, describe(&cluster.view));
+    for (key, role) in [("Worker", Role::Worker), ("Manager", Role::Manager)] {
+        swarm["JoinTokens"][key] = backend.token(role, false).await?.token.into();
+    }
+    ok(swarm)
+}
+
+/// weft records no times of nodes and networks, so they have the cluster's.
+pub(super) fn stamp(view: &View, version: u64) -> Stamp {
+    let created_ms = view
+        .cluster
+        .as_ref()
+        .map_or(0, |cluster| cluster.created_ms);
+    Stamp {
+        version,
+        created_ms,
+        updated_ms: created_ms,
+    }
+}
+
+fn describe(view: &View) -> Value {
+    let Some(cluster) = &view.cluster else {
+        return Value::Null;
+    };
+    let fields = json!({
+        "Spec": {
+            "Name": "default",
+            "Labels": {},
+            "Orchestration": {"TaskHistoryRetentionLimit": limits::TASK_HISTORY},
+            "Raft": {},
+            "Dispatcher": {},
+            "CAConfig": {"NodeCertExpiry": cluster.cert_expiry_s * 1_000_000_000},
+            "TaskDefaults": {},
+            "EncryptionConfig": {"AutoLockManagers": cluster.autolock.is_some()},
+        },
+        "TLSInfo": {},
+        "RootRotationInProgress": cluster.former_ca.is_some(),
+        "DefaultAddrPool": cluster.pools,
+        "SubnetSize": cluster.pool_mask_length,
+        "DataPathPort": cluster.data_path_port,
+    });
+    object(cluster.id, stamp(view, 1), fields)
+}

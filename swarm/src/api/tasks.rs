@@ -1,0 +1,172 @@
+//! `/tasks`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use weft_model::workload::{Desired, Slot, Task, TaskState};
+use weft_model::{Endpoint, LABEL_TASK, TaskId};
+use weft_tasks::spec::Spec;
+
+use super::call::{Answer, Call, Failure, list_of, object, ok, time, without_nulls};
+use super::cluster::{Cluster, with_prefix};
+use super::networks;
+
+type Endpoints<'a> = BTreeMap<TaskId, Vec<&'a Endpoint>>;
+
+pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
+    let filters = call.filters(&[
+        "id",
+        "name",
+        "service",
+        "node",
+        "label",
+        "desired-state",
+        "runtime",
+        "_up-to-date",
+    ])?;
+    let services: Answer<BTreeSet<_>> = filters
+        .values("service")
+        .iter()
+        .map(|id| Ok(cluster.service(id)?.id))
+        .collect();
+    let nodes: Answer<BTreeSet<_>> = filters
+        .values("node")
+        .iter()
+        .map(|id| Ok(Some(cluster.node(id)?.id)))
+        .collect();
+    let (services, nodes, all) = (services?, nodes?, &cluster.workloads);
+    let tasks = all.tasks.values().filter(|task| {
+        let workload = all.services.get(&task.service);
+        let version = || {
+            workload.map_or_else(
+                || cluster.versions.of_task(task),
+                |row| cluster.versions.current(row),
+            )
+        };
+        let host = |id| Some((&**cluster.view.nodes.get(&id)?, &**all.engines.get(&id)?));
+        // Clients wait until removed tasks are gone, and a node that is down confirms nothing.
+        let is_abandoned = task.plan.desired == Desired::Remove
+            && task.plan.node.is_none_or(|node| cluster.view.is_down(node));
+        (services.is_empty() || services.contains(&task.service))
+            && (nodes.is_empty() || nodes.contains(&task.plan.node))
+            && !is_abandoned
+            && filters.exact("desired-state", desired_state(task))
+            && filters.exact("runtime", "container")
+            && version().is_some_and(|version| filters.labels("label", &version.spec.labels))
+            && filters.prefix("id", &task.id.to_string())
+            && filters.prefix("name", &all.name_of(task))
+            && filters.any("_up-to-date", |_| {
+                workload.is_some_and(|row| {
+                    cluster
+                        .versions
+                        .is_up_to_date(row, task, task.plan.node.and_then(host))
+                })
+            })
+    });
+    let endpoints = endpoints(cluster);
+    list_of(tasks.filter_map(|task| describe(cluster, task, &endpoints)))
+}
+
+pub(super) fn inspect(cluster: &Cluster, id: &str) -> Answer {
+    ok(describe(cluster, cluster.task(id)?, &endpoints(cluster))
+        .ok_or_else(|| Failure::not_found("task", id))?)
+}
+
+fn endpoints(cluster: &Cluster) -> Endpoints<'_> {
+    let mut all = Endpoints::new();
+    for row in cluster.view.endpoints.values() {
+        if let Some(task) = row.labels.get(LABEL_TASK).and_then(|id| id.parse().ok()) {
+            all.entry(task).or_default().push(row);
+        }
+    }
+    all
+}
+
+fn desired_state(task: &Task) -> &'static str {
+    let is_job = task.plan.iteration.is_some();
+    match task.plan.desired {
+        Desired::Remove => "remove",
+        Desired::Shutdown if is_job && task.status.state == TaskState::Complete => "complete",
+        Desired::Shutdown => "shutdown",
+        Desired::Ready if task.plan.node.is_some() => "ready",
+        _ if is_job => "complete",
+        _ => "running",
+    }
+}
+
+/// Returns a spec's `TaskTemplate` with the empty objects that clients read without a check.
+pub(super) fn template(spec: &Spec) -> Value {
+    let task = &spec.task_template;
+    let mut shown = json!(task);
+    shown["Resources"] = json!(task.resources);
+    shown["Placement"] = json!(task.placement);
+    shown
+}
+
+fn describe(cluster: &Cluster, task: &Task, endpoints: &Endpoints<'_>) -> Option<Value> {
+    // Another node could put the label on its own endpoints.
+    let own = endpoints
+        .get(&task.id)
+        .into_iter()
+        .flatten()
+        .filter(|row| Some(row.node) == task.plan.node);
+    let mut own: Vec<_> = own
+        .filter_map(|row| Some((cluster.view.networks.get(&row.network)?, row)))
+        .collect();
+    own.sort_by(|(one, _), (other, _)| one.search_order(other));
+    let attachments = own.iter().map(|(network, row)| {
+        let addresses = Value::from_iter(
+            row.addresses()
+                .filter_map(|address| with_prefix(network, address)),
+        );
+        json!({"Network": networks::of_task(&cluster.view, network), "Addresses": addresses})
+    });
+    let slot = match task.plan.slot {
+        Slot::Number(number) => Some(number),
+        Slot::Node(_) => None,
+    };
+    let node = match task.plan.slot {
+        Slot::Node(node) => Some(node),
+        Slot::Number(_) => task.plan.node,
+    };
+    let fields = json!({
+        "Labels": {},
+        "Spec": template(&cluster.versions.of_task(task)?.spec),
+        "ServiceID": task.service.to_string(),
+        "Slot": slot,
+        "NodeID": node.map(|node| node.to_string()),
+        "DesiredState": desired_state(task),
+        "Status": status(cluster, task),
+        "NetworksAttachments": Value::from_iter(attachments),
+        "JobIteration": task.plan.iteration.map(|index| json!({"Index": index})),
+    });
+    Some(object(task.id, task.stamp, fields))
+}
+
+fn status(cluster: &Cluster, task: &Task) -> Value {
+    let status = &task.status;
+    let is_away = |node| {
+        !cluster.view.nodes.contains_key(&node)
+            || cluster.view.is_down(node) && !task.plan.reason.is_empty()
+    };
+    let state = match (status.state, task.plan.node) {
+        (state, Some(node)) if !state.has_ended() && !task.is_wanted() && is_away(node) => {
+            "orphaned".to_owned()
+        }
+        (TaskState::Pending, Some(_)) => "assigned".to_owned(),
+        (state, _) => state.to_string(),
+    };
+    let ports = status.ports.iter().map(|(protocol, target, published)| {
+        json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": "host"})
+    });
+    let container =
+        json!({"ContainerID": status.container, "PID": status.pid, "ExitCode": status.exit_code});
+    without_nulls(json!({
+        "Timestamp": time(status.time_ms),
+        "State": state,
+        "Message": if status.state == TaskState::Running { "started" } else { &state },
+        "Err": task.remark(),
+        "ContainerStatus": (!status.container.is_empty()).then_some(container),
+        "PortStatus": if status.ports.is_empty() { json!({}) } else { json!({"Ports": Value::from_iter(ports)}) },
+    }))
+}

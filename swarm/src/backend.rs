@@ -1,0 +1,31 @@
+//! What services and tasks need from the daemon.
+
+use std::sync::Arc;
+
+use futures_util::stream::BoxStream;
+use weft_api::ApiFuture;
+use weft_api::plugin::PluginBackend;
+use weft_model::topic::Topic;
+use weft_model::workload::{WorkloadCommand, Workloads};
+use weft_model::{Endpoint, NodeId};
+
+/// Frames of a stream between nodes. An error breaks the stream.
+pub type Frames = BoxStream<'static, Result<Vec<u8>, String>>;
+
+/// A [`PluginBackend`] with access to workloads and to other nodes.
+pub trait SwarmBackend: PluginBackend {
+    /// Returns the workloads; `None` unless this node is a manager with its own copy.
+    fn workloads(&self) -> Option<Arc<Workloads>>;
+    /// Returns the leader, as far as this node knows.
+    fn leader(&self) -> Option<NodeId>;
+    /// Whether this node leads.
+    fn is_leader(&self) -> bool;
+    /// Commits a command, and waits until this node has it. Returns warnings about new published ports.
+    fn submit(&self, command: WorkloadCommand) -> ApiFuture<'_, Vec<String>>;
+    /// Takes an endpoint out of its service, and waits for its connections.
+    fn drain<'a>(&'a self, row: &'a Endpoint) -> ApiFuture<'a, ()>;
+    /// Calls another node.
+    fn call(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Vec<u8>>;
+    /// Opens a stream from another node.
+    fn open(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Frames>;
+}

@@ -1,0 +1,125 @@
+//! Runs this node's tasks.
+//!
+//! Level-triggered: a [`worker`] for each task compares it with its container, so a restarted agent adopts what runs.
+//! Nothing is stopped without a current assignment from a manager.
+
+mod docker;
+mod endpoints;
+mod engine;
+mod files;
+mod link;
+mod sweep;
+mod worker;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use weft_base::mutex::lock;
+use weft_model::TaskId;
+use weft_model::workload::EngineInfo;
+
+use self::docker::Docker;
+use self::worker::{Statuses, Worker};
+use crate::feed::{Assigned, Assignment};
+use crate::shared::Shared;
+
+struct Executor {
+    shared: Arc<Shared>,
+    docker: Arc<Docker>,
+    /// `None` until it is known. A node without a cluster has an empty one.
+    assignment: watch::Sender<Option<Arc<Assignment>>>,
+    /// This host's Docker; `None` until it is known.
+    engine: watch::Sender<Option<EngineInfo>>,
+    statuses: Statuses,
+    /// Of the tasks that have not ended.
+    workers: Mutex<BTreeMap<TaskId, watch::Sender<Assigned>>>,
+    /// Notified when containers may be left over.
+    untidy: Notify,
+    has_tasks: Box<dyn Fn(bool) + Send + Sync>,
+}
+
+/// Never returns.
+pub(crate) async fn run(shared: Arc<Shared>, has_tasks: Box<dyn Fn(bool) + Send + Sync>) {
+    let executor = Executor {
+        docker: Arc::new(Docker::new(shared.clone())),
+        shared,
+        assignment: watch::Sender::default(),
+        engine: watch::Sender::default(),
+        statuses: Statuses::default(),
+        workers: Mutex::default(),
+        untidy: Notify::new(),
+        has_tasks,
+    };
+    tokio::join!(
+        executor.receive(),
+        executor.dispatch(),
+        executor.report(),
+        executor.follow_engine(),
+        executor.sweep()
+    );
+}
+
+impl Executor {
+    fn assignment(&self) -> Option<Arc<Assignment>> {
+        self.assignment.borrow().clone()
+    }
+
+    /// Keeps a worker for each task that has not ended.
+    async fn dispatch(&self) {
+        let (mut changes, mut running) = (self.assignment.subscribe(), JoinSet::new());
+        let mut former: Option<Arc<Assignment>> = None;
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            let Some(assignment) = self.assignment() else {
+                continue;
+            };
+            let tasks = &assignment.tasks;
+            let is_open = |id: &TaskId| {
+                tasks
+                    .get(id)
+                    .is_some_and(|it| !it.task.status.state.has_ended())
+            };
+            let mut workers = lock(&self.workers);
+            workers.retain(|id, _| is_open(id));
+            self.statuses
+                .send_modify(|all| all.retain(|id, _| is_open(id)));
+            for (id, assigned) in tasks.iter().filter(|(id, _)| is_open(id)) {
+                let worker = workers.entry(*id).or_insert_with(|| {
+                    let (sender, receiver) = watch::channel(assigned.clone());
+                    let worker = Worker::new(self.docker.clone(), receiver, self.statuses.clone());
+                    running.spawn(weft_base::task::essential("task", worker.run()));
+                    (self.has_tasks)(true);
+                    sender
+                });
+                worker.send_if_modified(|known| {
+                    std::mem::replace(known, assigned.clone()).task.plan.desired
+                        != assigned.task.plan.desired
+                });
+            }
+            while running.try_join_next().is_some() {}
+            if former
+                .replace(assignment.clone())
+                .is_none_or(|former| former.tasks.keys().any(|id| !tasks.contains_key(id)))
+            {
+                self.docker.forget_pulls(&assignment);
+                self.untidy.notify_one();
+            }
+        }
+    }
+
+    /// Makes the worker of a task look at its container. Returns whether there is one.
+    fn wake(&self, id: TaskId) -> bool {
+        lock(&self.workers)
+            .get(&id)
+            .inspect(|worker| worker.send_modify(|_| {}))
+            .is_some()
+    }
+
+    fn wake_all(&self) {
+        lock(&self.workers)
+            .values()
+            .for_each(|worker| worker.send_modify(|_| {}));
+    }
+}

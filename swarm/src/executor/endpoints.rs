@@ -1,0 +1,265 @@
+//! Connects tasks to their networks, and moves them into and out of load balancing.
+//!
+//! Docker's plugin reserves a task's endpoints from its driver options, with name and service, and held back.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+use weft_api::name::to_alias;
+use weft_api::plugin::is_refusal;
+use weft_base::mutex::lock;
+use weft_docker::{TaskOption, task_network};
+use weft_engine::objects::{Connection, Container};
+use weft_model::command::EndpointChange;
+use weft_model::name::SHORT_ID;
+use weft_model::workload::{Cause, Definition, Task};
+use weft_model::{BackendState, Endpoint, Hold, LABEL_TASK, Labels, NetworkId, Protocol, TaskId};
+use weft_tasks::plan::LOST_AFTER;
+use weft_tasks::spec::Spec;
+
+use super::docker::passing;
+use super::worker::{Fault, Step};
+use crate::feed::Assigned;
+use crate::shared::Shared;
+
+/// Time for the plugin to offer a new network, and for endpoints to become ready.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Time for a replacement without a health check to listen.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest drain of a service's last task, as in Swarm. New connections have nowhere to go meanwhile.
+const LAST_DRAIN: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(100);
+
+/// Returns Docker's networks for a task, each with its options.
+pub(super) async fn connections(
+    shared: &Shared,
+    assigned: &Assigned,
+    definition: &Definition,
+    spec: &Spec,
+) -> Step<Vec<(String, Connection)>> {
+    let given = spec.task_template.networks.iter();
+    let mut targets: Vec<(String, Labels)> = given
+        .map(|one| (one.target.clone(), one.driver_opts.clone()))
+        .collect();
+    for id in definition.service.networks.iter().map(NetworkId::to_string) {
+        if !targets.iter().any(|(target, _)| *target == id) {
+            targets.push((id, Labels::new()));
+        }
+    }
+    let task = TaskOption {
+        service: assigned.task.service,
+        task: assigned.task.id,
+        name: assigned.name.clone(),
+    };
+    let mut connections = Vec::new();
+    for (mut name, mut options) in targets {
+        // Others are Docker's own, such as `host`.
+        if let Ok(id) = name.parse() {
+            name = docker_network(shared, id).await?;
+            options.insert(LABEL_TASK.to_owned(), task.to_string());
+        }
+        connections.push((
+            name,
+            Connection {
+                options,
+                ..Connection::default()
+            },
+        ));
+    }
+    Ok(connections)
+}
+
+async fn docker_network(shared: &Shared, id: NetworkId) -> Step<String> {
+    let row = shared
+        .plugin()
+        .with_view(|view| view.networks.get(&id).cloned());
+    let row = row.ok_or_else(|| Fault::Final(format!("network {id} was removed")))?;
+    let mut plugin = shared.backend.docker_report().subscribe();
+    let offered = timeout(
+        PATIENCE,
+        plugin.wait_for(|report| report.revision >= Some(row.revision)),
+    )
+    .await
+    .is_ok();
+    if !offered {
+        return Err(passing(
+            "weft's Docker plugin is not ready; see 'weft status'",
+        ));
+    }
+    task_network(&shared.engine, &row).await.map_err(passing)
+}
+
+fn rows(shared: &Shared, task: TaskId) -> Vec<Arc<Endpoint>> {
+    let (this, id) = (shared.backend.local_node(), task.to_string());
+    shared.plugin().with_index(|_, index| {
+        let local = this.into_iter().flat_map(|this| index.endpoints_on(this));
+        local
+            .filter(|row| row.labels.get(LABEL_TASK) == Some(&id))
+            .cloned()
+            .collect()
+    })
+}
+
+/// Removes the endpoints of an interrupted start, which have the task's name.
+pub(super) async fn remove_stale(shared: &Shared, task: TaskId) -> Step {
+    for row in rows(shared, task) {
+        shared
+            .backend
+            .detach(row.id.to_string(), true)
+            .await
+            .map_err(passing)?;
+    }
+    Ok(())
+}
+
+/// Releases a task's endpoints, and waits until they get requests.
+pub(super) async fn admit(shared: &Shared, assigned: &Assigned, container: &Container) -> Step {
+    let task = &assigned.task;
+    if !shared.backend.has_state() {
+        return Err(passing(
+            "this node has not received the cluster's state yet",
+        ));
+    }
+    if matches!(task.plan.cause, Cause::Update | Cause::Eviction)
+        && container.state.health.status != "healthy"
+    {
+        let _ = timeout(LISTEN_TIMEOUT, listening(shared, task, container)).await;
+    }
+    let own = rows(shared, task.id);
+    try_join_all(own.iter().map(|row| release(shared, row, container))).await?;
+    let is_waiting = |row: &Arc<Endpoint>| {
+        row.attachment.is_reserved()
+            || row.service.is_some() && row.backend == BackendState::Starting
+    };
+    let ready = shared.until(|| !rows(shared, task.id).iter().any(is_waiting));
+    timeout(PATIENCE, ready)
+        .await
+        .map_err(|_| passing("its endpoints are not ready; see 'weft endpoint ls'"))
+}
+
+/// Also adds the names that Docker has chosen.
+async fn release(shared: &Shared, row: &Arc<Endpoint>, container: &Container) -> Step {
+    let names = [
+        container.id.get(..SHORT_ID).unwrap_or_default(),
+        &container.config.hostname,
+    ];
+    let released = EndpointChange {
+        hold: (row.hold == Some(Hold::Starting)).then_some(None),
+        ..EndpointChange::default()
+    };
+    let named = EndpointChange {
+        aliases_add: names.into_iter().filter_map(to_alias).collect(),
+        ..released.clone()
+    };
+    match shared.plugin().change(row, named).await {
+        Err(error) if is_refusal(&error) => {
+            shared
+                .plugin()
+                .change(row, released)
+                .await
+                .map_err(passing)?;
+            warn!(endpoint = row.name, %error, "the hostname of a task does not resolve");
+            Ok(())
+        }
+        changed => changed.map(drop).map_err(passing),
+    }
+}
+
+/// Waits until a container listens on one of its published or exposed TCP ports, or has ended.
+async fn listening(shared: &Shared, task: &Task, container: &Container) {
+    let service = shared
+        .plugin()
+        .with_view(|view| view.services.get(&task.service).cloned());
+    let published = service
+        .iter()
+        .flat_map(|row| &row.ports)
+        .filter(|port| port.protocol == Protocol::Tcp);
+    let mut ports: BTreeSet<u16> = published.map(|port| port.target).collect();
+    if ports.is_empty() {
+        ports.extend(
+            container
+                .config
+                .exposed_ports
+                .keys()
+                .filter_map(|key| key.strip_suffix("/tcp")?.parse::<u16>().ok()),
+        );
+    }
+    let table =
+        |name| tokio::fs::read_to_string(format!("/proc/{}/net/{name}", container.state.pid));
+    while !ports.is_empty()
+        && let Ok(v4) = table("tcp").await
+    {
+        let v6 = table("tcp6").await.unwrap_or_default();
+        if v4
+            .lines()
+            .chain(v6.lines())
+            .filter_map(listener_port)
+            .any(|port| ports.contains(&port))
+        {
+            return;
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// Parses a line of `/proc/net/tcp`.
+fn listener_port(line: &str) -> Option<u16> {
+    let [_, local, _, "0A"] = line.split_whitespace().take(4).collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    u16::from_str_radix(local.split_once(':')?.1, 16).ok()
+}
+
+/// Takes a task out of load balancing on all nodes, and lets its connections end.
+pub(super) async fn drain(shared: &Shared, task: &Task) -> Step {
+    let mut own = rows(shared, task.id);
+    own.retain(|row| {
+        row.service.is_some() && matches!(row.backend, BackendState::Ready | BackendState::Draining)
+    });
+    let Some(network) = own.first().map(|row| row.network) else {
+        return Ok(());
+    };
+    let drain_all = || try_join_all(own.iter().map(|row| shared.backend.drain(row)));
+    let has_others = shared.plugin().with_index(|view, index| {
+        let is_other = |row: &Endpoint| {
+            row.service == Some(task.service)
+                && row.backend == BackendState::Ready
+                && own.iter().all(|own| own.id != row.id)
+        };
+        index.endpoints(network).any(is_other) || view.endpoints.values().any(|row| is_other(row))
+    });
+    if !has_others {
+        let _ = timeout(LAST_DRAIN, drain_all()).await;
+        return Ok(());
+    }
+    await_agents(shared).await;
+    drain_all().await.map_err(passing)?;
+    if await_agents(shared).await {
+        drain_all().await.map_err(passing)?;
+    }
+    Ok(())
+}
+
+/// Waits for agents that may only be restarting: their kernels keep sending requests here. Returns whether there were any.
+async fn await_agents(shared: &Shared) -> bool {
+    let is_awaited = || {
+        let down = lock(&shared.down).clone();
+        shared.plugin().with_view(|view| {
+            view.nodes
+                .keys()
+                .any(|id| view.is_down(*id) && down.get(id).is_none_or(|time| *time < LOST_AFTER))
+        })
+    };
+    let was_awaited = is_awaited();
+    let _ = timeout(LOST_AFTER, async {
+        while is_awaited() {
+            sleep(POLL).await;
+        }
+    })
+    .await;
+    was_awaited
+}

@@ -1,0 +1,162 @@
+//! Keeps the secrets and configs of tasks on a tmpfs, with a directory for each task.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use nix::mount::{MsFlags, mount};
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use tracing::warn;
+use weft_base::files::make_dir;
+use weft_base::mutex::lock;
+use weft_host::config::Config;
+use weft_model::TaskId;
+use weft_tasks::spec::{ContainerSpec, FileTarget};
+use weft_tasks::template::{Context, FileAccess};
+
+use crate::feed::FileContent;
+
+const DEFAULT_MODE: u32 = 0o444;
+
+pub(super) fn directory(config: &Config, task: TaskId) -> PathBuf {
+    config.task_files().join(task.to_string())
+}
+
+/// Returns the tasks that have a directory.
+pub(super) fn list(config: &Config) -> Vec<TaskId> {
+    let entries = fs::read_dir(config.task_files())
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect()
+}
+
+pub(super) fn remove(config: &Config, task: TaskId) {
+    match fs::remove_dir_all(directory(config, task)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            warn!(%task, %error, "cannot remove the files of a task")
+        }
+        _ => {}
+    }
+}
+
+/// Empties the files of a task that has ended. They must exist for `docker cp`.
+pub(super) fn erase(config: &Config, task: TaskId) {
+    for entry in fs::read_dir(directory(config, task))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        if let Err(error) = fs::write(entry.path(), "") {
+            warn!(%task, %error, "cannot erase a file of a task");
+        }
+    }
+}
+
+/// Writes the files of a task. `contents` are in the order of [`ContainerSpec::files`].
+pub(super) fn write(
+    config: &Config,
+    task: TaskId,
+    spec: &ContainerSpec,
+    context: &Context,
+    contents: &[FileContent],
+) -> Result<(), String> {
+    let dir = directory(config, task);
+    remove(config, task);
+    provide_tmpfs(&config.task_files())
+        .and_then(|()| make_dir(&dir))
+        .map_err(|error| format!("cannot create {} in memory: {error}", dir.display()))?;
+    for (place, ((_, path, target), content)) in spec.files().zip(contents).enumerate() {
+        let expanded = content.is_template.then(|| {
+            with_files(context, spec, contents).expand(&String::from_utf8_lossy(&content.data.0))
+        });
+        let expanded = expanded
+            .transpose()
+            .map_err(|why| format!("{path}: {why}"))?;
+        let data = expanded.as_ref().map_or(&*content.data.0, String::as_bytes);
+        write_one(&dir.join(place.to_string()), data, target)
+            .map_err(|error| format!("cannot provide {path}: {error}"))?;
+    }
+    Ok(())
+}
+
+fn with_files(context: &Context, spec: &ContainerSpec, contents: &[FileContent]) -> Context {
+    let mut values = BTreeMap::new();
+    for (name, value) in spec
+        .env
+        .iter()
+        .filter_map(|variable| variable.split_once('='))
+    {
+        values.insert(("env".to_owned(), name.to_owned()), value.to_owned());
+    }
+    for (place, ((_, _, target), content)) in spec.files().zip(contents).enumerate() {
+        let function = if place < spec.secrets.len() {
+            "secret"
+        } else {
+            "config"
+        };
+        values.insert(
+            (function.to_owned(), target.name.clone()),
+            String::from_utf8_lossy(&content.data.0).into_owned(),
+        );
+    }
+    Context {
+        files: FileAccess::Values(values),
+        ..context.clone()
+    }
+}
+
+fn write_one(path: &Path, data: &[u8], target: &FileTarget) -> io::Result<()> {
+    fs::write(path, data)?;
+    set_access(
+        path,
+        target.mode.unwrap_or(DEFAULT_MODE),
+        target.uid.parse().ok(),
+        target.gid.parse().ok(),
+    )
+}
+
+/// Sets the mode first, because the agent lacks `CAP_FOWNER`.
+fn set_access(path: &Path, mode: u32, user: Option<u32>, group: Option<u32>) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(mode & 0o777))?;
+    chown(path, user, group)
+}
+
+fn provide_tmpfs(dir: &Path) -> io::Result<()> {
+    static MOUNTING: Mutex<()> = Mutex::new(());
+    let _turn = lock(&MOUNTING);
+    make_dir(dir)?;
+    if statfs(dir)?.filesystem_type() != TMPFS_MAGIC {
+        mount(
+            Some("weft"),
+            dir,
+            Some("tmpfs"),
+            MsFlags::MS_NODEV | MsFlags::MS_NOSUID,
+            Some("mode=0700"),
+        )?;
+    }
+    Ok(())
+}
+
+/// Gives the socket of tasks the group and mode of Docker's. Its directory keeps the host's users out.
+pub(super) fn share_socket(config: &Config) -> io::Result<()> {
+    let docker = fs::metadata(&config.docker.socket)?;
+    set_access(
+        &config.task_socket(),
+        docker.mode(),
+        None,
+        Some(docker.gid()),
+    )
+}
+
+/// Returns a value that changes when the socket of tasks is created anew.
+pub(super) fn socket_identity(config: &Config) -> String {
+    fs::metadata(config.task_socket())
+        .map_or(0, |socket| socket.ino())
+        .to_string()
+}

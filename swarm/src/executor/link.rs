@@ -1,0 +1,169 @@
+//! Receives this node's assignment, and reports its tasks and its Docker.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::debug;
+use weft_base::backoff::Backoff;
+use weft_model::protocol::TASKS;
+use weft_model::topic::Topic;
+use weft_model::workload::{Desired, EngineInfo, TaskState, TaskStatus, WorkloadCommand};
+use weft_model::{NodeId, TaskId};
+
+use super::Executor;
+use crate::feed::{self, Assignment};
+
+const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// Delay of states that the planner does not wait for. Most are superseded meanwhile, which saves a flush.
+const LAZY: Duration = Duration::from_millis(700);
+/// Statuses per command, unless they have many ports.
+const BATCH: usize = 128;
+
+impl Executor {
+    /// Follows a manager for as long as this node has Docker or tasks.
+    pub(super) async fn receive(&self) {
+        let (backend, mut failures) = (&self.shared.backend, 0);
+        let mut changed = self.shared.changed.subscribe();
+        loop {
+            let node = backend.local_node();
+            // A recovery interrupts the membership, but keeps the view.
+            let has_no_view = self
+                .shared
+                .plugin()
+                .with_view(|view| view.cluster.is_none());
+            if node.is_none() && has_no_view && backend.has_state() {
+                self.assignment.send_if_modified(|known| {
+                    known
+                        .replace(Arc::default())
+                        .is_none_or(|former| former.revision > 0)
+                });
+            }
+            let Some(node) =
+                node.filter(|_| self.shared.plugin().with_view(|view| view.is_at(TASKS)))
+            else {
+                // The membership changes a moment after the view.
+                let _ = tokio::time::timeout(RETRY.longest, changed.changed()).await;
+                sleep(RETRY.first).await;
+                continue;
+            };
+            for manager in feed::managers(&self.shared) {
+                if self.follow(node, manager).await {
+                    failures = 0;
+                    break;
+                }
+            }
+            let _ = self
+                .engine
+                .subscribe()
+                .wait_for(|engine| !self.is_idle(engine.as_ref()))
+                .await;
+            sleep(RETRY.nth(failures)).await;
+            failures += 1;
+        }
+    }
+
+    /// Whether the cluster knows that this node takes no tasks, and has none for it.
+    fn is_idle(&self, engine: Option<&EngineInfo>) -> bool {
+        let is_empty = |it: Arc<Assignment>| {
+            it.tasks.is_empty() && it.engine.as_ref().is_none_or(|known| !known.is_up)
+        };
+        engine.is_none_or(|engine| !engine.is_up) && self.assignment().is_some_and(is_empty)
+    }
+
+    /// Returns whether the manager has sent anything.
+    async fn follow(&self, node: NodeId, manager: NodeId) -> bool {
+        if self.is_idle(self.engine.borrow().as_ref()) {
+            return true;
+        }
+        let opened = if manager == node {
+            Ok(feed::assignments(self.shared.clone(), node))
+        } else {
+            self.shared
+                .backend
+                .open(manager, Topic::Assignments, Vec::new())
+                .await
+        };
+        let Ok(mut frames) = opened else { return false };
+        let mut has_heard = false;
+        while let Some(Ok(assignment)) = frames.next().await.map(|frame| feed::decode(&frame?)) {
+            has_heard = true;
+            self.assignment.send_replace(Some(Arc::new(assignment)));
+            if self.is_idle(self.engine.borrow().as_ref()) {
+                break;
+            }
+        }
+        has_heard
+    }
+
+    /// Proposes whatever differs from the assignment.
+    pub(super) async fn report(&self) {
+        let (mut assignment, mut statuses, mut engine) = (
+            self.assignment.subscribe(),
+            self.statuses.subscribe(),
+            self.engine.subscribe(),
+        );
+        let mut due: Option<Instant> = None;
+        loop {
+            assignment.mark_unchanged();
+            match self.news() {
+                Some((command, is_urgent))
+                    if is_urgent || due.is_some_and(|due| due <= Instant::now()) =>
+                {
+                    if let Err(error) = self.shared.backend.submit(command).await {
+                        debug!(%error, "cannot report tasks yet");
+                    }
+                    let _ = tokio::time::timeout(RETRY.longest, assignment.changed()).await;
+                    due = None;
+                    continue;
+                }
+                Some(_) => _ = due.get_or_insert_with(|| Instant::now() + LAZY),
+                None => due = None,
+            }
+            tokio::select! {
+                _ = assignment.changed() => {}
+                _ = statuses.changed() => {}
+                _ = engine.changed() => {}
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+            }
+        }
+    }
+
+    /// Returns the next report, and whether the planner waits for it.
+    fn news(&self) -> Option<(WorkloadCommand, bool)> {
+        let node = self
+            .shared
+            .backend
+            .local_node()
+            .filter(|_| self.shared.plugin().with_view(|view| view.is_at(TASKS)))?;
+        let assignment = self.assignment()?;
+        let (mut news, mut is_urgent, mut size): (Vec<(TaskId, TaskStatus)>, _, _) =
+            (Vec::new(), false, 0);
+        for (id, status) in self.statuses.borrow().iter() {
+            let row = assignment.tasks.get(id).map(|it| &it.task);
+            if let Some(row) = row.filter(|row| size < BATCH && status.follows(&row.status)) {
+                is_urgent |= status.state >= TaskState::Running
+                    || status.state == TaskState::Ready && row.plan.desired == Desired::Ready;
+                size += 1 + status.ports.len() / 16;
+                news.push((*id, status.clone()));
+            }
+        }
+        let known = assignment.engine.as_deref();
+        // A stopped Docker keeps its description.
+        let engine = self.engine.borrow().clone().and_then(|now| {
+            if now.is_up {
+                Some(now)
+            } else {
+                Some(EngineInfo {
+                    is_up: false,
+                    ..known?.clone()
+                })
+            }
+        });
+        match engine.filter(|engine| Some(engine) != known && !is_urgent) {
+            Some(engine) => Some((WorkloadCommand::SetEngine(node, Box::new(engine)), true)),
+            None => (!news.is_empty()).then_some((WorkloadCommand::Report(node, news), is_urgent)),
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Takes one task through its states.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::info;
+use weft_base::backoff::Backoff;
+use weft_engine::objects::Container;
+use weft_model::TaskId;
+use weft_model::workload::{Desired, TaskState, TaskStatus};
+use weft_tasks::short_line;
+
+use crate::feed::Assigned;
+use crate::shared::now_ms;
+
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
+/// Interval of looking at a container without an event. Docker drops events for slow readers.
+const RESYNC: Duration = Duration::from_secs(30);
+/// Consecutive failures from which the status names their reason.
+const PERSISTENT: u32 = 3;
+
+/// The latest status of each task, reported or not.
+pub(super) type Statuses = watch::Sender<BTreeMap<TaskId, TaskStatus>>;
+
+/// Why a step has failed.
+#[derive(Debug)]
+pub(super) enum Fault {
+    /// Docker or the cluster is unavailable.
+    Passing(String),
+    /// The task cannot run.
+    Final(String),
+}
+
+pub(super) type Step<T = ()> = Result<T, Fault>;
+
+/// Runs containers. Every operation may be repeated or abandoned.
+pub(super) trait Runtime: Send + Sync + 'static {
+    /// Returns the task's container, if it exists.
+    fn inspect(&self, task: &Assigned) -> impl Future<Output = Step<Option<Container>>> + Send;
+    /// Creates it, with its image and files.
+    fn prepare(&self, task: &Assigned) -> impl Future<Output = Step> + Send;
+    fn start(&self, task: &Assigned, container: &Container) -> impl Future<Output = Step> + Send;
+    /// Lets it take requests.
+    fn admit(&self, task: &Assigned, container: &Container) -> impl Future<Output = Step> + Send;
+    /// Lets its requests end, and stops it.
+    fn stop(&self, task: &Assigned, container: &Container) -> impl Future<Output = Step> + Send;
+    /// Returns what has gone wrong with a container, beyond its exit status.
+    fn defect(&self, task: &Assigned, container: &Container) -> Option<String>;
+    /// Frees what a task no longer needs after its end.
+    fn release(&self, task: &Assigned);
+}
+
+pub(super) struct Worker<R> {
+    runtime: Arc<R>,
+    /// Marked as changed whenever the container or the desired state may have changed.
+    task: watch::Receiver<Assigned>,
+    statuses: Statuses,
+    status: TaskStatus,
+    /// Why the task fails, once its container has stopped.
+    failure: Option<String>,
+    /// Whether Docker has been away since the container last ran. It stops containers in a way that looks like success.
+    has_lost_sight: bool,
+}
+
+/// What follows a step.
+enum Next {
+    Step,
+    Event,
+}
+
+impl<R: Runtime> Worker<R> {
+    pub(super) fn new(
+        runtime: Arc<R>,
+        task: watch::Receiver<Assigned>,
+        statuses: Statuses,
+    ) -> Self {
+        let status = task.borrow().task.status.clone();
+        Self {
+            runtime,
+            task,
+            statuses,
+            status,
+            failure: None,
+            has_lost_sight: false,
+        }
+    }
+
+    /// Returns when the task has ended, or is no longer assigned.
+    pub(super) async fn run(mut self) {
+        let mut failures = 0;
+        while !self.status.state.has_ended() && self.task.has_changed().is_ok() {
+            let task = self.task.borrow_and_update().clone();
+            let mut changes = self.task.clone();
+            let has_container = !self.status.container.is_empty();
+            let unwanted = async {
+                changes
+                    .wait_for(|now| !now.task.is_wanted())
+                    .await
+                    .map(drop)
+            };
+            let stepped = tokio::select! {
+                stepped = self.step(&task) => stepped,
+                // A pull may take long. A start is never abandoned, because it could succeed unnoticed.
+                _ = unwanted, if task.task.is_wanted() && !has_container => Ok(Next::Step),
+            };
+            let pause = match stepped {
+                Ok(Next::Step) => continue,
+                Ok(Next::Event) => {
+                    failures = 0;
+                    RESYNC
+                }
+                Err(Fault::Final(why)) => {
+                    self.failure = Some(why);
+                    continue;
+                }
+                Err(Fault::Passing(why)) => {
+                    failures += 1;
+                    if failures >= PERSISTENT && self.status.state < TaskState::Running {
+                        self.reach(self.status.state, &why);
+                    }
+                    RETRY.nth(failures - 1)
+                }
+            };
+            let _ = timeout(pause, self.task.changed()).await;
+        }
+    }
+
+    async fn step(&mut self, task: &Assigned) -> Step<Next> {
+        let container = self
+            .runtime
+            .inspect(task)
+            .await
+            .inspect_err(|_| self.has_lost_sight = true)?;
+        let must_end = !task.task.is_wanted() || self.failure.is_some();
+        match container {
+            Some(container) if container.is_started() => {
+                return self.supervise(task, &container).await;
+            }
+            Some(container) if container.state.status != "created" => {
+                self.conclude(task, &container)
+            }
+            _ if must_end || self.status.has_started => {
+                self.end(task, Some("its container was removed".to_owned()))
+            }
+            Some(container) if self.status.container != container.id => {
+                self.status.container = container.id
+            }
+            Some(_) if task.task.plan.desired == Desired::Ready => {
+                self.reach(TaskState::Ready, "");
+                return Ok(Next::Event);
+            }
+            Some(container) => self.runtime.start(task, &container).await?,
+            None => {
+                self.reach(TaskState::Preparing, &self.status.error.clone());
+                self.runtime.prepare(task).await?;
+            }
+        }
+        Ok(Next::Step)
+    }
+
+    async fn supervise(&mut self, task: &Assigned, container: &Container) -> Step<Next> {
+        let is_restarted = self.status.has_started && self.status.pid != container.state.pid;
+        let defect = self
+            .runtime
+            .defect(task, container)
+            .or(is_restarted.then(|| "its container was restarted".to_owned()));
+        self.has_lost_sight = false;
+        self.observe(container);
+        if self.failure.is_none() && task.task.is_wanted() {
+            self.failure = defect;
+        }
+        if self.failure.is_some() || !task.task.is_wanted() {
+            self.runtime.stop(task, container).await?;
+            return Ok(Next::Step);
+        }
+        if self.status.state < TaskState::Running {
+            self.reach(TaskState::Starting, &self.status.error.clone());
+            if !matches!(
+                container.state.health.status.as_str(),
+                "starting" | "unhealthy"
+            ) {
+                self.runtime.admit(task, container).await?;
+                // An update must not continue because of a program that has exited meanwhile.
+                if !self
+                    .runtime
+                    .inspect(task)
+                    .await?
+                    .is_some_and(|now| now.is_started())
+                {
+                    return Ok(Next::Step);
+                }
+                self.reach(TaskState::Running, "");
+            }
+        }
+        Ok(Next::Event)
+    }
+
+    fn observe(&mut self, container: &Container) {
+        self.status.container.clone_from(&container.id);
+        self.status.has_started = true;
+        self.status.pid = container.state.pid;
+        self.status.exit_code = container.state.exit_code;
+        self.status.ports = container.host_ports();
+    }
+
+    fn conclude(&mut self, task: &Assigned, container: &Container) {
+        self.observe(container);
+        let code = container.state.exit_code;
+        let memory = if container.state.oom_killed {
+            ": out of memory"
+        } else {
+            ""
+        };
+        let error = self
+            .runtime
+            .defect(task, container)
+            .or(self
+                .has_lost_sight
+                .then(|| format!("it ended while Docker was down, with status {code}")))
+            .or((code != 0).then(|| format!("task: non-zero exit ({code}){memory}")));
+        self.end(task, error);
+    }
+
+    /// `error` counts only if nothing else has ended the task.
+    fn end(&mut self, task: &Assigned, error: Option<String>) {
+        let is_wanted = task.task.is_wanted();
+        let error = self.failure.take().or(error.filter(|_| is_wanted));
+        let state = match &error {
+            Some(_) if self.status.container.is_empty() => TaskState::Rejected,
+            Some(_) => TaskState::Failed,
+            None if is_wanted => TaskState::Complete,
+            None => TaskState::Shutdown,
+        };
+        self.status.pid = 0;
+        self.runtime.release(task);
+        self.reach(state, &error.unwrap_or_default());
+    }
+
+    fn reach(&mut self, state: TaskState, error: &str) {
+        let task = self.task.borrow().clone();
+        self.status.error = short_line(error);
+        if state > self.status.state {
+            (self.status.state, self.status.time_ms) = (state, now_ms());
+            if state >= TaskState::Running {
+                info!(task = task.name, %state, "a task has a new state");
+            }
+        }
+        self.statuses
+            .send_modify(|all| drop(all.insert(task.task.id, self.status.clone())));
+    }
+}

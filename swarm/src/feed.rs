@@ -1,0 +1,195 @@
+//! Carries tasks from the managers to their nodes. A node learns nothing about the tasks of others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use weft_model::topic::Topic;
+use weft_model::workload::{EngineInfo, Hidden, Task, Workloads};
+use weft_model::{FileId, NodeId, NodeStatus, Revision, Role, TaskId, codec};
+
+use crate::backend::Frames;
+use crate::shared::Shared;
+
+/// Interval at which a manager checks that it still has a leader. Without one, its nodes try another manager.
+const LEADER_CHECK: Duration = Duration::from_secs(3);
+
+/// All tasks of one node.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Assignment {
+    /// Its last change.
+    pub(crate) revision: Revision,
+    /// The node's last report of its Docker.
+    pub(crate) engine: Option<Arc<EngineInfo>>,
+    pub(crate) tasks: BTreeMap<TaskId, Assigned>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Assigned {
+    pub(crate) task: Arc<Task>,
+    /// Name of its container.
+    pub(crate) name: String,
+}
+
+/// A call of [`Topic::TaskDetails`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Question {
+    /// The [`Definition`](weft_model::workload::Definition) of a task.
+    Definition(TaskId),
+    /// An optional [`FileContent`]; `None` if the file was removed.
+    File(TaskId, FileId),
+    /// Whether a workload has this name.
+    HasWorkload(String),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FileContent {
+    pub(crate) data: Hidden,
+    pub(crate) is_template: bool,
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Result<Vec<u8>, String> {
+    codec::encode(value).map_err(|error| error.to_string())
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    codec::decode(bytes).map_err(|error| error.to_string())
+}
+
+/// Streams a node's [`Assignment`] and each change of it. The first one is current, so a node never goes back.
+pub(crate) fn assignments(shared: Arc<Shared>, node: NodeId) -> Frames {
+    let start = (shared.changed.subscribe(), shared, None);
+    let frames = stream::unfold(start, move |(mut changed, shared, sent)| async move {
+        if sent.is_none() && !shared.backend.catch_up().await {
+            return None;
+        }
+        loop {
+            changed.mark_unchanged();
+            shared
+                .plugin()
+                .with_view(|view| view.nodes.get(&node).map(drop))?;
+            let workloads = shared.backend.workloads()?;
+            let revision = workloads.assigned.get(&node).copied().unwrap_or_default();
+            if sent != Some(revision) {
+                let frame = encode(&assignment(&workloads, node, revision));
+                return Some((frame, (changed, shared, Some(revision))));
+            }
+            drop(workloads);
+            let deadline = weft_base::tick::next(LEADER_CHECK);
+            if tokio::time::timeout_at(deadline, changed.changed())
+                .await
+                .is_err()
+                && !shared.backend.has_leader()
+            {
+                return None;
+            }
+        }
+    });
+    frames.boxed()
+}
+
+fn assignment(workloads: &Workloads, node: NodeId, revision: Revision) -> Assignment {
+    let own = workloads
+        .tasks
+        .values()
+        .filter(|task| task.plan.node == Some(node));
+    Assignment {
+        revision,
+        engine: workloads.engines.get(&node).cloned(),
+        tasks: own
+            .map(|task| {
+                (
+                    task.id,
+                    Assigned {
+                        name: workloads.name_of(task),
+                        task: task.clone(),
+                    },
+                )
+            })
+            .collect(),
+    }
+}
+
+/// Answers a [`Question`].
+pub(crate) fn details(shared: &Shared, caller: NodeId, body: &[u8]) -> Result<Vec<u8>, String> {
+    let workloads = shared
+        .backend
+        .workloads()
+        .ok_or("this node is not a manager")?;
+    answer(&workloads, caller, &decode(body)?)
+}
+
+fn answer(workloads: &Workloads, caller: NodeId, question: &Question) -> Result<Vec<u8>, String> {
+    let definition = |id: &TaskId| {
+        let task = workloads
+            .tasks
+            .get(id)
+            .filter(|task| task.plan.node == Some(caller) && task.is_wanted());
+        task.and_then(|task| workloads.definition_of(task))
+            .ok_or_else(|| format!("task {id} is not assigned to this node"))
+    };
+    match question {
+        Question::Definition(task) => encode(definition(task)?),
+        Question::File(task, id) => {
+            let content = definition(task)?.files.get(id).and_then(|version| {
+                Some(FileContent {
+                    data: workloads.contents.get(&(*id, *version))?.clone(),
+                    is_template: workloads.files.get(id)?.spec.is_template,
+                })
+            });
+            encode(&content)
+        }
+        Question::HasWorkload(name) => encode(
+            &workloads
+                .all_current()
+                .any(|it| it.service.name.eq_ignore_ascii_case(name)),
+        ),
+    }
+}
+
+/// Returns the managers in the order in which to try them.
+pub(crate) fn managers(shared: &Shared) -> Vec<NodeId> {
+    let (this, leader) = (shared.backend.local_node(), shared.backend.leader());
+    shared.plugin().with_view(|view| {
+        let mut managers: Vec<_> = view
+            .nodes
+            .values()
+            .filter(|node| node.role == Role::Manager)
+            .collect();
+        managers.sort_by_key(|node| {
+            (
+                Some(node.id) != this,
+                Some(node.id) != leader,
+                node.status == NodeStatus::Down,
+            )
+        });
+        managers.iter().map(|node| node.id).collect()
+    })
+}
+
+/// Asks the first manager that answers.
+pub(crate) async fn ask<T: DeserializeOwned>(
+    shared: &Shared,
+    question: &Question,
+) -> Result<T, String> {
+    let (body, mut failure) = (encode(question)?, "no manager is known".to_owned());
+    for manager in managers(shared) {
+        let answer = if Some(manager) == shared.backend.local_node() {
+            details(shared, manager, &body)
+        } else {
+            shared
+                .backend
+                .call(manager, Topic::TaskDetails, body.clone())
+                .await
+                .map_err(|error| error.message)
+        };
+        match answer {
+            Ok(answer) => return decode(&answer),
+            Err(why) => failure = why,
+        }
+    }
+    Err(format!("cannot ask a manager: {failure}"))
+}

@@ -1,0 +1,112 @@
+//! Proposes the planner's decisions while this node leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+use weft_api::plugin::is_refusal;
+use weft_api::types::ApiError;
+use weft_base::mutex::lock;
+use weft_model::ServiceId;
+use weft_model::workload::{UpdatePhase, WorkloadCommand, WorkloadPlan, Workloads};
+use weft_tasks::plan::{Decisions, Input, plan};
+use weft_tasks::short_line;
+
+use crate::shared::{Shared, now_ms, random};
+
+/// Pause after a failed proposal.
+const RETRY: Duration = Duration::from_millis(200);
+/// Longest time between two plans, in case the clock is set.
+const RESYNC: Duration = Duration::from_secs(10);
+
+/// Never returns.
+pub(crate) async fn lead(shared: Arc<Shared>) {
+    let mut changed = shared.changed.subscribe();
+    loop {
+        changed.mark_unchanged();
+        match round(&shared).await {
+            Ok(again_in) => {
+                _ = timeout(again_in.unwrap_or(RESYNC).min(RESYNC), changed.changed()).await
+            }
+            Err(error) => {
+                debug!(%error, "cannot apply a plan of tasks yet");
+                sleep(RETRY).await;
+            }
+        }
+    }
+}
+
+async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
+    let has_work = |all: &Arc<Workloads>| !all.services.is_empty() || !all.tasks.is_empty();
+    let Some(workloads) = shared
+        .backend
+        .workloads()
+        .filter(|all| has_work(all) && shared.backend.is_leader())
+    else {
+        return Ok(None);
+    };
+    let (this, seed) = (shared.clone(), u64::from_ne_bytes(random()?));
+    // A large plan must not delay heartbeats.
+    let planned = tokio::task::spawn_blocking(move || decide(&this, &workloads, seed)).await;
+    let decisions = planned.map_err(|error| ApiError::failed(error.to_string()))?;
+    for command in decisions.commands {
+        let rollback = match command {
+            WorkloadCommand::Rollback { id, .. } => Some(id),
+            _ => None,
+        };
+        match (shared.backend.submit(command).await, rollback) {
+            (Err(error), Some(id)) if is_refusal(&error) => {
+                if let Some(command) = shared
+                    .backend
+                    .workloads()
+                    .and_then(|all| pause(&all, id, &error))
+                {
+                    shared.backend.submit(command).await?;
+                }
+            }
+            (result, _) => _ = result?,
+        }
+    }
+    Ok(decisions.again_in)
+}
+
+fn decide(shared: &Shared, workloads: &Workloads, seed: u64) -> Decisions {
+    let nodes = shared.plugin().with_view(|view| view.nodes.clone());
+    let mut down = lock(&shared.down).clone();
+    down.retain(|id, _| {
+        nodes
+            .get(id)
+            .is_some_and(|node| !weft_tasks::plan::is_up(workloads, node))
+    });
+    plan(Input {
+        workloads,
+        versions: &shared.versions(workloads),
+        nodes: &nodes,
+        down: &down,
+        now_ms: now_ms(),
+        seed,
+    })
+}
+
+/// Pauses a failed update whose rollback the cluster refuses, for example because its port is taken.
+fn pause(workloads: &Workloads, id: ServiceId, refusal: &ApiError) -> Option<WorkloadCommand> {
+    let workload = workloads.services.get(&id)?;
+    let mut update = workload
+        .update
+        .clone()
+        .filter(|update| update.phase == UpdatePhase::Failed)?;
+    update.phase = UpdatePhase::Paused;
+    update.reason = short_line(&format!("{}; cannot roll back: {refusal}", update.reason));
+    let plan = WorkloadPlan {
+        id,
+        base: Some(workload.basis()),
+        update: Some(update),
+        tasks: Vec::new(),
+        removals: Vec::new(),
+    };
+    Some(WorkloadCommand::Plan {
+        base: workloads.planned,
+        plans: vec![plan],
+    })
+}

@@ -1,0 +1,76 @@
+//! Runs Swarm's services on weft.
+//!
+//! ```text
+//! docker ─▶ api ─▶ replicated workloads ◀─ leader (plans)
+//!            │             │ feed                ▲ reports
+//!            ▼             ▼                     │
+//!          engine ◀───── executor ───────────────┘
+//! ```
+
+mod api;
+mod backend;
+mod executor;
+mod feed;
+mod leader;
+mod liveness;
+mod output;
+mod shared;
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, select_all};
+use tokio::net::UnixListener;
+use weft_host::config::Config;
+use weft_model::NodeId;
+use weft_model::topic::Topic;
+
+use self::shared::Shared;
+
+pub use self::backend::{Frames, SwarmBackend};
+
+/// This node's part in running services. Clones share it.
+#[derive(Clone)]
+pub struct Swarm(Arc<Shared>);
+
+impl Swarm {
+    /// Does nothing until [`Self::run`].
+    pub fn new(backend: Arc<dyn SwarmBackend>, config: Config) -> Self {
+        Self(Arc::new(Shared::new(backend, config)))
+    }
+
+    /// Plans, runs tasks and serves Docker's API, until it is dropped. Containers continue then.
+    ///
+    /// `has_tasks` learns whether containers may depend on the socket of tasks.
+    pub fn run(
+        self,
+        listeners: Vec<UnixListener>,
+        has_tasks: Box<dyn Fn(bool) + Send + Sync>,
+    ) -> BoxFuture<'static, ()> {
+        let mut parts = vec![
+            liveness::follow(self.0.clone()).boxed(),
+            leader::lead(self.0.clone()).boxed(),
+            executor::run(self.0.clone(), has_tasks).boxed(),
+        ];
+        parts.extend(
+            listeners
+                .into_iter()
+                .map(|listener| api::serve(self.0.clone(), listener).boxed()),
+        );
+        select_all(parts).map(drop).boxed()
+    }
+
+    /// Answers another node's call of [`Topic::TaskDetails`].
+    pub fn details(&self, caller: NodeId, body: &[u8]) -> Result<Vec<u8>, String> {
+        feed::details(&self.0, caller, body)
+    }
+
+    /// Returns the stream that another node requests.
+    pub fn stream(&self, caller: NodeId, topic: Topic, body: &[u8]) -> Result<Frames, String> {
+        match topic {
+            Topic::Assignments => Ok(feed::assignments(self.0.clone(), caller)),
+            Topic::TaskLogs => Ok(output::read(self.0.clone(), feed::decode(body)?)),
+            _ => Err(format!("topic {topic:?} has no stream; send a call")),
+        }
+    }
+}
