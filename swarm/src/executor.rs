@@ -82,7 +82,9 @@ impl Executor {
                     .is_some_and(|it| !it.task.status.state.has_ended())
             };
             let mut workers = lock(&self.workers);
-            workers.retain(|id, _| is_open(id));
+            if workers.extract_if(.., |id, _| !is_open(id)).count() > 0 && workers.is_empty() {
+                self.untidy.notify_one();
+            }
             self.statuses
                 .send_modify(|all| all.retain(|id, _| is_open(id)));
             for (id, assigned) in tasks.iter().filter(|(id, _)| is_open(id)) {

@@ -19,6 +19,9 @@ const STDERR: u8 = 2;
 /// Length at which a terminal's line is split. Docker splits other lines at 16 KiB.
 const LONGEST_LINE: usize = 64 << 10;
 
+/// Docker sends each line by itself. This many travel together, if they are there.
+const BATCH: usize = 32;
+
 /// Opens a stream of [`Topic::TaskLogs`](weft_model::topic::Topic::TaskLogs).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LogRequest {
@@ -90,7 +93,11 @@ pub(crate) fn read(shared: Arc<Shared>, request: LogRequest) -> Frames {
         };
         opening.flatten_stream().boxed()
     });
-    outputs.flatten_unordered(at_once).boxed()
+    let batches = outputs.flatten_unordered(at_once).try_ready_chunks(BATCH);
+    batches
+        .map_ok(|batch| batch.concat())
+        .map_err(|error| error.1)
+        .boxed()
 }
 
 async fn open(

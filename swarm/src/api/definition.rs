@@ -39,6 +39,10 @@ pub(super) async fn define(
 ) -> Answer<Box<Definition>> {
     let mut service = service(id, &spec)?;
     resolve_networks(&cluster.view, &mut spec, &mut service)?;
+    // Clients that send networks at the top also read them there.
+    if !spec.networks.is_empty() {
+        spec.networks.clone_from(&spec.task_template.networks);
+    }
     let files = resolve_files(cluster, &mut spec)?;
     check_counts(cluster, &spec, &service)?;
     check_host_ports(cluster, &spec, id)?;

@@ -72,9 +72,12 @@ pub(super) async fn update(call: &Call, cluster: &Cluster, file: &File, body: &[
             return Err(format!("{field}: it cannot be changed; create another {kind}").into());
         }
     }
-    // Each deployment of a stack sends all data again.
-    let data =
-        data.filter(|data| Some(data) != cluster.workloads.contents.get(&(file.id, file.content)));
+    // Each deployment of a stack sends all data again. That matters only after a rollback.
+    let all = &cluster.workloads;
+    let data = data.filter(|data| {
+        Some(data) != all.contents.get(&(file.id, file.content))
+            || all.lagging(file.id).next().is_some()
+    });
     let command = WorkloadCommand::PutFile {
         id: file.id,
         base: Some(call.version()?),

@@ -68,34 +68,40 @@ pub(super) async fn list(call: &Call) -> Answer {
     list_of(local.cloned().chain(own.map(|row| describe(&view, row))))
 }
 
+/// `wanted` is a segment of a path.
 async fn of_engine(shared: &Shared, wanted: &str) -> Option<Value> {
     shared
         .engine
-        .get(&format!("/networks/{}", segment(wanted)), TIMEOUT)
+        .get(&format!("/networks/{wanted}"), TIMEOUT)
         .await
         .ok()
 }
 
 /// Finds a network of the cluster, also by the engine's ID. `None` leaves the request to the engine.
 async fn find(call: &Call, wanted: &str) -> Answer<Option<Arc<Network>>> {
-    if BUILT_IN.contains(&wanted) || call.parameter("scope") == "local" {
+    if BUILT_IN.contains(&wanted) {
         return Ok(None);
     }
     let view = current_view(&call.shared).await;
-    if let Ok(row) = lookup::network(&view, wanted) {
+    let local = of_engine(&call.shared, wanted).await.filter(is_local);
+    let own = |name: &str| {
+        lookup::network(&view, name)
+            .ok()
+            .filter(|_| call.parameter("scope") != "local")
+    };
+    if let Some(row) = own(wanted) {
+        if !call.head.method.is_safe() && local.is_some_and(|local| stands_for(&local).is_none()) {
+            return Err(format!(
+                "network {wanted} is ambiguous: this host has a local one too; use its ID"
+            )
+            .into());
+        }
         return Ok(Some(row.clone()));
     }
     let missing = || Failure::not_found("network", wanted);
-    let local = of_engine(&call.shared, wanted)
-        .await
-        .filter(is_local)
-        .ok_or_else(missing)?;
+    let local = local.ok_or_else(missing)?;
     match stands_for(&local) {
-        Some(name) => Ok(Some(
-            lookup::network(&view, &name)
-                .map_err(|_| missing())?
-                .clone(),
-        )),
+        Some(name) => Ok(Some(own(&name).ok_or_else(missing)?.clone())),
         None if call.parameter("scope") == "swarm" => Err(missing()),
         None => Ok(None),
     }

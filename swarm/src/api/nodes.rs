@@ -87,9 +87,17 @@ pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]
 }
 
 pub(super) async fn remove(call: &Call, cluster: &Cluster, id: &str) -> Answer {
+    let node = cluster.node(id)?;
+    if node.role == Role::Manager && node.status == NodeStatus::Ready {
+        return Err(format!(
+            "node {} is a manager; it must be demoted to a worker before its removal",
+            node.name
+        )
+        .into());
+    }
     call.shared
         .backend
-        .node_remove(cluster.node(id)?.id.to_string(), call.flag("force"))
+        .node_remove(node.id.to_string(), call.flag("force"))
         .await?;
     Ok(().into_response())
 }

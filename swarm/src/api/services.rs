@@ -3,6 +3,8 @@
 use axum::response::IntoResponse;
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use weft_api::lookup;
+use weft_api::plugin::is_refusal;
 use weft_model::workload::{Hidden, Update, UpdatePhase, Workload, WorkloadCommand};
 use weft_model::{LABEL_WORKLOAD, PublishMode, ServiceId};
 use weft_tasks::spec::{PortConfig, Spec};
@@ -12,6 +14,7 @@ use weft_tasks::validate;
 use super::call::{Answer, Call, Failure, created, list_of, object, ok, time, without_nulls};
 use super::cluster::{Cluster, with_prefix};
 use super::definition::define;
+use super::networks::HIDDEN;
 use crate::shared::random;
 
 pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
@@ -79,13 +82,15 @@ pub(super) async fn create(call: &Call, cluster: &Cluster, body: &[u8]) -> Answe
     )
     .await?;
     warnings.extend(
-        call.shared
-            .backend
-            .submit(WorkloadCommand::Put {
+        submit(
+            call,
+            cluster,
+            WorkloadCommand::Put {
                 base: None,
                 definition,
-            })
-            .await?,
+            },
+        )
+        .await?,
     );
     created(without_nulls(
         json!({"ID": id.to_string(), "Warnings": Some(warnings).filter(|all| !all.is_empty())}),
@@ -126,7 +131,7 @@ pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]
             return Err(format!("rollback: `{other}` is unknown; use previous or none").into());
         }
     };
-    warnings.extend(call.shared.backend.submit(command).await?);
+    warnings.extend(submit(call, cluster, command).await?);
     ok(json!({"Warnings": Some(warnings).filter(|all| !all.is_empty())}))
 }
 
@@ -136,6 +141,29 @@ pub(super) async fn remove(call: &Call, cluster: &Cluster, id: &str) -> Answer {
         .submit(WorkloadCommand::Remove(cluster.service(id)?.id))
         .await?;
     Ok(().into_response())
+}
+
+/// Commits a definition. A refusal also undoes the hidden network, if this request has created it.
+async fn submit(call: &Call, cluster: &Cluster, command: WorkloadCommand) -> Answer<Vec<String>> {
+    let backend = &call.shared.backend;
+    let mut error = match backend.submit(command).await {
+        Err(error) if is_refusal(&error) => error,
+        other => return Ok(other?),
+    };
+    if lookup::network(&cluster.view, HIDDEN).is_err() {
+        // It may not exist, or have another user by now.
+        let _ = backend.network_remove(HIDDEN.to_owned()).await;
+    }
+    // Docker's flag of this name has another meaning.
+    if let Some((cause, _)) = error
+        .message
+        .split_once("; ")
+        .filter(|(_, remedy)| remedy.contains("--force"))
+    {
+        error.message =
+            format!("EndpointSpec.Ports: {cause}; stop that program, or choose another port");
+    }
+    Err(error.into())
 }
 
 fn check_unchanged(spec: &mut Spec, former: &Spec) -> Answer<()> {

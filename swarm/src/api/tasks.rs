@@ -153,6 +153,7 @@ fn status(cluster: &Cluster, task: &Task) -> Value {
         (state, Some(node)) if !state.has_ended() && !task.is_wanted() && is_away(node) => {
             "orphaned".to_owned()
         }
+        (state, _) if task.is_stranded() && !state.has_ended() => "pending".to_owned(),
         (TaskState::Pending, Some(_)) => "assigned".to_owned(),
         (state, _) => state.to_string(),
     };

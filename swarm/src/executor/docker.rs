@@ -68,6 +68,10 @@ fn number(container: &Container, label: &str) -> u64 {
         .unwrap_or(0)
 }
 
+fn has_networks(container: &Container) -> bool {
+    container.network_settings.networks.len() as u64 >= number(container, NETWORKS)
+}
+
 impl Docker {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self {
@@ -262,10 +266,9 @@ impl Runtime for Docker {
 
     async fn start(&self, assigned: &Assigned, container: &Container) -> Step {
         let (engine, id) = (&self.shared.engine, assigned.task.id);
-        let is_complete =
-            container.network_settings.networks.len() as u64 >= number(container, NETWORKS);
+
         let mut why = "its preparation was interrupted".to_owned();
-        if is_complete && !self.has_rebooted(assigned) {
+        if has_networks(container) && !self.has_rebooted(assigned) {
             endpoints::remove_stale(&self.shared, id).await?;
             let _turn = self.turns.acquire().await;
             match engine.start(&container.id).await.map_err(Fault::from) {
@@ -289,7 +292,7 @@ impl Runtime for Docker {
             if !self.shared.backend.has_leader() {
                 return Err(passing("no leader could replace it"));
             }
-        } else if assigned.task.status.state == weft_model::workload::TaskState::Running {
+        } else if endpoints::is_in_service(&self.shared, &assigned.task) {
             sleep(Duration::from_millis(number(container, STOP_DELAY))).await;
         }
         endpoints::drain(&self.shared, &assigned.task).await?;
@@ -313,6 +316,8 @@ impl Runtime for Docker {
                 .backend
                 .has_leader()
                 .then_some("unhealthy container: its health check fails")?
+        } else if !has_networks(container) {
+            "it was disconnected from a network"
         } else {
             socket.filter(|bound| **bound != files::socket_identity(&self.shared.config))?;
             "its Docker socket ended together with all of weft's processes"

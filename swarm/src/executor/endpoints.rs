@@ -104,6 +104,16 @@ fn rows(shared: &Shared, task: TaskId) -> Vec<Arc<Endpoint>> {
     })
 }
 
+/// Whether a task has neither lost its service nor begun to drain.
+pub(super) fn is_in_service(shared: &Shared, task: &Task) -> bool {
+    shared
+        .plugin()
+        .with_view(|view| view.services.contains_key(&task.service))
+        && rows(shared, task.id)
+            .iter()
+            .all(|row| row.service.is_none() || row.backend == BackendState::Ready)
+}
+
 /// Removes the endpoints of an interrupted start, which have the task's name.
 pub(super) async fn remove_stale(shared: &Shared, task: TaskId) -> Step {
     for row in rows(shared, task) {
@@ -124,9 +134,9 @@ pub(super) async fn admit(shared: &Shared, assigned: &Assigned, container: &Cont
             "this node has not received the cluster's state yet",
         ));
     }
-    if matches!(task.plan.cause, Cause::Update | Cause::Eviction)
-        && container.state.health.status != "healthy"
-    {
+    let replaces =
+        task.plan.starts_first || matches!(task.plan.cause, Cause::Update | Cause::Eviction);
+    if replaces && container.state.health.status != "healthy" {
         let _ = timeout(LISTEN_TIMEOUT, listening(shared, task, container)).await;
     }
     let own = rows(shared, task.id);

@@ -152,7 +152,10 @@ impl<R: Runtime> Worker<R> {
                 self.reach(TaskState::Ready, "");
                 return Ok(Next::Event);
             }
-            Some(container) => self.runtime.start(task, &container).await?,
+            Some(container) => {
+                self.has_lost_sight = false;
+                self.runtime.start(task, &container).await?;
+            }
             None => {
                 self.reach(TaskState::Preparing, &self.status.error.clone());
                 self.runtime.prepare(task).await?;

@@ -14,6 +14,9 @@ pub mod template;
 pub mod validate;
 pub mod version;
 
+#[cfg(test)]
+mod tests;
+
 use weft_model::limits::TASK_TEXT_BYTES;
 
 /// Makes a text fit for a task's row or an error: one short line, without control characters.

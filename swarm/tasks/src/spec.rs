@@ -24,7 +24,7 @@ macro_rules! objects {
     )*};
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -104,10 +104,25 @@ objects! {
         target: String,
         read_only: bool,
         consistency: String,
-        bind_options: Value,
+        bind_options: BindOptions,
         volume_options: VolumeOptions,
-        tmpfs_options: Value,
-        image_options: Value,
+        tmpfs_options: TmpfsOptions,
+        image_options: ImageOptions,
+    }
+    BindOptions {
+        propagation: String,
+        non_recursive: bool,
+        create_mountpoint: bool,
+        read_only_non_recursive: bool,
+        read_only_force_recursive: bool,
+    }
+    TmpfsOptions {
+        size_bytes: u64,
+        mode: u32,
+        options: Vec<Vec<String>>,
+    }
+    ImageOptions {
+        subpath: String,
     }
     VolumeOptions {
         no_copy: bool,
@@ -207,7 +222,7 @@ objects! {
         delay: u64,
         failure_action: Option<FailureAction>,
         monitor: u64,
-        max_failure_ratio: Option<f32>,
+        max_failure_ratio: Option<f64>,
         order: Option<Order>,
     }
     EndpointSpec {
@@ -283,9 +298,8 @@ impl Spec {
     pub(crate) fn normalise(&mut self) {
         let task = &mut self.task_template;
         // Before API 1.44, networks may be at the top.
-        let at_top = std::mem::take(&mut self.networks);
         if task.networks.is_empty() {
-            task.networks = at_top;
+            task.networks.clone_from(&self.networks);
         }
         task.force_update.get_or_insert(0);
         for (text, default) in [
@@ -397,7 +411,10 @@ impl Mode {
             .replicated_job
             .as_ref()
             .and_then(|job| job.max_concurrent);
-        Some(self.slots()?.min(limit.unwrap_or(u64::MAX)))
+        Some(
+            self.slots()?
+                .min(limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX)),
+        )
     }
 }
 

@@ -142,7 +142,7 @@ fn problem_of(slot: &[&Task]) -> Option<String> {
     let plan = &task.plan;
     if plan.desired == Desired::Remove {
         None
-    } else if plan.node.is_none() {
+    } else if plan.node.is_none() || task.is_stranded() {
         Some(format!("is pending: {}", plan.reason))
     } else if plan.is_final && task.status.state != TaskState::Complete {
         Some(format!(

@@ -7,7 +7,7 @@ use weft_model::name::{ALIAS_FORM, NAME_FORM, is_alias, is_name};
 use weft_model::{EndpointMode, PublishMode, limits};
 
 use crate::decode::{decode, is_zero};
-use crate::spec::{ContainerSpec, MountKind, Spec};
+use crate::spec::{ContainerSpec, MountKind, Spec, is_default};
 use crate::template::Context;
 use crate::version::Version;
 use crate::{container, short_line};
@@ -235,6 +235,21 @@ fn check_mounts(spec: &ContainerSpec) -> Result<(), String> {
     let mut targets = BTreeSet::new();
     for mount in &spec.mounts {
         let (source, target) = (&mount.source, &mount.target);
+        ensure!(
+            mount.kind != Some(MountKind::Tmpfs) || source.is_empty(),
+            "Mounts.Source: `{source}` is invalid for a tmpfs; omit it"
+        );
+        let options = [
+            (MountKind::Bind, is_default(&mount.bind_options)),
+            (MountKind::Volume, is_default(&mount.volume_options)),
+            (MountKind::Tmpfs, is_default(&mount.tmpfs_options)),
+        ];
+        for (kind, is_absent) in options {
+            ensure!(
+                is_absent || mount.kind == Some(kind),
+                "Mounts.{kind:?}Options: mount `{target}` has another Type; omit them"
+            );
+        }
         ensure!(
             is_path(target),
             "Mounts.Target: `{target}` is invalid; use an absolute path"

@@ -278,6 +278,16 @@ impl Workloads {
         self.services.keys().filter_map(|id| self.current(*id))
     }
 
+    /// Returns the current definitions that use former data of a file.
+    pub fn lagging(&self, file: FileId) -> impl Iterator<Item = &Arc<Definition>> {
+        let content = self.files.get(&file).map(|file| &file.content);
+        self.all_current().filter(move |it| {
+            it.files
+                .get(&file)
+                .is_some_and(|used| Some(used) != content)
+        })
+    }
+
     /// Returns a task's name as Swarm forms it: `SERVICE.SLOT.ID`.
     pub fn name_of(&self, task: &Task) -> String {
         task.name(self.definition_of(task).map_or("?", |it| &it.service.name))

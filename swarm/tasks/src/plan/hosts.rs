@@ -50,6 +50,16 @@ impl Usage {
     }
 }
 
+impl Host<'_> {
+    /// Counts those of these volumes that it has.
+    pub(super) fn volumes_of(&self, names: &[String]) -> usize {
+        names
+            .iter()
+            .filter(|name| self.engine.volumes.contains(*name) || self.closing.contains(name))
+            .count()
+    }
+}
+
 impl<'a> Hosts<'a> {
     pub(super) fn new(input: Input<'a>, tasks: impl Iterator<Item = &'a Task>) -> Self {
         let hosts = input.nodes.iter().map(|(id, node)| {
@@ -94,20 +104,23 @@ impl<'a> Hosts<'a> {
     }
 }
 
-/// Returns the names of a slot's local volumes, as far as they do not depend on task or node.
+/// Returns the names of a slot's local volumes. Those of a single task hold nothing for its successor.
 pub(super) fn local_volumes(version: &Version, slot: Slot) -> Vec<String> {
     let context = || Context {
         service_name: version.spec.name.clone(),
         service_labels: version.spec.labels.clone(),
         task_slot: slot.to_string(),
+        service_id: "{{.Service.ID}}".to_owned(),
+        node_id: "{{.Node.ID}}".to_owned(),
+        node_hostname: "{{.Node.Hostname}}".to_owned(),
         ..Context::default()
     };
-    let mounts = version
-        .spec
-        .container()
-        .mounts
-        .iter()
-        .filter(|mount| mount.is_local_volume());
+    let mounts = version.spec.container().mounts.iter().filter(|mount| {
+        mount.is_local_volume()
+            && ![".Task.ID", ".Task.Name"]
+                .iter()
+                .any(|field| mount.source.contains(field))
+    });
     mounts
         .filter_map(|mount| context().expand(&mount.source).ok())
         .collect()

@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use weft_model::workload::{Desired, Slot, TaskState};
+use weft_model::workload::{Cause, Desired, Slot, TaskState};
 use weft_model::{Availability, NodeId, NodeStatus, PublishMode};
 
 use super::hosts::{Host, Usage, local_volumes};
+use super::is_up;
 use super::slot::SlotTasks;
 use super::workload::WorkloadPlanner;
 use crate::short_line;
@@ -46,6 +47,7 @@ struct Request {
     /// What the earlier tasks of its slot free when they stop.
     freed: BTreeMap<NodeId, Usage>,
     starts_first: bool,
+    is_restart: bool,
 }
 
 impl fmt::Display for Obstacle<'_> {
@@ -81,7 +83,11 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             else {
                 continue;
             };
+            if self.awaits_retry(slot, head) {
+                continue;
+            }
             let mut request = self.request(slot, head);
+            request.home = request.home.or_else(|| self.holder(&request, &spread));
             let is_plain = request.home.is_none()
                 && request.freed.is_empty()
                 && matches!(slot.key, Slot::Number(_));
@@ -116,6 +122,20 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                 }
             }
         }
+    }
+
+    /// Keeps the successor of a rejected task unplaced during its delay. A node would prepare it, and reject it at once.
+    fn awaits_retry(&mut self, slot: &mut SlotTasks<'_>, head: usize) -> bool {
+        let (plan, last) = (&slot.tasks[head].plan, slot.tasks.get(head + 1));
+        let rejected = last.filter(|last| {
+            last.status.state == TaskState::Rejected
+                && !self.round.has_passed(plan.since_ms, plan.delay_ms)
+        });
+        let reason = rejected
+            .map(|last| format!("waits for its restart delay after: {}", last.status.error));
+        reason
+            .inspect(|reason| self.explain(slot, head, reason))
+            .is_some()
     }
 
     fn spread(&self, slots: &[SlotTasks<'_>]) -> Spread {
@@ -160,7 +180,48 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             volumes: local_volumes(self.version, slot.key),
             freed,
             starts_first: plan.starts_first,
+            is_restart: plan.cause == Cause::Restart,
         }
+    }
+
+    /// Returns the node that has the volumes of a slot without a past, as after `stack rm` or a move from Swarm. `None`
+    /// if another slot uses them.
+    fn holder(&self, request: &Request, spread: &Spread) -> Option<NodeId> {
+        request
+            .volumes
+            .first()
+            .filter(|_| matches!(request.slot, Slot::Number(_)))?;
+        let presence = |host: &Host<'_>| spread.get(&host.node.id).copied().unwrap_or_default();
+        let mut hosts: Vec<_> = self
+            .round
+            .hosts
+            .0
+            .values()
+            .filter(|host| {
+                host.volumes_of(&request.volumes) > 0
+                    && presence(host).failures < FAILURES
+                    && self.version.violated(host.node, host.engine).is_none()
+            })
+            .collect();
+        keep_least(&mut hosts, |host| {
+            Reverse(host.volumes_of(&request.volumes))
+        });
+        if hosts.iter().any(|host| presence(host).slots > 0) {
+            return None;
+        }
+        let is_closing = |host: &Host<'_>| {
+            request
+                .volumes
+                .iter()
+                .any(|name| host.closing.contains(name))
+        };
+        let best = hosts.iter().min_by_key(|host| {
+            (
+                !is_closing(host),
+                self.obstacle(host, request, presence(host)),
+            )
+        });
+        best.map(|host| host.node.id)
     }
 
     fn assign(&mut self, slot: &mut SlotTasks<'_>, head: usize, request: &Request, node: NodeId) {
@@ -182,6 +243,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         let plan = self.edit(slot, head);
         (plan.node, plan.starts_first) = (Some(node), request.starts_first);
         plan.reason.clear();
+        plan.home = request.home;
         if let Some(warning) = warning {
             plan.warning = warning;
         }
@@ -210,6 +272,11 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         let must_move = *is_lost && node.status == NodeStatus::Down
             || node.availability == Availability::Drain
             || self.version.violated(node, engine).is_some();
+        // Otherwise the first node to return from a power failure would get all tasks.
+        if request.is_restart && !must_move && !is_lost && !is_up(self.round.input.workloads, node)
+        {
+            return Some((home, "it may be restarting".to_owned()));
+        }
         let volume = request.volumes.first().filter(|_| !must_move)?;
         Some((home, format!("it has the local volume {volume}")))
     }
@@ -240,13 +307,9 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         keep_least(&mut fitting, |host| presence(host).failures >= FAILURES);
         self.apply_preferences(&mut fitting, spread);
         let rank = |host: &&Host<'_>| {
-            let volumes = request
-                .volumes
-                .iter()
-                .filter(|name| host.engine.volumes.contains(*name));
             (
                 presence(host).slots,
-                Reverse(volumes.count()),
+                Reverse(host.volumes_of(&request.volumes)),
                 request.home != Some(host.node.id),
                 host.usage.tasks,
             )

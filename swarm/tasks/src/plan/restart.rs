@@ -30,6 +30,9 @@ impl WorkloadPlanner<'_, '_> {
 
     pub(super) fn observe(&mut self, slot: &mut SlotTasks<'_>) {
         self.stamp(slot);
+        if self.awaits_node(slot) {
+            return;
+        }
         let is_gone = |this: &Self, task: &Task| {
             task.status.state.has_ended() || this.round.hosts.has_lost(task)
         };
@@ -73,6 +76,32 @@ impl WorkloadPlanner<'_, '_> {
             }
             None => self.edit(slot, head).is_final = true,
         }
+    }
+
+    /// Keeps the task of a slot that must not move while its node is lost: perhaps only the agent is away.
+    fn awaits_node(&mut self, slot: &mut SlotTasks<'_>) -> bool {
+        let Some(head) = slot
+            .head()
+            .filter(|head| slot.tasks[*head].plan.desired == Desired::Running)
+        else {
+            return false;
+        };
+        let task = &slot.tasks[head];
+        let must_stay = self.version.options.never_moves
+            && task.status.has_started
+            && !task.status.state.has_ended();
+        let lost = must_stay
+            .then(|| self.round.hosts.of(task))
+            .flatten()
+            .filter(|host| host.is_lost);
+        let reason = lost.map(|host| {
+            format!(
+                "waits for node {} (weft.reschedule=never): it or its Docker is down",
+                host.node.name
+            )
+        });
+        self.explain(slot, head, reason.as_deref().unwrap_or_default());
+        reason.is_some()
     }
 
     /// Records when tasks have settled. Times from a leader whose clock was ahead begin anew.

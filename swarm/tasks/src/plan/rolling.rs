@@ -19,6 +19,10 @@ pub(super) fn is_rolling_back(update: &Update) -> bool {
     update.is_rollback && update.phase == UpdatePhase::Running
 }
 
+fn fits_nowhere(task: &Task) -> bool {
+    task.plan.node.is_none() && task.plan.reason != super::workload::UNPLACED
+}
+
 impl WorkloadPlanner<'_, '_> {
     pub(super) fn is_outdated(&self, task: &Task) -> bool {
         let host = || {
@@ -102,7 +106,7 @@ impl WorkloadPlanner<'_, '_> {
             return;
         };
         update.failures += 1;
-        if update.failures as f32 / update.slots.max(1) as f32
+        if update.failures as f64 / update.slots.max(1) as f64
             <= self.config.max_failure_ratio.unwrap_or(0.0)
         {
             return;
@@ -200,7 +204,7 @@ impl WorkloadPlanner<'_, '_> {
         // After a failure, the failure action decides whether the update continues.
         let is_first_attempt = |task: &Task| match task.plan.cause {
             Cause::Update => true,
-            Cause::Eviction => task.plan.node.is_some(),
+            Cause::Eviction => !fits_nowhere(task),
             Cause::Vacancy | Cause::Restart => false,
         };
         starting.is_some_and(is_first_attempt) || !self.has_rested(slot, millis(self.config.delay))
@@ -217,9 +221,9 @@ impl WorkloadPlanner<'_, '_> {
             .is_none_or(|at| self.round.has_passed(at, length_ms))
     }
 
-    /// Whether a drain no longer waits for a task. One that was just added has had no chance of a node yet.
+    /// Whether a drain no longer waits for a task.
     fn is_hopeless(&mut self, task: &Task) -> bool {
-        task.plan.node.is_none() && task.plan.reason != super::workload::UNPLACED
+        fits_nowhere(task)
             || task.plan.restarts.streak >= DRAIN_ATTEMPTS
             || self.round.has_passed(task.plan.since_ms, DRAIN_PATIENCE_MS)
     }
@@ -231,7 +235,14 @@ impl WorkloadPlanner<'_, '_> {
         } else {
             TaskState::Ready
         };
-        new.status.state >= needed || self.must_leave(old) && self.is_hopeless(new)
+        // After a failure, a moment of running proves nothing.
+        let is_on_trial = new.plan.starts_first
+            && new.plan.cause == Cause::Restart
+            && !new
+                .plan
+                .settled_ms
+                .is_some_and(|at| self.round.has_passed(at, millis(self.config.monitor)));
+        new.status.state >= needed && !is_on_trial || self.must_leave(old) && self.is_hopeless(new)
     }
 
     pub(super) fn finish_update(&mut self, slots: &[SlotTasks<'_>]) {

@@ -203,7 +203,7 @@ pub(crate) fn container_key(place: NamespaceIdentity) -> String {
 mod tests {
     use proptest::prelude::*;
     use weft_model::samples::{PORT, client, service};
-    use weft_model::{Attachment, BackendState, EndpointMode};
+    use weft_model::{Attachment, BackendState, EndpointMode, LABEL_WORKLOAD, aliases_label};
 
     use super::*;
     use crate::translate::services::testing::{HERE, IndexedView};
@@ -237,6 +237,16 @@ mod tests {
             14 => group.networks = service(1 + number % 2, &[2]).networks,
             15 => group.ports.push(PORT),
             16 => group.name = format!("S_{}", 1 + number % 2),
+            17 => {
+                group.labels = [
+                    (LABEL_WORKLOAD.to_owned(), String::new()),
+                    (
+                        aliases_label(group.networks[0].network),
+                        "shared s.1 s1".to_owned(),
+                    ),
+                ]
+                .into()
+            }
             _ => {}
         }
         match kind {
@@ -290,7 +300,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn updates_match_a_fresh_start(steps in prop::collection::vec((1..8_u8, 0..18_u8, any::<bool>()), 40)) {
+        fn updates_match_a_fresh_start(steps in prop::collection::vec((1..8_u8, 0..19_u8, any::<bool>()), 40)) {
             let mut known = IndexedView::of(&[service(1, &[1])], &[]);
             let mut kept = ContainerDns::default();
             for (number, kind, updates) in steps {

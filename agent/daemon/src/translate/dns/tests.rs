@@ -231,3 +231,22 @@ fn reserved_endpoint_has_no_records() {
         1
     );
 }
+
+#[test]
+fn services_share_aliases_and_keep_their_names() {
+    let services = [(1, "Web db.example s2"), (2, "web")].map(|(number, aliases)| Service {
+        labels: [
+            (LABEL_WORKLOAD.to_owned(), String::new()),
+            (aliases_label(network(1).id), aliases.to_owned()),
+        ]
+        .into(),
+        ..service(number, &[1, 2])
+    });
+    let known = IndexedView::of(&services, &[member(1, 1, 1, 1), member(2, 1, 2, 2)]);
+    let zone = names(&known, 1);
+    assert_eq!(hosts(&zone.names["web"]), [201, 202]);
+    assert_eq!(hosts(&zone.names["tasks.web"]), [1, 2]);
+    assert_eq!(hosts(&zone.dotted["db.example"]), [201]);
+    assert_eq!(hosts(&zone.names["s2"]), [202]);
+    assert!(!names(&known, 2).names.contains_key("web"));
+}

@@ -88,18 +88,27 @@ impl Workloads {
         self.assigned.remove(&node);
     }
 
+    /// Keeps the versions of files: after a rollback, scaling must not bring the rejected data back.
     fn put(&mut self, now: Stamp, definition: &Definition) {
-        let id = definition.service.id;
-        let stamp = now.after(self.services.get(&id).map(|old| old.stamp));
-        self.define(stamp, definition.clone(), false);
+        let (id, mut definition) = (definition.service.id, definition.clone());
+        for (file, content) in &mut definition.files {
+            let kept = self
+                .current(id)
+                .and_then(|old| old.files.get(file).copied());
+            *content = kept
+                .or(self.files.get(file).map(|file| file.content))
+                .unwrap_or_default();
+        }
+        self.define(
+            now.after(self.services.get(&id).map(|old| old.stamp)),
+            definition,
+            false,
+        );
     }
 
-    /// Makes a definition current, with the current data of its files.
-    fn define(&mut self, stamp: Stamp, mut definition: Definition, has_new_files: bool) {
+    /// Makes a definition current.
+    fn define(&mut self, stamp: Stamp, definition: Definition, has_new_files: bool) {
         let (id, current) = (definition.service.id, self.revision);
-        for (file, content) in &mut definition.files {
-            *content = self.files.get(file).map_or(0, |file| file.content);
-        }
         self.definitions.insert((id, current), Arc::new(definition));
         let previous = match self.services.get(&id) {
             Some(old) if old.has_new_files => old.previous,
@@ -157,17 +166,14 @@ impl Workloads {
             spec: spec.clone(),
             content: kept.unwrap_or(now.version),
         };
+        let content = file.content;
         self.files.insert(id, Arc::new(file));
-        if kept.is_some() {
-            return;
-        }
-        self.contents
-            .insert((id, now.version), data.cloned().unwrap_or_default());
-        let users = self.services.values().filter_map(|row| {
-            let definition = self
-                .current(row.id)
-                .filter(|it| it.files.contains_key(&id))?;
-            Some((row.stamp, Definition::clone(definition)))
+        let Some(data) = data else { return };
+        self.contents.insert((id, content), data.clone());
+        let users = self.lagging(id).filter_map(|definition| {
+            let mut definition = Definition::clone(definition);
+            definition.files.insert(id, content);
+            Some((self.services.get(&definition.service.id)?.stamp, definition))
         });
         for (stamp, definition) in users.collect::<Vec<_>>() {
             self.define(stamp, definition, true);

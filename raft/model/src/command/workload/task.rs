@@ -62,7 +62,7 @@ pub struct TaskPlan {
     pub delay_ms: u64,
     /// When the planner first saw it running or ended.
     pub settled_ms: Option<u64>,
-    /// Why it does not start yet.
+    /// Why it waits, or was given up.
     pub reason: String,
     /// Set if it has left local volumes behind.
     pub warning: String,
@@ -163,7 +163,12 @@ impl Task {
 
     /// Whether it runs, and shall continue.
     pub fn is_serving(&self) -> bool {
-        self.is_wanted() && self.status.state == TaskState::Running
+        self.is_wanted() && self.status.state == TaskState::Running && !self.is_stranded()
+    }
+
+    /// Whether it waits for its lost node, where it may or may not run.
+    pub fn is_stranded(&self) -> bool {
+        self.plan.desired == Desired::Running && !self.plan.reason.is_empty()
     }
 
     /// Returns its error, the reason why it waits, or its warning.
