@@ -318,7 +318,12 @@ impl Client {
     /// See [`crate::ApiBackend::events`]. Each item is one event; the stream ends when the agent stops.
     pub async fn events(&self) -> Result<BoxStream<'static, Result<Event, CliError>>, CliError> {
         let response = self
-            .send(Method::GET, "/v1/events", Bytes::new(), REQUEST_TIMEOUT)
+            .send(
+                Method::GET,
+                "/v1/events?tasks=true",
+                Bytes::new(),
+                REQUEST_TIMEOUT,
+            )
             .await?;
         if !response.status().is_success() {
             let body = self.body(response).await?;

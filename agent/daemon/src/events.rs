@@ -1,4 +1,5 @@
 mod changes;
+mod tasks;
 mod warnings;
 
 use std::sync::Arc;

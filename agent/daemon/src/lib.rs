@@ -9,6 +9,7 @@ mod metrics;
 mod node;
 mod problem_events;
 mod removal;
+mod task_report;
 mod translate;
 
 use std::fs::{self, DirBuilder};

@@ -10,10 +10,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::net::UnixStream;
 use tracing::debug;
+use weft_base::mutex;
 
 use crate::client::DataplaneClient;
 use crate::paths::DataplanePaths;
@@ -24,19 +25,15 @@ pub(crate) struct KeptSocket(Mutex<Option<Arc<OwnedFd>>>);
 
 impl KeptSocket {
     pub(crate) fn get(&self) -> Option<Arc<OwnedFd>> {
-        self.lock().clone()
+        mutex::lock(&self.0).clone()
     }
 
     pub(crate) fn set(&self, socket: Option<OwnedFd>) {
-        *self.lock() = socket.map(Arc::new);
+        *mutex::lock(&self.0) = socket.map(Arc::new);
     }
 
     pub(crate) fn is_needed(&self) -> bool {
-        self.lock().is_some()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<OwnedFd>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0).is_some()
     }
 }
 

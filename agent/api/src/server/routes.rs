@@ -1,4 +1,5 @@
 use std::convert::Infallible;
+use std::future::ready;
 use std::time::Duration;
 
 use axum::body::Body as HttpBody;
@@ -18,8 +19,9 @@ use super::answer::{ApiResult, ErrorResponse, JsonBody, PathParams, QueryString}
 use super::{Api, limits, nodes, recovery, services, timeout_error, too_many_requests, unlock};
 use crate::types::{
     ApiError, Applied, AttachRequest, Ca, DetachQuery, Diagnosis, Endpoint, EndpointUpdateRequest,
-    EndpointsQuery, ErrorCode, Event, InitRequest, JoinRequest, Joined, LeaveRequest, Network,
-    NetworkCreateRequest, NetworkUpdateRequest, Role, Status, Token, WaitRequest, flattened,
+    EndpointsQuery, ErrorCode, Event, EventType, EventsQuery, InitRequest, JoinRequest, Joined,
+    LeaveRequest, Network, NetworkCreateRequest, NetworkUpdateRequest, Role, Status, Token,
+    WaitRequest, flattened,
 };
 use crate::{ApiFuture, DEFAULT_WAIT, DRAIN_TIMEOUT, MAX_WAIT, WaitFor};
 
@@ -420,18 +422,23 @@ async fn wait(State(api): State<Api>, JsonBody(request): JsonBody<WaitRequest>) 
 }
 
 /// Stream changes from now on, one JSON object per line
-#[utoipa::path(get, path = "/v1/events", tag = "changes", responses(
+#[utoipa::path(get, path = "/v1/events", tag = "changes", params(EventsQuery), responses(
     (status = 200, description = "success", body = Event, content_type = "application/x-ndjson"),
     (status = "default", description = "refused", body = ApiError)
 ))]
-async fn events(State(api): State<Api>) -> Result<Response, ErrorResponse> {
+async fn events(
+    State(api): State<Api>,
+    QueryString(query): QueryString<EventsQuery>,
+) -> Result<Response, ErrorResponse> {
     let permit = api
         .waiters
         .clone()
         .try_acquire_owned()
         .map_err(|_| too_many_requests())?;
     let stop = api.stop.clone().cancelled_owned();
-    let lines = api.backend.events().await?.map(move |event| {
+    let is_wanted = move |event: &Event| ready(query.tasks || event.object_type != EventType::Task);
+    let events = api.backend.events().await?.filter(is_wanted);
+    let lines = events.map(move |event| {
         let _held = &permit;
         let mut line = serde_json::to_vec(&event).unwrap_or_default();
         line.push(b'\n');

@@ -227,6 +227,7 @@ async fn openapi_lists_all_operations_and_schemas() {
         "Token",
         "WaitRequest",
         "Warning",
+        "Workload",
     ] {
         assert!(schemas.contains(name), "{name} is not in {schemas:?}");
     }
@@ -375,6 +376,12 @@ async fn requests_and_responses_round_trip() {
         .collect()
         .await;
     assert_eq!(events, some_events());
+}
+
+#[tokio::test]
+async fn older_clients_get_no_events_of_tasks() {
+    let (_, lines) = raw(&Served::start(), "GET", "/v1/events", "").await;
+    assert!(lines.contains(r#""type":"service""#) && !lines.contains(r#""type":"task""#));
 }
 
 #[tokio::test]

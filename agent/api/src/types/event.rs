@@ -1,7 +1,7 @@
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
-use super::{Endpoint, Network, Node, Service, Warning};
+use super::{Endpoint, Network, Node, Service, Task, Warning};
 
 /// A change in the cluster, as one line of the event stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -21,6 +21,15 @@ pub struct Event {
     pub object: Option<EventObject>,
 }
 
+/// Options of the event stream.
+#[derive(Clone, Copy, Debug, Default, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct EventsQuery {
+    /// Include events of type `task`, which older clients cannot decode.
+    pub tasks: bool,
+}
+
 /// Kind of the object that an event describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -35,6 +44,8 @@ pub enum EventType {
     Endpoint,
     /// A service.
     Service,
+    /// A task; only on managers, and on request.
+    Task,
 }
 
 /// Kind of a change.
@@ -69,6 +80,8 @@ pub enum EventObject {
     Endpoint(Box<Endpoint>),
     /// A service.
     Service(Box<Service>),
+    /// A task.
+    Task(Box<Task>),
     /// A problem, or the external changes that were reverted.
     Warning(Warning),
 }

@@ -20,12 +20,13 @@ mod service;
 mod service_request;
 mod status;
 pub(crate) mod text;
+mod workload;
 
 pub use diagnosis::{
     Diagnosis, Disk, EspReport, MissingRoute, SmallMtu, TestPackets, TunnelReport,
 };
 pub use endpoint::{Endpoint, EndpointState, Kind};
-pub use event::{Event, EventAction, EventObject, EventType};
+pub use event::{Event, EventAction, EventObject, EventType, EventsQuery};
 pub use health::{HealthCheck, HealthUpdate, Probe};
 pub use network::{Network, Route, Subnet};
 pub use node::{Listener, Node, Warning, host_wide};
@@ -51,6 +52,7 @@ pub use weft_model::error::{ApiError, ErrorCode};
 pub use weft_model::{
     Availability, EndpointMode, NodeStatus, Protocol, PublishMode, Role, Scheduler, SourceMode,
 };
+pub use workload::{Task, TaskWarning, TasksStatus, Workload};
 
 #[cfg(test)]
 mod tests;

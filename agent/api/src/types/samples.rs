@@ -140,6 +140,7 @@ pub fn a_service() -> Service {
         totals: Some(a_total()),
         labels: [].into(),
         ends_with_endpoints: false,
+        workload: None,
         revision: 10,
         warnings: vec![a_warning()],
     }
@@ -212,6 +213,7 @@ pub fn a_status() -> Status {
             not_after: 2,
             expires_in_s: 7_000_000,
         }),
+        tasks: None,
         dns: Some(DnsStatus {
             serving: 2,
             failed: 1,
@@ -316,5 +318,32 @@ pub fn some_events() -> Vec<Event> {
             name: Some("front".into()),
             object: Some(EventObject::Service(Box::new(a_service()))),
         },
+        Event {
+            revision: 12,
+            object_type: EventType::Task,
+            action: EventAction::Created,
+            id: "tttttttttttttttt".into(),
+            name: Some("front.1".into()),
+            object: Some(EventObject::Task(Box::new(a_workload().tasks.remove(0)))),
+        },
     ]
+}
+
+/// A workload with one pending task.
+pub fn a_workload() -> Workload {
+    Workload {
+        mode: "replicated".into(),
+        desired: 1,
+        tasks: vec![Task {
+            id: "tttttttttttttttt".into(),
+            name: "front.1".into(),
+            service: "front".into(),
+            node: None,
+            desired: "ready".into(),
+            state: "pending".into(),
+            reason: Some("no suitable node".into()),
+        }],
+        warnings: vec!["task front.1 is pending: no suitable node".into()],
+        ..Workload::default()
+    }
 }

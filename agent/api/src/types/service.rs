@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use weft_base::duration;
 use weft_model::{BackendNumbers, EndpointMode, Scheduler, limits};
 
-use super::{HealthCheck, Port, Warning};
+use super::{HealthCheck, Port, Warning, Workload};
 
 /// Default time for connection draining.
 pub const DRAIN_TIMEOUT_MS: u32 = 10_000;
@@ -55,6 +55,8 @@ pub struct Service {
     pub revision: u64,
     /// Obstacles to its published ports, by node.
     pub warnings: Vec<Warning>,
+    /// Its tasks, if `docker service` has created it; `null` on workers and in events.
+    pub workload: Option<Workload>,
 }
 
 /// A network of a service.
@@ -183,6 +185,7 @@ impl Service {
             ends_with_endpoints: row.ends_with_endpoints,
             revision: row.revision,
             warnings: warnings(row, view),
+            workload: None,
         }
     }
 

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{NodeStatus, Role};
+use super::{NodeStatus, Role, TasksStatus};
 
 /// State of an agent and its view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -53,6 +53,8 @@ pub struct Status {
     pub encryption: Option<EncryptionStatus>,
     /// DNS inside this node's containers; `null` if there are none.
     pub dns: Option<DnsStatus>,
+    /// Tasks of the cluster; `null` on workers, and if no service has tasks.
+    pub tasks: Option<TasksStatus>,
 }
 
 /// Number of managers.

@@ -138,7 +138,7 @@ fn service_has_documented_fields() {
                 "totals": totals, "numbers_error": null,
             }],
             "connections": 7, "totals": totals,
-            "labels": {}, "ends_with_endpoints": false, "revision": 10,
+            "labels": {}, "ends_with_endpoints": false, "revision": 10, "workload": null,
             "warnings": [{"node": "h1", "message": "port 8080 is in use"}],
         }),
     );
@@ -194,6 +194,7 @@ fn status_has_documented_fields() {
             }],
             "strays": {"unknown_spi": 2}, "clear_dropped_in": 4, "clear_dropped_out": 0,
         },
+        "tasks": null,
         "dns": {
             "serving": 2, "failed": 1, "upstreams": ["192.0.2.53"], "error": null,
             "queries": {"answered": 7},

@@ -115,12 +115,10 @@ pub struct AddressArgs {
     /// Addresses of this node.
     #[command(flatten)]
     pub place: WhereArgs,
-    /// Whether the node's endpoints take part in balancing
+    /// Whether the node gets tasks, and its endpoints take part in balancing
     #[arg(
         long,
-        value_enum,
-        value_name = "active|drain",
-        hide_possible_values = true
+        value_name = "active|drain", value_parser = value::first_availability
     )]
     pub availability: Option<Availability>,
 }

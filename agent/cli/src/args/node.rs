@@ -49,7 +49,8 @@ pub enum NodeCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  weft node update h3 --availability drain    stops new connections to its endpoints
+  weft node update h3 --availability drain    moves its tasks, stops new connections to its endpoints
+  weft node update h3 --availability pause    keeps its tasks, but gives it no new ones
   weft node update h3 --availability active
   weft node update self --label-add rack=7 --label-rm old
   weft node update h2 --advertise-addr 192.0.2.22")]
@@ -57,11 +58,11 @@ pub struct NodeUpdateArgs {
     /// ID, unique ID prefix, NAME, or 'self'
     #[arg(value_parser = value::wanted)]
     pub node: String,
-    /// Whether its endpoints receive new connections
+    /// Whether it gets tasks and new connections
     #[arg(
         long,
         value_enum,
-        value_name = "active|drain",
+        value_name = "active|pause|drain",
         hide_possible_values = true
     )]
     pub availability: Option<Availability>,

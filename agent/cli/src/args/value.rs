@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
-use weft_api::types::Route;
+use weft_api::types::{Availability, Route};
 use weft_api::{MAX_WAIT, name, publish};
 use weft_base::duration;
 use weft_model::{Driver, MacAddr, limits};
@@ -199,6 +199,14 @@ pub(super) fn publish(text: &str) -> Result<Publish, String> {
 
 pub(super) fn unpublish(text: &str) -> Result<Unpublish, String> {
     publish::parse_key(text).map(Unpublish)
+}
+
+pub(super) fn first_availability(text: &str) -> Result<Availability, String> {
+    match text {
+        "active" => Ok(Availability::Active),
+        "drain" => Ok(Availability::Drain),
+        _ => Err("not an availability of a new node; write active or drain".to_owned()),
+    }
 }
 
 pub(super) fn weight(text: &str) -> Result<u16, String> {

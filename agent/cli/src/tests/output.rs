@@ -304,6 +304,7 @@ async fn events_are_a_line_each() {
                 "9 endpoint api.web created: ready at 10.0.1.2 on h1, ready for service front",
                 "10 network web removed",
                 "11 service front created: vip least-conn, 1 of 1 endpoints ready",
+                "12 task front.1 created: tttttttttttttttt is pending, desired ready; no suitable node",
             ],
         ),
         ("events --format json", vec![]),

@@ -66,6 +66,7 @@ fn documented_commands_are_parsed() {
         "node ls --format json",
         "node ls -q",
         "node inspect self",
+        "node update h2 --availability pause",
         "node update h2 --availability drain --label-add a=b --label-rm c",
         "node update self --advertise-addr eth1",
         "node promote h2 h3",
@@ -315,6 +316,7 @@ fn invalid_command_line_points_to_help() {
             "service create front --network web --endpoint-mode dns",
             "possible values: vip, dnsrr",
         ),
+        ("init --availability pause", "write active or drain"),
         (
             "service create front --network web --affinity cookie",
             "write none, client-ip or client-ip=10m",

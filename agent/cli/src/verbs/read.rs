@@ -19,6 +19,10 @@ pub(super) trait Listed: Serialize {
     fn id(&self) -> &str;
     /// One cell per column.
     fn cells(&self) -> Vec<String>;
+    /// Header and cell of a last column that appears only if a row has it.
+    fn extra(&self) -> Option<(&'static str, String)> {
+        None
+    }
 }
 
 /// Prints the output of `ls`.
@@ -36,13 +40,7 @@ pub(super) fn many<T: Listed + Filtered>(
     }
     match args.read.format {
         Format::Json => json(&rows, out),
-        Format::Table => {
-            let mut table = Table::new(T::HEADER);
-            for row in rows {
-                table.row(row.cells());
-            }
-            Ok(table.write(out)?)
-        }
+        Format::Table => Ok(table(&rows).write(out)?),
     }
 }
 
@@ -55,13 +53,22 @@ pub(super) fn one<T: Listed>(
     if args.format == Format::Json && !args.quiet {
         return json(row, out);
     }
-    let mut table = Table::new(T::HEADER);
     if args.quiet {
         writeln!(out, "{}", row.id())?;
         return Ok(());
     }
-    table.row(row.cells());
-    Ok(table.write(out)?)
+    Ok(table(std::slice::from_ref(row)).write(out)?)
+}
+
+fn table<T: Listed>(rows: &[T]) -> Table {
+    let extra = rows.iter().find_map(T::extra).map(|(header, _)| header);
+    let mut table = Table::new(&[T::HEADER, extra.as_slice()].concat());
+    for row in rows {
+        let mut cells = row.cells();
+        cells.extend(row.extra().map(|(_, cell)| cell));
+        table.row(cells);
+    }
+    table
 }
 
 /// Prints indented JSON and a line break.
@@ -202,6 +209,13 @@ impl Listed for Service {
             networks.collect::<Vec<_>>().join(","),
             self.ports.iter().map(port).collect::<Vec<_>>().join(","),
         ]
+    }
+
+    fn extra(&self) -> Option<(&'static str, String)> {
+        let workload = self.workload.as_ref()?;
+        let done = workload.completed.map(|count| format!(" ({count} done)"));
+        let cell = format!("{}/{}", workload.running, workload.desired);
+        Some(("REPLICAS", cell + &done.unwrap_or_default()))
     }
 }
 

@@ -6,7 +6,9 @@ use weft_api::exit::CliError;
 use weft_api::publish;
 use weft_api::types::{
     HealthCheck, HealthUpdate, Service, ServiceCreateRequest, ServiceUpdateRequest, Totals,
+    Workload,
 };
+use weft_model::LABEL_WORKLOAD;
 
 use super::read;
 use crate::args::{
@@ -152,11 +154,21 @@ fn seconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
 }
 
-/// Prints the service. Below a table, also prints its endpoints.
+/// Prints the service. Below a table, also prints its tasks and endpoints.
 fn inspect(service: &Service, args: InspectArgs, out: &mut dyn Write) -> Result<(), CliError> {
     read::one(service, args, out)?;
     if args.quiet || args.format == Format::Json {
         return Ok(());
+    }
+    if let Some(workload) = &service.workload {
+        writeln!(out)?;
+        tasks(workload).write(out)?;
+        if let Some(state) = &workload.update {
+            writeln!(out)?;
+            read::print_note("Update", state, out)?;
+        }
+    } else if service.labels.contains_key(LABEL_WORKLOAD) {
+        writeln!(out, "\nTo see its tasks, run this command on a manager.")?;
     }
     if !service.endpoints.is_empty() {
         writeln!(out)?;
@@ -164,13 +176,31 @@ fn inspect(service: &Service, args: InspectArgs, out: &mut dyn Write) -> Result<
         writeln!(out)?;
         numbers(service).write(out)?;
     }
-    if !service.warnings.is_empty() {
+    let of_tasks = service.workload.iter().flat_map(|it| it.warnings.clone());
+    let of_ports = service.warnings.iter().map(ToString::to_string);
+    let warnings: Vec<String> = of_tasks.chain(of_ports).collect();
+    if !warnings.is_empty() {
         writeln!(out)?;
     }
-    for warning in &service.warnings {
+    for warning in &warnings {
         read::print_note("Warning", warning, out)?;
     }
     Ok(())
+}
+
+fn tasks(workload: &Workload) -> Table {
+    let mut table = Table::new(&["TASK ID", "NAME", "NODE", "DESIRED", "STATE", "REASON"]);
+    for task in workload.tasks.iter().cloned() {
+        table.row(vec![
+            task.id,
+            task.name,
+            task.node.unwrap_or_else(|| "-".to_owned()),
+            task.desired,
+            task.state,
+            task.reason.unwrap_or_default(),
+        ]);
+    }
+    table
 }
 
 fn endpoints(service: &Service) -> Table {
@@ -265,4 +295,36 @@ async fn remove(
         }
     }
     first
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_api::types::samples::{a_service, a_workload};
+
+    use super::*;
+
+    #[test]
+    fn table_shows_replicas_and_tasks() {
+        let service = Service {
+            workload: Some(a_workload()),
+            ..a_service()
+        };
+        let (args, mut out) = (
+            InspectArgs {
+                format: Format::Table,
+                quiet: false,
+            },
+            Vec::new(),
+        );
+        inspect(&service, args, &mut out).unwrap();
+        let text = String::from_utf8(out).unwrap();
+        for part in [
+            "PORTS         REPLICAS\n",
+            "8080->80/tcp  0/1\n",
+            "tttttttttttttttt  front.1  -     ready    pending  no suitable node\n",
+            "Warning: task front.1 is pending: no suitable node\n",
+        ] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
 }

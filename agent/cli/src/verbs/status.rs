@@ -2,7 +2,9 @@ use std::io::{self, Write};
 
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_api::types::{ApiError, Certificate, DnsStatus, EncryptionStatus, Status};
+use weft_api::types::{
+    ApiError, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, Status,
+};
 use weft_base::terminal;
 
 use super::read;
@@ -54,6 +56,12 @@ fn page(status: &Status, out: &mut dyn Write) -> io::Result<()> {
         out,
         "Warnings about this host:",
         status.warnings.iter().cloned(),
+    )?;
+    let tasks = status.tasks.iter().flat_map(|tasks| &tasks.warnings);
+    section(
+        out,
+        "Warnings about tasks:",
+        tasks.map(|it| format!("service {}: {}", it.service, it.message)),
     )?;
     section(
         out,
@@ -124,20 +132,15 @@ fn own(status: &Status, out: &mut dyn Write) -> io::Result<()> {
             ),
         )?;
     }
+    if let Some(tasks) = &status.tasks {
+        let (running, desired) = (tasks.running, tasks.desired);
+        line("Tasks", &format!("{running} of {desired} running"))?;
+    }
     if let Some(certificate) = &status.certificate {
         line("Certificate", &validity(certificate))?;
     }
     if let Some(dataplane) = &status.dataplane {
-        let (version, pid) = (&dataplane.version, dataplane.pid);
-        let connections = dataplane.connections;
-        let lost = match dataplane.lost {
-            0 => String::new(),
-            times => format!(", restarted {times} times"),
-        };
-        line(
-            "Data plane",
-            &format!("{version}, process {pid}, {connections} connections{lost}"),
-        )?;
+        line("Data plane", &process(dataplane))?;
     }
     if let Some(dns) = &status.dns {
         line("Names", &names(dns))?;
@@ -146,6 +149,16 @@ fn own(status: &Status, out: &mut dyn Write) -> io::Result<()> {
         "Agent",
         &format!("{}, process {}", status.version, status.pid),
     )
+}
+
+fn process(dataplane: &DataplaneStatus) -> String {
+    let (version, pid) = (&dataplane.version, dataplane.pid);
+    let connections = dataplane.connections;
+    let lost = match dataplane.lost {
+        0 => String::new(),
+        times => format!(", restarted {times} times"),
+    };
+    format!("{version}, process {pid}, {connections} connections{lost}")
 }
 
 /// Describes the container DNS and the servers for external names.

@@ -48,6 +48,7 @@ fn sentence(event: &Event) -> String {
         EventType::Network => "network",
         EventType::Endpoint => "endpoint",
         EventType::Service => "service",
+        EventType::Task => "task",
     };
     let action = match event.action {
         EventAction::Created => "created",
@@ -58,7 +59,13 @@ fn sentence(event: &Event) -> String {
         EventAction::Repaired => "repaired",
         EventAction::Resync => "needs a full read: events were lost",
     };
-    let (name, detail) = match &event.object {
+    let (name, detail) = describe(event);
+    format!("{} {kind} {name} {action}{detail}", event.revision)
+}
+
+/// Returns the name of an event's object, and the end of its sentence.
+fn describe(event: &Event) -> (String, String) {
+    match &event.object {
         Some(EventObject::Node(node)) => (
             node.name.clone(),
             format!(": {} {} at {}", node.status, node.role, node.addr),
@@ -99,6 +106,13 @@ fn sentence(event: &Event) -> String {
             );
             (service.name.clone(), detail)
         }
+        Some(EventObject::Task(task)) => {
+            let mut detail = format!(": {} is {}", task.id, task.state);
+            detail.extend(task.node.iter().map(|node| format!(" on {node}")));
+            detail += &format!(", desired {}", task.desired);
+            detail.extend(task.reason.iter().map(|reason| format!("; {reason}")));
+            (task.name.clone(), detail)
+        }
         Some(EventObject::Warning(warning)) => (
             event.name.clone().unwrap_or_else(|| event.id.clone()),
             format!(": {}", warning.message),
@@ -107,6 +121,5 @@ fn sentence(event: &Event) -> String {
             event.name.clone().unwrap_or_else(|| event.id.clone()),
             String::new(),
         ),
-    };
-    format!("{} {kind} {name} {action}{detail}", event.revision)
+    }
 }

@@ -26,6 +26,7 @@ use super::{
 use crate::events;
 use crate::node::kernel_state::GuardDrops;
 use crate::node::reconcile::GUARD_TABLE;
+use crate::task_report;
 use crate::translate::EndpointIndex;
 
 /// Time for the other managers to rebuild this one; below the timeout of a request.
@@ -68,6 +69,8 @@ impl ApiBackend for Daemon {
             let forged = source_filter::forged(self).await;
             let forged = ("forged_source".to_owned(), source_filter::total(&forged));
             status.drops.extend([forged]);
+            let tasks = self.task_reader.read(&self.control);
+            status.tasks = tasks.and_then(task_report::status);
             let of_underlay = underlay::problems(self, &status).await;
             status.problems.extend(of_underlay);
             status

@@ -31,6 +31,7 @@ use crate::node::names::NamesReport;
 use crate::node::reconcile_stats::Passes;
 use crate::node::service_plane;
 use crate::node::tunnels::Tunnels;
+use crate::task_report::TaskReader;
 use crate::translate::dns::ExpectedEndpoints;
 
 /// Timeout for committing a change.
@@ -76,6 +77,7 @@ pub(crate) struct Daemon {
     pub(super) data_dir: PathBuf,
     pub(crate) events: EventBroadcaster,
     pub(super) reasons: Reasons,
+    pub(super) task_reader: TaskReader,
     pub(super) features: Arc<[Feature]>,
     /// Limits concurrent collections of statistics.
     pub(super) gatherings: Arc<Semaphore>,
@@ -132,6 +134,7 @@ impl Daemon {
             data_dir: config.data_dir.clone(),
             events: parts.events,
             reasons: parts.reasons,
+            task_reader: TaskReader::default(),
             features: features.into(),
             gatherings: Arc::new(Semaphore::new(GATHERINGS)),
             random: SystemRandom::new(),

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_api::types::{ApiError, InitRequest, JoinRequest, Joined, RestoreQuery};
+use weft_api::types::{ApiError, Availability, InitRequest, JoinRequest, Joined, RestoreQuery};
 use weft_host::ports::{CONTROL_PORT, DATA_PATH_PORT};
 use weft_overlay::host::{self, HostFacts};
 use weft_raft::control::{self, Member, NodeFacts, Recovered, RecoveryAddresses};
@@ -27,6 +27,7 @@ pub(super) async fn init(daemon: Daemon, request: InitRequest) -> Result<Joined,
     if request.force_new_cluster {
         return take_over(daemon, request).await;
     }
+    let availability = first_availability(request.availability)?;
     let facts = facts().await?;
     let place = NodeAddresses::choose(
         &daemon,
@@ -64,7 +65,7 @@ pub(super) async fn init(daemon: Daemon, request: InitRequest) -> Result<Joined,
                 .default_addr_pool_mask_length
                 .unwrap_or(POOL_MASK_LENGTH),
             cert_expiry,
-            availability: request.availability.unwrap_or_default(),
+            availability,
             autolock: request.autolock,
         })
         .await?;
@@ -148,7 +149,18 @@ async fn node_addresses(
     })
 }
 
+/// Refuses `pause`, which the cluster's protocol may lack.
+fn first_availability(requested: Option<Availability>) -> Result<Availability, ApiError> {
+    match requested.unwrap_or_default() {
+        Availability::Pause => Err(ApiError::invalid(
+            "a new node cannot have availability pause; use active or drain, then 'weft node update'",
+        )),
+        availability => Ok(availability),
+    }
+}
+
 pub(super) async fn join(daemon: Daemon, request: JoinRequest) -> Result<Joined, ApiError> {
+    let availability = first_availability(request.availability)?;
     let token: JoinToken = request
         .token
         .parse()
@@ -173,7 +185,7 @@ pub(super) async fn join(daemon: Daemon, request: JoinRequest) -> Result<Joined,
             listen: place.listen,
             advertise: place.advertise,
             facts: place.facts,
-            availability: request.availability.unwrap_or_default(),
+            availability,
         })
         .await?;
     let joined = joined(&daemon, member, place.advertise).await?;

@@ -1,6 +1,7 @@
 //! Contents of the metrics page. Names and labels are stable, because dashboards depend on them.
 
 mod encryption;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -47,6 +48,9 @@ pub(crate) async fn page(daemon: Daemon) -> String {
         let local = control.member.map(|member| member.node);
         source_filter::page(&mut page, &forged, (view, local));
     });
+    if let Some(report) = daemon.task_reader.read(&daemon.control) {
+        tasks::page(&mut page, &report);
+    }
     own_kernel(&mut page, &daemon, &kernel);
     refusals(&mut page, &control);
     dropped(&mut page, &drops);

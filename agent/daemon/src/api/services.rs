@@ -32,6 +32,7 @@ pub(super) async fn list(daemon: &Daemon) -> Result<Vec<Service>, ApiError> {
     let this = daemon.this()?;
     let numbers = daemon.own_numbers(None).await;
     let all = daemon.everything().await?;
+    let mut tasks = daemon.task_reader.read(&daemon.control).unwrap_or_default();
     let mut services: Vec<Service> = all.with_view(|view| {
         let mut members: BTreeMap<ServiceId, Vec<&Arc<weft_model::Endpoint>>> = BTreeMap::new();
         for endpoint in view.endpoints.values() {
@@ -43,7 +44,10 @@ pub(super) async fn list(daemon: &Daemon) -> Result<Vec<Service>, ApiError> {
             .values()
             .map(|row| {
                 let members = members.remove(&row.id).unwrap_or_default();
-                Service::from_row(row, members, view, |member| known(&numbers, member, this))
+                Service {
+                    workload: tasks.remove(&row.id).map(|(_, workload)| workload),
+                    ..Service::from_row(row, members, view, |member| known(&numbers, member, this))
+                }
             })
             .collect()
     });
@@ -58,7 +62,11 @@ pub(super) async fn one(daemon: &Daemon, wanted: &str) -> Result<Service, ApiErr
     let own = daemon.own_numbers(Some(row.id));
     let (mut numbers, others) = tokio::join!(own, daemon.others_numbers(row.id));
     numbers.extend(others?);
-    describe(daemon, &row, &numbers).await
+    let mut tasks = daemon.task_reader.read(&daemon.control).unwrap_or_default();
+    Ok(Service {
+        workload: tasks.remove(&row.id).map(|(_, workload)| workload),
+        ..describe(daemon, &row, &numbers).await?
+    })
 }
 
 /// Creates a service.

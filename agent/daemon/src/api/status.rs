@@ -80,6 +80,7 @@ pub(super) fn status(known: &LocalState<'_>, view: &View) -> Status {
         dataplane: dataplane_status(dataplane),
         encryption: encryption_status(encryption, view),
         dns: dns_status(names),
+        tasks: None,
     }
 }
 

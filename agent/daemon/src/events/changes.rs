@@ -1,10 +1,12 @@
 use std::time::Duration;
 
+use tokio::time::{MissedTickBehavior, interval};
 use weft_model::{View, WatchItem};
 use weft_raft::control::{ControlPlane, Everything};
 use weft_raft::watch::Subscription;
 
 use super::EventBroadcaster;
+use super::tasks::{self, TaskEvents};
 use crate::translate::EndpointIndex;
 
 /// Maximum wait for a manager that sends a worker the complete state.
@@ -22,6 +24,7 @@ struct ChangeSource {
     subscription: Subscription,
     view: View,
     index: EndpointIndex,
+    tasks: TaskEvents,
     /// Must be kept: dropping it ends the subscription.
     _everything: Everything,
 }
@@ -34,7 +37,10 @@ impl ChangeSource {
         let Some(WatchItem::Snapshot(view)) = subscription.next().await else {
             return None;
         };
+        let mut tasks = TaskEvents::default();
+        tasks.poll(control, view.revision);
         Some(Self {
+            tasks,
             subscription,
             index: EndpointIndex::of(&view),
             view: (*view).clone(),
@@ -65,6 +71,8 @@ impl EventBroadcaster {
 
 impl ChangePublisher {
     async fn run(mut self) {
+        let mut ticks = interval(tasks::INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 item = self.source.subscription.next() => match item {
@@ -78,6 +86,11 @@ impl ChangePublisher {
                     // Changes were missed, or the node has joined another cluster.
                     Some(WatchItem::Snapshot(_)) | None => self.resubscribe().await,
                 },
+                _ = ticks.tick() => {
+                    for event in self.source.tasks.poll(&self.control, self.source.view.revision) {
+                        self.events.send(event);
+                    }
+                }
                 () = self.events.sender.closed() => {
                     let mut publishing = self.events.publishing.lock().await;
                     if self.events.sender.receiver_count() == 0 {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use weft_api::types::{Feature, Node, Problem, ProtectionState, Status, Warning};
+use weft_api::types::{Feature, Node, Problem, ProtectionState, Status, TaskWarning, Warning};
 use weft_encrypt::datapath::ESP_PORT;
 use weft_host::finding::{Finding, Severity};
 use weft_overlay::IPV6;
@@ -31,6 +31,7 @@ pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     findings.extend(causes.into_iter().flatten().map(|(cause, _)| cause));
     findings.extend(identities(facts));
     findings.extend(published_ports(facts));
+    findings.extend(tasks(status));
     findings
 }
 
@@ -220,6 +221,18 @@ fn renewal(status: &Status, why: &str) -> Finding {
         "make a manager reachable from this host, and correct the clocks of both if they differ; the agent \
          retries automatically",
     )
+}
+
+/// Reports the problems of tasks as warnings: they are no fault of this host, and must not stop an upgrade.
+fn tasks(status: &Status) -> impl Iterator<Item = Finding> {
+    let warnings = status.tasks.iter().flat_map(|tasks| &tasks.warnings);
+    warnings.map(|TaskWarning { service, message }| {
+        let remedy = format!(
+            "see 'docker service ps --no-trunc {service}', then correct the service or its nodes"
+        );
+        let message = format!("service {service}: {message}");
+        Finding::new(Severity::Warning, "task", message, remedy)
+    })
 }
 
 /// Reports published ports that do not work everywhere, for example because a program uses them.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use weft_api::types::samples::{a_network, a_node, a_service, a_status};
 use weft_api::types::{
     Certificate, Diagnosis, Disk, DnsStatus, Managers, Node, NodeStatus, Problem, Service, Status,
-    TunnelReport, Warning,
+    TaskWarning, TunnelReport, Warning,
 };
 use weft_host::conntrack::ConntrackUsage;
 use weft_host::finding::Severity;
@@ -374,4 +374,16 @@ fn errors_come_before_warnings() {
     });
     let checks: Vec<&str> = found.iter().map(|(check, ..)| &**check).collect();
     assert_eq!(checks, ["control-port", "firewall", "firewall"]);
+}
+
+/// An error would stop `weft upgrade`.
+#[test]
+fn problem_of_tasks_is_only_a_warning() {
+    let mut facts = healthy();
+    let (service, message) = ("web".to_owned(), "update paused".to_owned());
+    let tasks = facts.status.as_mut().unwrap().tasks.get_or_insert_default();
+    tasks.warnings.push(TaskWarning { service, message });
+    let [found] = examine(&facts).try_into().unwrap();
+    assert_eq!((found.severity, &*found.check), (Severity::Warning, "task"));
+    assert_eq!(found.message, "service web: update paused");
 }

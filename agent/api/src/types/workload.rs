@@ -1,0 +1,64 @@
+//! Tasks of Swarm's services. Their specs may contain passwords, so only Docker's API shows them.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The containers that the cluster runs for a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Workload {
+    /// `replicated`, `global`, `replicated-job` or `global-job`.
+    pub mode: String,
+    /// Tasks that serve.
+    pub running: u64,
+    /// Tasks that shall run; for a job, those that it has begun and that have not ended.
+    pub desired: u64,
+    /// Tasks that have completed the current run of a job; `null` for other modes.
+    pub completed: Option<u64>,
+    /// State of the last update: `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` or
+    /// `rollback_completed`; `null` without one.
+    pub update: Option<String>,
+    /// Current and former tasks by slot, the newest first.
+    pub tasks: Vec<Task>,
+    /// A paused update, and tasks that are pending, keep failing or have left a volume behind.
+    pub warnings: Vec<String>,
+}
+
+/// One container of a service. It runs once, on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Task {
+    /// Never reused.
+    pub id: String,
+    /// `SERVICE.SLOT`; its successors have the same name.
+    pub name: String,
+    /// Name of its service.
+    pub service: String,
+    /// Name of its node; `null` while no node fits.
+    pub node: Option<String>,
+    /// `ready`, `running`, `shutdown` or `remove`.
+    pub desired: String,
+    /// Its node's last report: `pending`, `preparing`, `ready`, `starting`, `running`, then `complete`,
+    /// `shutdown`, `failed` or `rejected`.
+    pub state: String,
+    /// Why it waits or has ended, or which volume it has left behind.
+    pub reason: Option<String>,
+}
+
+/// The tasks of the whole cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TasksStatus {
+    /// Tasks that serve.
+    pub running: u64,
+    /// Tasks that shall run.
+    pub desired: u64,
+    /// The first warnings of each service.
+    pub warnings: Vec<TaskWarning>,
+}
+
+/// A warning about the tasks of a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TaskWarning {
+    /// Name of the service.
+    pub service: String,
+    /// One line.
+    pub message: String,
+}

@@ -1,0 +1,113 @@
+//! Describes tasks for the local API, events and metrics.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use weft_api::types::{Task, TaskWarning, TasksStatus, Workload};
+use weft_base::mutex;
+use weft_model::workload::Desired;
+use weft_model::{Node, NodeId, ServiceId};
+use weft_raft::control::ControlPlane;
+use weft_tasks::summary::{self, Summary};
+use weft_tasks::version::Versions;
+
+/// Warnings of one service in the status. Its replicas usually share their problem.
+const STATUS_WARNINGS: usize = 3;
+
+/// Workloads with the names of their services.
+pub(crate) type TaskReport = BTreeMap<ServiceId, (String, Workload)>;
+
+/// Reads workloads, and decodes each spec only once.
+#[derive(Clone, Default)]
+pub(crate) struct TaskReader(Arc<Mutex<Versions>>);
+
+impl TaskReader {
+    /// Returns `None` unless this node has a manager's state.
+    pub(crate) fn read(&self, control: &ControlPlane) -> Option<TaskReport> {
+        let mut versions = mutex::lock(&self.0);
+        // A former manager forgets the specs.
+        let known = std::mem::take(&mut *versions);
+        let workloads = control.workloads()?;
+        *versions = known.refreshed(&workloads);
+        let nodes = control.with_view(|view| view.nodes.clone());
+        let all = summary::all(&workloads, &versions).into_iter();
+        let all = all.map(|(id, one)| (id, (one.spec.name.clone(), describe(&one, &nodes))));
+        Some(all.collect())
+    }
+}
+
+fn describe(summary: &Summary<'_>, nodes: &BTreeMap<NodeId, Arc<Node>>) -> Workload {
+    let (service, mode) = (&summary.spec.name, &summary.spec.mode);
+    let name = |id: NodeId| nodes.get(&id).map_or(id.to_string(), |it| it.name.clone());
+    let tasks = summary.tasks.iter().map(|task| Task {
+        id: task.id.to_string(),
+        name: format!("{service}.{}", task.plan.slot),
+        service: service.clone(),
+        node: task.plan.node.map(name),
+        desired: String::from(match task.plan.desired {
+            Desired::Ready => "ready",
+            Desired::Running => "running",
+            Desired::Shutdown => "shutdown",
+            Desired::Remove => "remove",
+        }),
+        state: task.status.state.to_string(),
+        reason: task.remark().cloned(),
+    });
+    let update = summary.workload.update.as_ref();
+    Workload {
+        mode: mode.name().to_owned(),
+        running: summary.running(),
+        // A finished job must not look like missing replicas.
+        desired: if mode.is_job() {
+            summary.tasks.iter().filter(|task| task.is_wanted()).count() as u64
+        } else {
+            summary.desired()
+        },
+        completed: mode.is_job().then(|| summary.completed()),
+        update: update.map(|update| summary::update_state(update).to_owned()),
+        tasks: tasks.collect(),
+        warnings: summary.problems(),
+    }
+}
+
+/// Sums up all workloads; `None` without any.
+pub(crate) fn status(report: TaskReport) -> Option<TasksStatus> {
+    let mut status = (!report.is_empty()).then(TasksStatus::default)?;
+    for (service, workload) in report.into_values().collect::<BTreeMap<_, _>>() {
+        status.running += workload.running;
+        status.desired += workload.desired;
+        let mut warnings = workload.warnings;
+        if warnings.len() > STATUS_WARNINGS + 1 {
+            let rest = warnings.split_off(STATUS_WARNINGS).len();
+            warnings.push(format!("there are warnings about {rest} further tasks"));
+        }
+        for message in warnings {
+            let service = service.clone();
+            status.warnings.push(TaskWarning { service, message });
+        }
+    }
+    Some(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_sums_services_and_limits_warnings() {
+        assert_eq!(status(TaskReport::new()), None);
+        let report = [("web", 100), ("db", 1)].map(|(name, pending)| {
+            let workload = Workload {
+                running: 1,
+                desired: u64::from(pending) + 1,
+                warnings: vec!["pending".to_owned(); usize::from(pending)],
+                ..Workload::default()
+            };
+            (ServiceId::new([pending; _]), (name.to_owned(), workload))
+        });
+        let status = status(report.into()).unwrap();
+        assert_eq!((status.running, status.desired), (2, 103));
+        assert_eq!(status.warnings.len(), 5);
+        assert!(status.warnings[4].message.contains("97 further"));
+    }
+}
