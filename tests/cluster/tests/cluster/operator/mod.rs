@@ -6,6 +6,7 @@ mod doctor_remedies;
 mod invalid_input;
 pub(crate) mod quickstart;
 mod second_agent;
+mod tasks;
 mod underlay;
 
 /// Test cases of this folder.
@@ -16,5 +17,6 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     invalid_input::CASES,
     quickstart::CASES,
     second_agent::CASES,
+    tasks::CASES,
     underlay::CASES,
 ];
