@@ -31,7 +31,8 @@ pub struct Version {
 pub struct Versions(BTreeMap<(ServiceId, Revision), (Arc<Definition>, Arc<Version>)>);
 
 impl Version {
-    pub(crate) fn new(spec: Spec) -> Result<Self, String> {
+    /// Parses the options and the placement of a spec.
+    pub fn new(spec: Spec) -> Result<Self, String> {
         let placement = &spec.task_template.placement;
         let constraints: Result<_, _> = placement
             .constraints
