@@ -20,6 +20,7 @@ mod names;
 mod operator;
 mod overlay;
 mod services;
+mod tasks;
 
 /// Name and function of a test case.
 type Case = weft_test_netns::suite::Case<anyhow::Result<()>>;
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
     }
     // The folders with the slowest cases come first, so that no long case runs alone at the end.
     let folders = [
+        tasks::CASES,
         containers::CASES,
         control::CASES,
         services::CASES,

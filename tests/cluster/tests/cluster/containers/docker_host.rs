@@ -49,7 +49,7 @@ pub(crate) fn start(cluster: &Cluster, hosts: &[usize]) -> Result<()> {
 }
 
 /// Starts, stops or kills a host's Docker; `daemon.sh` describes the verbs.
-pub(super) fn daemon(cluster: &Cluster, host: usize, verb: &str) -> Result<()> {
+pub(crate) fn daemon(cluster: &Cluster, host: usize, verb: &str) -> Result<()> {
     let mut argv = vec!["sh", "-c", DAEMON, "docker"];
     argv.extend(verb.split(' '));
     let ran = cluster.run(host, &argv)?;

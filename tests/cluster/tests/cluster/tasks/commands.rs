@@ -1,0 +1,199 @@
+//! The everyday commands of a Swarm user, on two managers and a worker.
+
+use anyhow::{Result, ensure};
+use weft_cluster_tests::cluster::OUTSIDE;
+use weft_cluster_tests::eventually;
+
+use super::swarm::{CREATE, ENGINE, IMAGE, Swarm, hosts, text};
+use crate::encryption::secret::may_make_devices;
+
+cases![services_and_stacks_run];
+
+const DEPLOY: &str = "docker stack deploy --compose-file stack.yml shop";
+
+fn services_and_stacks_run() -> Result<()> {
+    may_make_devices()?;
+    Swarm::test(
+        2,
+        3,
+        &[
+            example,
+            logs,
+            stack,
+            names,
+            redeployment,
+            without_network,
+            global_with_host_ports,
+            jobs,
+            nothing_remains,
+        ],
+    )
+}
+
+/// The commands of the README.
+fn example(swarm: &Swarm) -> Result<()> {
+    let commands = format!(
+        "unset DOCKER_HOST; DOCKER_CONFIG=/run/example
+        docker context create weft --docker host=unix:///run/weft/docker.sock
+        docker context use weft
+        docker node ls
+        docker network create --driver overlay --opt encrypted app
+        docker service create --name web --network app --replicas 3 --publish 8080:80 {IMAGE}
+        docker service ps web"
+    );
+    let said = swarm.on(2, &commands)?;
+    for word in ["Leader", "Reachable", "converged", "web.1", "web.3"] {
+        ensure!(said.contains(word), "no {word}: {said}");
+    }
+    ensure!(swarm.json(1, "network inspect app")?["encrypted"] == true);
+    let tasks = swarm.running::<3>("web")?;
+    ensure!(hosts(&tasks) == [1, 2, 3], "{tasks:?}");
+    let client = swarm.host(OUTSIDE)?.address().to_string();
+    for task in &tasks {
+        swarm.until_serves(3, "8080/", &task.container[..12])?;
+        swarm.until_serves(task.host, "8080/cgi-bin/client", &client)?;
+    }
+    swarm.fails(1, "docker network rm app", "web")
+}
+
+fn logs(swarm: &Swarm) -> Result<()> {
+    let _follower = swarm.begin(2, "exec docker service logs --follow web >out 2>err")?;
+    swarm.until_says(2, "grep serving out", &["@h1", "@h2", "@h3"])?;
+    let [.., task] = swarm.running::<3>("web")?;
+    swarm.exec(&task, "echo complaint >/proc/1/fd/2")?;
+    swarm.until_says(2, "cat err", &["@h3", "| complaint"])?;
+    let last = format!("docker service logs --raw --tail 1 {} 2>&1", task.id);
+    swarm.prints(1, &last, "complaint")?;
+    swarm.on(1, "docker service scale --detach web=4")?;
+    swarm.until_says(2, "grep serving out", &["web.4."])?;
+    swarm.remove("web")
+}
+
+fn stack(swarm: &Swarm) -> Result<()> {
+    std::fs::write(
+        swarm.file(1, "/run/stack.yml")?,
+        include_str!("files/stack.yml"),
+    )?;
+    swarm.on(1, &format!("echo first >page; echo old >key; {DEPLOY}"))?;
+    let list = "docker stack services --format '{{.Name}} {{.Replicas}}' shop";
+    swarm.until(2, list, "shop_client 1/1\nshop_web 2/2")?;
+    swarm.until_serves(3, "8081/page", "first")
+}
+
+fn names(swarm: &Swarm) -> Result<()> {
+    let [client] = swarm.running("shop_client")?;
+    ensure!(client.host == 3, "{client:?}");
+    let look_up = |name: &str, count: usize| {
+        eventually(&format!("{name} has {count} addresses"), || {
+            let said = swarm.exec(&client, &format!("nslookup -type=a {name}."))?;
+            let found = said
+                .lines()
+                .filter_map(|line| line.strip_prefix("Address: "));
+            let found: Vec<_> = found.map(|address| format!("\"{address}/")).collect();
+            ensure!(found.len() == count, "{said}");
+            Ok(found)
+        })
+    };
+    let vips = swarm.get("/services/shop_web")?["Endpoint"]["VirtualIPs"].to_string();
+    let tasks = serde_json::to_string(&swarm.tasks("shop_web")?)?;
+    for name in ["web", "shop_web", "web.shop_back", "my_shop.internal"] {
+        for (prefix, count, listed) in [("", 1, &vips), ("tasks.", 2, &tasks)] {
+            for address in look_up(&format!("{prefix}{name}"), count)? {
+                ensure!(
+                    listed.contains(&address),
+                    "{prefix}{name} is {address}: {listed}"
+                );
+            }
+        }
+    }
+    ensure!(swarm.exec(&client, "wget -qO- http://web/")? == "shop");
+    Ok(())
+}
+
+fn redeployment(swarm: &Swarm) -> Result<()> {
+    let (web, client) = (
+        swarm.running::<2>("shop_web")?,
+        swarm.running::<1>("shop_client")?,
+    );
+    swarm.on(1, DEPLOY)?;
+    swarm.still_runs("shop_web", &web)?;
+
+    swarm.on(1, &format!("echo second >page; echo new >key; {DEPLOY}"))?;
+    eventually("both tasks have the new files", || {
+        for task in swarm.replaced::<2>("shop_web", &web)? {
+            ensure!(swarm.exec(&task, "cat /www/page /run/secrets/key")? == "second\nnew");
+        }
+        Ok(())
+    })?;
+    swarm.still_runs("shop_client", &client)?;
+
+    swarm.on(
+        1,
+        &format!("echo third >page; docker stack rm shop; {DEPLOY}"),
+    )?;
+    swarm.running::<2>("shop_web")?;
+    let [client] = swarm.replaced("shop_client", &client)?;
+    let wget = format!("docker exec {} wget -qO- http://web/page", client.container);
+    swarm.until(3, &wget, "third")?;
+    swarm.until_serves(1, "8081/page", "third")?;
+    ensure!(swarm.history("shop_web")?.len() == 2, "a task has failed");
+    swarm.on(1, "docker stack rm shop").map(drop)
+}
+
+fn without_network(swarm: &Swarm) -> Result<()> {
+    swarm.create(
+        "bare",
+        "--publish 8082:80 --env PAGE=bare --constraint node.role==worker",
+    )?;
+    let tasks = swarm.running::<1>("bare")?;
+    swarm.until_serves(1, "8082/", "bare")?;
+    swarm.update("bare", "--publish-add 8083:80")?;
+    swarm.until_serves(2, "8083/", "bare")?;
+    swarm.still_runs("bare", &tasks)?;
+    swarm.remove("bare")
+}
+
+fn global_with_host_ports(swarm: &Swarm) -> Result<()> {
+    let port = "--publish mode=host,published=8084,target=80";
+    let page = "--env PAGE={{.Service.Name}}@{{.Node.Hostname}}";
+    swarm.create("each", &format!("--mode global {port} {page}"))?;
+    ensure!(hosts(&swarm.running::<3>("each")?) == [1, 2, 3]);
+    for host in 1..=3 {
+        swarm.until_serves(host, "8084/", &format!("each@h{host}"))?;
+    }
+    swarm.create("rival", &format!("{port} {page}"))?;
+    swarm.until_explains("rival", &["port"])?;
+    swarm.update("each", "--constraint-add node.role==manager")?;
+    swarm.until_serves(3, "8084/", "rival@h3")?;
+    swarm.remove("each rival")
+}
+
+fn jobs(swarm: &Swarm) -> Result<()> {
+    let job = "--name batch --mode replicated-job --replicas 2 --max-concurrent 1";
+    swarm.on(1, &format!("{CREATE} --detach=false {job} {IMAGE} true"))?;
+    swarm.on(
+        1,
+        &format!("{CREATE} --detach=false --name round --mode global-job {IMAGE} true"),
+    )?;
+    for (job, count) in [("batch", 2), ("round", 3)] {
+        let tasks = swarm.tasks(job)?;
+        let states: Vec<_> = tasks
+            .iter()
+            .map(|task| text(&task["Status"]["State"]))
+            .collect();
+        ensure!(states == vec!["complete"; count], "{job}: {states:?}");
+    }
+    swarm.until_says(1, "docker service ls", &["2/2 completed", "3/3 completed"])?;
+    swarm.remove("batch round")
+}
+
+fn nothing_remains(swarm: &Swarm) -> Result<()> {
+    swarm.on(1, "docker network rm app")?;
+    let list = format!("{ENGINE} ps -aq; {ENGINE} network ls -q -f name=app -f name=shop");
+    (1..=3).try_for_each(|host| swarm.until(host, &list, ""))?;
+    swarm.until(
+        1,
+        "weft endpoint ls -q; weft service ls -q; docker secret ls -q; docker config ls -q",
+        "",
+    )
+}

@@ -1,0 +1,23 @@
+"""Creates /run/asking, and asks port 8080 of three hosts in turn until that file is removed. Prints each failure."""
+
+import time
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+
+asking = Path("/run/asking")
+asking.touch()
+answers = 0
+while asking.exists():
+    for host in (1, 2, 3):
+        connection = HTTPConnection(f"198.18.0.{host}", 8080, timeout=20)
+        try:
+            connection.request("GET", "/")
+            if not connection.getresponse().read().startswith(b"version"):
+                raise HTTPException("wrong page")
+            answers += 1
+        except (OSError, HTTPException) as error:
+            print(f"{time.strftime('%T', time.gmtime())} h{host}: {error!r}")
+        connection.close()
+        time.sleep(0.02)
+if not answers:
+    print("no answer")

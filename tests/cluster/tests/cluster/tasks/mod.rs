@@ -1,0 +1,19 @@
+//! Swarm's services and stacks, through the unmodified docker CLI.
+
+mod api;
+mod commands;
+mod placement;
+mod recovery;
+mod secrets;
+mod swarm;
+mod traffic;
+
+/// Test cases of this folder.
+pub(crate) const CASES: &[&[crate::Case]] = &[
+    traffic::CASES,
+    placement::CASES,
+    commands::CASES,
+    secrets::CASES,
+    recovery::CASES,
+    api::CASES,
+];

@@ -1,0 +1,323 @@
+//! A lab whose hosts run Docker, with the CLI at weft's socket.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::ops::Deref;
+use std::os::unix::net::UnixStream;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use serde_json::Value;
+use weft_cluster_tests::cluster::{Cluster, OUTSIDE, Running, options};
+use weft_cluster_tests::{PATIENCE, eventually};
+
+use crate::containers::docker_host::daemon;
+
+/// Serves `$PAGE` or its host name on port 80, and the client's address at `/cgi-bin/client`.
+pub(super) const IMAGE: &str = "localhost:1/box";
+/// Creates a service without the five seconds for which the CLI would watch it.
+pub(super) const CREATE: &str = "docker service create --detach --no-resolve-image";
+/// The CLI at the engine's own socket.
+pub(super) const ENGINE: &str = "docker --host unix:///run/docker.sock";
+/// Starts Docker with its default bridge.
+pub(super) const START: &str = "start --bridge=";
+const SOCKET: &str = "/run/weft/docker.sock";
+
+pub(super) struct Swarm(Cluster);
+
+/// A running task.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Task {
+    pub(super) host: usize,
+    pub(super) id: String,
+    pub(super) container: String,
+}
+
+impl Swarm {
+    /// Runs steps in order in one lab. An error includes the tasks and the end of each agent's log.
+    pub(super) fn test(
+        managers: usize,
+        hosts: usize,
+        steps: &[fn(&Self) -> Result<()>],
+    ) -> Result<()> {
+        let swarm = Self::up(managers, hosts)?;
+        (1..).zip(steps).try_for_each(|(number, step)| {
+            step(&swarm).map_err(|error| anyhow!("step {number}: {error:#}\n{}", swarm.evidence()))
+        })
+    }
+
+    fn up(managers: usize, hosts: usize) -> Result<Self> {
+        let mut options = options(hosts)?;
+        options.managers = managers;
+        let swarm = Self(Cluster::with(&options)?);
+        let start = |host| {
+            daemon(&swarm, host, START)?;
+            swarm
+                .sh(host, &["sh", "-c", include_str!("files/image.sh")])
+                .map(drop)
+        };
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = (1..=hosts)
+                .map(|host| scope.spawn(move || start(host)))
+                .collect();
+            { threads.into_iter() }
+                .try_for_each(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?)
+        })?;
+        swarm.until_ready()?;
+        Ok(swarm)
+    }
+
+    /// Waits until all nodes are ready and have reported their engines.
+    pub(super) fn until_ready(&self) -> Result<()> {
+        eventually("all nodes can run tasks", || {
+            for node in self.list("/nodes")? {
+                let engine = text(&node["Description"]["Engine"]["EngineVersion"]);
+                ensure!(
+                    node["Status"]["State"] == "ready" && !engine.is_empty(),
+                    "{node}"
+                );
+            }
+            Ok(())
+        })
+    }
+
+    fn evidence(&self) -> String {
+        let columns = "{{.Name}} {{.Node}} {{.DesiredState}} {{.CurrentState}} {{.Error}}";
+        let ps =
+            format!("docker service ps --no-trunc --format '{columns}' $(docker service ls -q)");
+        let mut lines = vec![self.on(1, &ps).unwrap_or_default()];
+        for host in self.hosts().unwrap_or_default() {
+            let log = host.log_tail(8).into_iter();
+            lines.extend(log.map(|line| format!("{}: {line}", host.name())));
+        }
+        lines.join("\n")
+    }
+
+    /// Starts shell commands in `/run` of a host. They have a time limit, as the CLI would wait for ever.
+    pub(super) fn begin(&self, host: usize, script: &str) -> Result<Running> {
+        let script =
+            format!("cd /run; export DOCKER_CONFIG=/run/cli DOCKER_HOST=unix://{SOCKET}; {script}");
+        self.spawn(host, &["timeout", "180", "sh", "-ec", &script])
+    }
+
+    /// Runs shell commands on a host and returns their trimmed output. Fails unless they succeed.
+    pub(super) fn on(&self, host: usize, script: &str) -> Result<String> {
+        let ran = self.begin(host, script)?.wait()?;
+        ensure!(ran.status == 0, "h{host}: {script}: {ran:?}");
+        Ok(ran.stdout.trim().to_owned())
+    }
+
+    /// Fails unless commands print `wanted`.
+    pub(super) fn prints(&self, host: usize, script: &str, wanted: &str) -> Result<()> {
+        let said = self.on(host, script)?;
+        ensure!(
+            said == wanted,
+            "h{host}: {script}: {said:?} instead of {wanted:?}"
+        );
+        Ok(())
+    }
+
+    /// Waits until commands print `wanted`.
+    pub(super) fn until(&self, host: usize, script: &str, wanted: &str) -> Result<()> {
+        eventually("the output matches", || self.prints(host, script, wanted))
+    }
+
+    /// Waits until the output of commands contains each of `words`.
+    pub(super) fn until_says(&self, host: usize, script: &str, words: &[&str]) -> Result<()> {
+        eventually(&format!("h{host}: {script} says {words:?}"), || {
+            let said = self.on(host, script)?;
+            ensure!(words.iter().all(|word| said.contains(word)), "{said:?}");
+            Ok(())
+        })
+    }
+
+    /// Waits until the column ERROR of a service's tasks contains each of `words`.
+    pub(super) fn until_explains(&self, service: &str, words: &[&str]) -> Result<()> {
+        let ps = format!("docker service ps --no-trunc --format {{{{.Error}}}} {service}");
+        self.until_says(1, &ps, words)
+    }
+
+    /// Fails unless commands fail with a message that contains `word`.
+    pub(super) fn fails(&self, host: usize, script: &str, word: &str) -> Result<()> {
+        let ran = self.begin(host, script)?.wait()?;
+        ensure!(
+            ran.status != 0 && ran.stderr.contains(word),
+            "h{host}: {script} must fail with {word:?}: {ran:?}"
+        );
+        Ok(())
+    }
+
+    /// Creates a service of [`IMAGE`].
+    pub(super) fn create(&self, name: &str, options: &str) -> Result<()> {
+        self.on(1, &format!("{CREATE} --name {name} {options} {IMAGE}"))
+            .map(drop)
+    }
+
+    pub(super) fn update(&self, name: &str, options: &str) -> Result<()> {
+        self.on(
+            1,
+            &format!("docker service update --detach {options} {name}"),
+        )
+        .map(drop)
+    }
+
+    /// Removes services, whose names are separated by spaces.
+    pub(super) fn remove(&self, names: &str) -> Result<()> {
+        self.on(1, &format!("docker service rm {names}")).map(drop)
+    }
+
+    pub(super) fn set_availability(&self, host: usize, value: &str) -> Result<()> {
+        self.on(
+            1,
+            &format!("docker node update --availability {value} h{host}"),
+        )
+        .map(drop)
+    }
+
+    /// Runs shell commands, which contain no single quote, in a task.
+    pub(super) fn exec(&self, task: &Task, script: &str) -> Result<String> {
+        self.on(
+            task.host,
+            &format!("docker exec {} sh -ec '{script}'", task.container),
+        )
+    }
+
+    /// Waits until a client outside the cluster gets `wanted` from `PORT/PATH` of a host.
+    pub(super) fn until_serves(&self, host: usize, place: &str, wanted: &str) -> Result<()> {
+        let wget = format!("timeout 5 busybox wget -qO- http://198.18.0.{host}:{place}");
+        self.until(OUTSIDE, &wget, wanted)
+    }
+
+    /// Sends `METHOD PATH` to a host's Docker API, and returns status and body.
+    pub(super) fn request(&self, host: usize, route: &str, body: &str) -> Result<(u16, String)> {
+        let mut stream = UnixStream::connect(self.file(host, SOCKET)?)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        // Answers in HTTP/1.0 have no chunks.
+        let head = format!("{route} HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json");
+        stream.write_all(
+            format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes(),
+        )?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer)?;
+        let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
+        let status = head.split(' ').nth(1).context("no status")?;
+        Ok((status.parse()?, body.to_owned()))
+    }
+
+    /// Reads an object from h1.
+    pub(super) fn get(&self, path: &str) -> Result<Value> {
+        let (status, body) = self.request(1, &format!("GET {path}"), "")?;
+        ensure!(status == 200, "GET {path}: {status} {body}");
+        Ok(serde_json::from_str(&body)?)
+    }
+
+    fn list(&self, path: &str) -> Result<Vec<Value>> {
+        Ok(serde_json::from_value(self.get(path)?)?)
+    }
+
+    /// Returns all tasks of a service, including former ones.
+    pub(super) fn tasks(&self, service: &str) -> Result<Vec<Value>> {
+        self.list(&format!(
+            "/tasks?filters=%7B%22service%22:%5B%22{service}%22%5D%7D"
+        ))
+    }
+
+    /// Returns the IDs of [`tasks`](Self::tasks).
+    pub(super) fn history(&self, service: &str) -> Result<BTreeSet<String>> {
+        Ok(self
+            .tasks(service)?
+            .iter()
+            .map(|task| text(&task["ID"]))
+            .collect())
+    }
+
+    /// Waits until a service runs `N` tasks, and returns them in the order of their hosts.
+    pub(super) fn running<const N: usize>(&self, service: &str) -> Result<[Task; N]> {
+        self.replaced(service, &[])
+    }
+
+    /// As [`running`](Self::running), once none of the tasks is among `old`.
+    pub(super) fn replaced<const N: usize>(
+        &self,
+        service: &str,
+        old: &[Task],
+    ) -> Result<[Task; N]> {
+        eventually(&format!("{service} runs {N} tasks"), || {
+            let mut running = Vec::new();
+            for task in self.tasks(service)? {
+                let (id, status) = (text(&task["ID"]), &task["Status"]);
+                if task["DesiredState"] != "running" {
+                    continue;
+                }
+                ensure!(status["State"] == "running", "{status}");
+                ensure!(old.iter().all(|old| old.id != id), "{id} remains");
+                let node = self.get(&format!("/nodes/{}", text(&task["NodeID"])))?;
+                let name = text(&node["Description"]["Hostname"]);
+                let host = name.trim_start_matches('h').parse()?;
+                let container = text(&status["ContainerStatus"]["ContainerID"]);
+                running.push(Task {
+                    host,
+                    id,
+                    container,
+                });
+            }
+            running.sort();
+            running.try_into().map_err(|found| anyhow!("{found:?}"))
+        })
+    }
+
+    /// Fails unless a service runs exactly these tasks, and their engines agree.
+    pub(super) fn still_runs<const N: usize>(
+        &self,
+        service: &str,
+        tasks: &[Task; N],
+    ) -> Result<()> {
+        let now = self.running(service)?;
+        ensure!(&now == tasks, "{service}: {tasks:?} became {now:?}");
+        tasks.iter().try_for_each(|task| self.is_alive(task))
+    }
+
+    /// Fails unless the engine runs a task's container.
+    pub(super) fn is_alive(&self, task: &Task) -> Result<()> {
+        let inspect = format!(
+            "{ENGINE} inspect -f {{{{.State.Status}}}} {}",
+            task.container
+        );
+        self.prints(task.host, &inspect, "running")
+    }
+
+    /// Waits until the engine no longer runs a task's container.
+    pub(super) fn until_stopped(&self, task: &Task) -> Result<()> {
+        self.until(
+            task.host,
+            &format!("{ENGINE} ps -q --filter id={}", task.container),
+            "",
+        )
+    }
+
+    /// Waits until a service's update has this state.
+    pub(super) fn until_update(&self, service: &str, state: &str) -> Result<()> {
+        eventually(&format!("the update of {service} is {state}"), || {
+            let status = &self.get(&format!("/services/{service}"))?["UpdateStatus"];
+            ensure!(status["State"] == state, "{status}");
+            Ok(())
+        })
+    }
+}
+
+impl Deref for Swarm {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.0
+    }
+}
+
+/// Returns a JSON string, or an empty one for other values.
+pub(super) fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+/// Returns the host of each task.
+pub(super) fn hosts(tasks: &[Task]) -> Vec<usize> {
+    tasks.iter().map(|task| task.host).collect()
+}
