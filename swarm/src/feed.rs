@@ -193,3 +193,64 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     }
     Err(format!("cannot ask a manager: {failure}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use weft_model::ServiceId;
+    use weft_model::state::testing::service_spec;
+    use weft_model::workload::{Definition, Desired, File, FileKind, FileSpec, Stamp};
+
+    use super::*;
+
+    #[test]
+    fn node_reads_only_the_secrets_of_its_open_tasks() {
+        let (mut all, hush) = (Workloads::default(), Hidden(b"hush"[..].into()));
+        for id in [FileId::MIN, FileId::MAX] {
+            let spec = FileSpec {
+                kind: FileKind::Secret,
+                name: id.to_string(),
+                labels: [].into(),
+                is_template: false,
+            };
+            all.files.insert(
+                id,
+                Arc::new(File {
+                    id,
+                    stamp: Stamp::default(),
+                    spec,
+                    content: 1,
+                }),
+            );
+            all.contents.insert((id, 1), hush.clone());
+        }
+        let definition = Definition {
+            spec: hush.clone(),
+            registry_auth: hush,
+            service: service_spec(1, &[], "web"),
+            files: [(FileId::MIN, 1)].into(),
+        };
+        all.definitions
+            .insert((ServiceId::MIN, 1), Arc::new(definition));
+        for (node, desired, is_entitled) in [
+            (NodeId::MIN, Desired::Running, true),
+            (NodeId::MAX, Desired::Running, false),
+            (NodeId::MIN, Desired::Shutdown, false),
+        ] {
+            all.tasks
+                .insert(TaskId::MIN, Arc::new(crate::samples::task(desired)));
+            let reveals = |question| {
+                answer(&all, node, &question)
+                    .unwrap_or_default()
+                    .windows(4)
+                    .any(|part| part == b"hush")
+            };
+            assert_eq!(reveals(Question::Definition(TaskId::MIN)), is_entitled);
+            assert_eq!(
+                reveals(Question::File(TaskId::MIN, FileId::MIN)),
+                is_entitled
+            );
+            assert!(!reveals(Question::File(TaskId::MIN, FileId::MAX)));
+        }
+        assert!(assignment(&all, NodeId::MAX, 1).tasks.is_empty());
+    }
+}

@@ -14,6 +14,8 @@ mod feed;
 mod leader;
 mod liveness;
 mod output;
+#[cfg(test)]
+mod samples;
 mod shared;
 
 use std::sync::Arc;

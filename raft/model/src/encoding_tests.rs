@@ -4,6 +4,7 @@ use std::fmt::Write;
 use proptest::prelude::*;
 
 use crate::codec::*;
+use crate::command::workload::{Definition, Hidden, WorkloadCommand};
 use crate::command::{
     Command, EndpointChange, EndpointSpec, NetworkChange, NetworkSpec, NewCa, NodeChange, Proposal,
     ServiceChange, ServiceSpec, SubnetSpec, UnlockSecret,
@@ -279,6 +280,15 @@ fn commands() -> Vec<Command> {
             }],
         ),
         Command::RestoreHost(Box::new(endpoint_spec(1, 1, "host-h1"))),
+        Command::Workload(Box::new(WorkloadCommand::Put {
+            base: Some(3),
+            definition: Box::new(Definition {
+                spec: Hidden(b"{}"[..].into()),
+                registry_auth: Hidden(b"e30="[..].into()),
+                service: service_spec(1, &[1], "web"),
+                files: [(crate::rows::FileId::MAX, 2)].into(),
+            }),
+        })),
     ]
 }
 

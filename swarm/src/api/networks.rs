@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use weft_api::lookup;
 use weft_api::types::ErrorCode;
-use weft_base::http::segment;
 use weft_docker::{task_network, weft_network};
 use weft_engine::TIMEOUT;
 use weft_model::{EndpointId, EndpointKind, IpFamily, Labels, Network, NetworkId, View};

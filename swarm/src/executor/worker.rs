@@ -255,3 +255,6 @@ impl<R: Runtime> Worker<R> {
             .send_modify(|all| drop(all.insert(task.task.id, self.status.clone())));
     }
 }
+
+#[cfg(test)]
+mod tests;

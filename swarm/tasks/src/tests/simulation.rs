@@ -1,16 +1,15 @@
 //! Random changes, crashes and leaders, with checks after each plan and at the end.
 
-use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+use fastrand::Rng;
+use serde_json::json;
+use weft_model::codec::{decode, encode};
 use weft_model::state::testing::*;
 use weft_model::workload::*;
 use weft_model::{Availability, NodeStatus};
 
 use super::world::*;
-
-use std::collections::BTreeSet;
-
-use fastrand::Rng;
-use weft_model::codec::{decode, encode};
 
 const SEEDS: u64 = 1000;
 const NODES: u8 = 5;

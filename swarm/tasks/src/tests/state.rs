@@ -1,14 +1,12 @@
-use serde_json::{Value, json};
-use weft_model::state::testing::*;
-use weft_model::workload::*;
-use weft_model::{Availability, NodeStatus};
-
-use super::world::*;
-
+use serde_json::json;
 use weft_model::codec::{decode, encode};
 use weft_model::command::{Command, NodeChange, Outcome, RefusalKind};
 use weft_model::state::State;
+use weft_model::state::testing::*;
+use weft_model::workload::*;
 use weft_model::{FileId, LABEL_TASK, limits};
+
+use super::world::*;
 
 fn put_secret(world: &mut World, data: &[u8]) -> Outcome {
     let spec = FileSpec {

@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
+use weft_model::Availability;
 use weft_model::state::testing::*;
 use weft_model::workload::*;
-use weft_model::{Availability, NodeStatus};
 
 use super::world::*;
 
