@@ -20,6 +20,8 @@ use crate::wire::{Blob, Failure, Request, Response, SnapshotPiece};
 
 /// Longer than a heartbeat, because the entries may be large and the follower writes them to disk.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Further time per byte, for 1 Mbit/s. An entry that never arrives in time would block all later ones.
+const BYTE_TIME: Duration = Duration::from_micros(8);
 /// Bytes of a snapshot per request.
 const SNAPSHOT_PIECE: usize = 1 << 20;
 /// Time limit per piece; the last one includes installing the snapshot.
@@ -78,6 +80,7 @@ impl RaftClient {
             ));
         }
         let body = codec::encode(request).map_err(|error| Failed::Other(error.to_string()))?;
+        let timeout = timeout + BYTE_TIME * body.len() as u32;
         let answer = self
             .network
             .transport

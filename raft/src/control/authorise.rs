@@ -281,6 +281,32 @@ mod tests {
     }
 
     #[test]
+    fn worker_only_reports_its_own_tasks() {
+        for (command, is_allowed) in [
+            (WorkloadCommand::Report(node_id(2), Vec::new()), true),
+            (WorkloadCommand::Report(node_id(1), Vec::new()), false),
+            (
+                WorkloadCommand::SetEngine(node_id(1), Box::default()),
+                false,
+            ),
+            (
+                WorkloadCommand::Plan {
+                    base: 0,
+                    plans: Vec::new(),
+                },
+                false,
+            ),
+        ] {
+            let asked = Command::Workload(Box::new(command));
+            assert_eq!(
+                super::command(node_id(2), Role::Worker, &asked, &View::default()).is_ok(),
+                is_allowed,
+                "{asked:?}"
+            );
+        }
+    }
+
+    #[test]
     fn worker_reports_only_its_endpoints() {
         let ready = |numbers: &[u32]| {
             let states = numbers

@@ -8,6 +8,7 @@ use weft_api::lookup;
 use weft_api::types::{Affinity, DRAIN_TIMEOUT_MS, NetworkCreateRequest};
 use weft_base::duration;
 use weft_model::command::ServiceSpec;
+use weft_model::name::is_alias;
 use weft_model::workload::{Definition, FileKind, Hidden};
 use weft_model::{
     FileId, LABEL_WORKLOAD, NetworkId, Protocol, PublishMode, PublishedPort, Revision, ServiceId,
@@ -156,7 +157,13 @@ fn resolve_networks(view: &View, spec: &mut Spec, service: &mut ServiceSpec) -> 
         wanted.target = row.id.to_string();
         if !row.driver.is_local() {
             service.networks.push(row.id);
-            let aliases = Some(wanted.aliases.join(" ")).filter(|all| !all.is_empty());
+            let aliases: Vec<&str> = wanted
+                .aliases
+                .iter()
+                .map(String::as_str)
+                .filter(|alias| is_alias(alias))
+                .collect();
+            let aliases = Some(aliases.join(" ")).filter(|all| !all.is_empty());
             service
                 .labels
                 .extend(aliases.map(|all| (aliases_label(row.id), all)));

@@ -1,8 +1,11 @@
 //! `/services`.
 
+use std::time::Duration;
+
 use axum::response::IntoResponse;
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 use weft_api::lookup;
 use weft_api::plugin::is_refusal;
 use weft_model::workload::{Hidden, Update, UpdatePhase, Workload, WorkloadCommand};
@@ -16,6 +19,9 @@ use super::cluster::{Cluster, with_prefix};
 use super::definition::define;
 use super::networks::HIDDEN;
 use crate::shared::random;
+
+/// Time for nodes to report that Docker has released a port, as it does just before a stack moves here from Swarm.
+const PORT_RELEASE: Duration = Duration::from_secs(8);
 
 pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
     let filters = call.filters(&["id", "name", "label", "mode", "runtime"])?;
@@ -146,9 +152,20 @@ pub(super) async fn remove(call: &Call, cluster: &Cluster, id: &str) -> Answer {
 /// Commits a definition. A refusal also undoes the hidden network, if this request has created it.
 async fn submit(call: &Call, cluster: &Cluster, command: WorkloadCommand) -> Answer<Vec<String>> {
     let backend = &call.shared.backend;
-    let mut error = match backend.submit(command).await {
-        Err(error) if is_refusal(&error) => error,
-        other => return Ok(other?),
+    let deadline = Instant::now() + PORT_RELEASE;
+    let is_dockers = |message: &str| {
+        ["dockerd listens", "docker-proxy listens"]
+            .iter()
+            .any(|start| message.starts_with(start))
+    };
+    let mut error = loop {
+        match backend.submit(command.clone()).await {
+            Err(error) if is_dockers(&error.message) && Instant::now() < deadline => {
+                sleep(PORT_RELEASE / 16).await
+            }
+            Err(error) if is_refusal(&error) => break error,
+            other => return Ok(other?),
+        }
     };
     if lookup::network(&cluster.view, HIDDEN).is_err() {
         // It may not exist, or have another user by now.

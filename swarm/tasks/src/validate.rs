@@ -34,9 +34,20 @@ macro_rules! ensure {
 /// # Errors
 /// The message begins with the path of the field.
 pub fn parse(json: &[u8]) -> Result<(Spec, Vec<String>), String> {
-    let (mut spec, warnings): (Spec, _) = decode(json)?;
+    let (mut spec, mut warnings): (Spec, _) = decode(json)?;
     spec.normalise();
     check(&spec).map_err(|why| short_line(&why))?;
+    // Swarm accepts any text, so stack files have wildcards and templates here.
+    let mut aliases = spec
+        .task_template
+        .networks
+        .iter()
+        .flat_map(|network| &network.aliases);
+    warnings.extend(aliases.find(|alias| !is_alias(alias)).map(|alias| {
+        short_line(&format!(
+            "TaskTemplate.Networks.Aliases such as `{alias}` are ignored: use {ALIAS_FORM}"
+        ))
+    }));
     Ok((spec, warnings))
 }
 
@@ -156,12 +167,6 @@ fn check_template(spec: &Spec) -> Result<(), String> {
         networks <= limit,
         "Networks: {networks} networks are too many; at most {limit} are accepted"
     );
-    for alias in task.networks.iter().flat_map(|network| &network.aliases) {
-        ensure!(
-            is_alias(alias),
-            "Networks.Aliases: `{alias}` is no DNS name; use {ALIAS_FORM}"
-        );
-    }
     let context = Context {
         service_labels: spec.labels.clone(),
         ..Context::default()

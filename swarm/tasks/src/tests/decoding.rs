@@ -173,3 +173,16 @@ fn container_gets_files_socket_and_devices() {
         json!({"Type": "bind", "Source": "/f/0", "Target": "/run/secrets/key", "ReadOnly": true})
     );
 }
+
+#[test]
+fn wildcard_alias_is_only_a_warning() {
+    let spec = spec(
+        "a",
+        1,
+        &[(
+            "T/Networks",
+            json!([{"Target": "n", "Aliases": ["*.test"]}]),
+        )],
+    );
+    assert!(parse(spec.to_string().as_bytes()).unwrap().1[0].contains("`*.test`"));
+}

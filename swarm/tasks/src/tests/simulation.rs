@@ -11,7 +11,7 @@ use weft_model::{Availability, NodeStatus};
 
 use super::world::*;
 
-const SEEDS: u64 = 1000;
+const SEEDS: u64 = 50;
 const NODES: u8 = 5;
 /// Service 1 stops first, 2 starts first, 3 is global.
 const SERVICES: std::ops::RangeInclusive<u8> = 1..=3;

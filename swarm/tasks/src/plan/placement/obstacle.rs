@@ -1,0 +1,129 @@
+//! Tests whether a node can take a task.
+
+use std::fmt;
+
+use weft_model::{Availability, NodeStatus, PublishMode};
+
+use super::{Presence, Request};
+use crate::plan::hosts::{Host, Usage};
+use crate::plan::workload::WorkloadPlanner;
+use crate::spec::PortConfig;
+
+/// Why a node cannot take a task.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Obstacle<'a> {
+    Resources,
+    Port(u16),
+    MaxReplicas,
+    Plugin(&'a str),
+    Platform,
+    Constraint(&'a str),
+    Unavailable(&'static str),
+}
+
+impl fmt::Display for Obstacle<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Resources => f.write_str("insufficient resources"),
+            Self::Port(port) => write!(f, "host-mode port {port} already in use"),
+            Self::MaxReplicas => f.write_str("max replicas per node reached"),
+            Self::Plugin(name) => write!(f, "missing plugin {name}"),
+            Self::Platform => f.write_str("unsupported platform"),
+            Self::Constraint(text) => write!(f, "scheduling constraints not satisfied ({text})"),
+            Self::Unavailable(why) => f.write_str(why),
+        }
+    }
+}
+
+impl<'a> WorkloadPlanner<'_, 'a> {
+    pub(super) fn obstacle(
+        &self,
+        host: &Host<'_>,
+        request: &Request,
+        presence: Presence,
+    ) -> Option<Obstacle<'a>> {
+        let (
+            version,
+            Host {
+                node,
+                engine,
+                usage,
+                ..
+            },
+        ) = (self.version, host);
+        let task = &version.spec.task_template;
+        let states = [
+            (node.status == NodeStatus::Down, "status is down"),
+            (
+                node.availability == Availability::Drain,
+                "availability is drain",
+            ),
+            (
+                node.availability == Availability::Pause,
+                "availability is pause",
+            ),
+            (!engine.is_up, "Docker is stopped or excluded"),
+        ];
+        let nothing = Usage::default();
+        let freed = request
+            .freed
+            .get(&node.id)
+            .filter(|_| !request.starts_first)
+            .unwrap_or(&nothing);
+        let exceeds = |needed: u64, total: u64, used: u64| needed > total.saturating_sub(used);
+        let reserved = &task.resources.reservations;
+        let is_full = exceeds(
+            reserved.nano_cpus,
+            engine.nano_cpus,
+            usage.nano_cpus.saturating_sub(freed.nano_cpus),
+        ) || exceeds(
+            reserved.memory_bytes,
+            engine.memory,
+            usage.memory.saturating_sub(freed.memory),
+        );
+        let mut ports = version
+            .spec
+            .ports(PublishMode::Host)
+            .filter_map(PortConfig::key);
+        let limit = task.placement.max_replicas;
+        version
+            .violated(node, engine)
+            .map(Obstacle::Constraint)
+            .or_else(|| {
+                states
+                    .iter()
+                    .find(|(applies, _)| *applies)
+                    .map(|(_, why)| Obstacle::Unavailable(why))
+            })
+            .or_else(|| (!version.runs_on(engine)).then_some(Obstacle::Platform))
+            .or_else(|| self.missing_plugin(host).map(Obstacle::Plugin))
+            .or((limit > 0 && presence.slots as u64 >= limit).then_some(Obstacle::MaxReplicas))
+            .or_else(|| {
+                ports
+                    .find(|port| usage.ports.get(port) > freed.ports.get(port))
+                    .map(|(_, port)| Obstacle::Port(port))
+            })
+            .or(is_full.then_some(Obstacle::Resources))
+    }
+
+    fn missing_plugin(&self, host: &Host<'_>) -> Option<&'a str> {
+        let task = &self.version.spec.task_template;
+        let volumes = task
+            .container_spec
+            .mounts
+            .iter()
+            .map(|mount| ("Volume", &mount.volume_options.driver_config));
+        let drivers = volumes.chain(task.log_driver.iter().map(|driver| ("Log", driver)));
+        let is_missing = |(kind, name): &(&str, &str)| {
+            let mut present = host.engine.plugins.iter().filter(|(of, _)| of == kind);
+            !matches!(*name, "" | "local" | "none")
+                && !present.any(|(_, other)| {
+                    other.trim_end_matches(":latest") == name.trim_end_matches(":latest")
+                })
+        };
+        drivers
+            .map(|(kind, driver)| (kind, driver.name.as_str()))
+            .find(is_missing)
+            .map(|(_, name)| name)
+    }
+}
