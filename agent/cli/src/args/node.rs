@@ -49,7 +49,7 @@ pub enum NodeCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  weft node update h3 --availability drain    moves its tasks, stops new connections to its endpoints
+  weft node update h3 --availability drain    moves its tasks, and stops new connections
   weft node update h3 --availability pause    keeps its tasks, but gives it no new ones
   weft node update h3 --availability active
   weft node update self --label-add rack=7 --label-rm old
