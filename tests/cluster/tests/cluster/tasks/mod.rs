@@ -5,6 +5,7 @@ mod commands;
 mod placement;
 mod recovery;
 mod secrets;
+mod slow_link;
 mod swarm;
 mod traffic;
 
@@ -16,4 +17,5 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     secrets::CASES,
     recovery::CASES,
     api::CASES,
+    slow_link::CASES,
 ];
