@@ -20,7 +20,7 @@ use crate::node::this_host::own_addresses;
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Rate limit for hosts whose programs start and stop constantly, in checks per report, after an initial
-/// burst of [`BURST`] reports.
+/// burst of [`BURST`] reports. It delays only new listeners: a service may be waiting for a released port.
 const PAUSE: u32 = 30;
 const BURST: u32 = 4;
 /// Number of checks after which a UDP socket counts as a server. DNS clients open a short-lived socket on a
@@ -45,7 +45,8 @@ pub(crate) async fn keep_reporting(control: ControlPlane) {
     loop {
         weft_base::tick::sleep(CHECK_INTERVAL).await;
         spent = spent.saturating_sub(1);
-        if spent < BURST * PAUSE && compare(&control, &mut seen).await {
+        let may_add = spent < BURST * PAUSE;
+        if compare(&control, &mut seen, may_add).await && may_add {
             spent += PAUSE;
         }
     }
@@ -53,11 +54,11 @@ pub(crate) async fn keep_reporting(control: ControlPlane) {
 
 /// Updates the listeners in this node's row. Called before a port is published.
 pub(crate) async fn report(control: &ControlPlane) {
-    compare(control, &mut ListenerSightings::new()).await;
+    compare(control, &mut ListenerSightings::new(), true).await;
 }
 
 /// Reports the listeners if this node's row differs. Returns whether it did.
-async fn compare(control: &ControlPlane, seen: &mut ListenerSightings) -> bool {
+async fn compare(control: &ControlPlane, seen: &mut ListenerSightings, may_add: bool) -> bool {
     let Some(member) = control.membership() else {
         return false;
     };
@@ -81,7 +82,17 @@ async fn compare(control: &ControlPlane, seen: &mut ListenerSightings) -> bool {
         let seen: ListenerSightings = { places.values() }
             .map(|socket| (*socket, looks(socket)))
             .collect();
-        (listeners(places, known, &seen), seen)
+        let news = listeners(places, known.clone(), &seen);
+        (
+            news.and_then(|all| {
+                if may_add {
+                    Some(all)
+                } else {
+                    only_ended(all, &known)
+                }
+            }),
+            seen,
+        )
     });
     // Fails only if the closure panics.
     let Ok((listeners, now)) = found.await else {
@@ -103,6 +114,12 @@ async fn compare(control: &ControlPlane, seen: &mut ListenerSightings) -> bool {
         debug!(%error, "cannot report this host's listening programs to the cluster");
     }
     true
+}
+
+/// Reduces a report to the listeners that have ended; `None` if there are none.
+fn only_ended(mut all: Vec<Listener>, known: &[Listener]) -> Option<Vec<Listener>> {
+    all.retain(|listener| known.contains(listener));
+    (all.len() < known.len()).then_some(all)
 }
 
 impl HostPorts {
@@ -231,6 +248,13 @@ mod tests {
             ip: None,
             program: String::new(),
         }
+    }
+
+    #[test]
+    fn limited_report_still_releases_ports() {
+        let [old, new] = [80, 81].map(|port| vec![place(Protocol::Tcp, port)]);
+        assert_eq!(only_ended([old.clone(), new.clone()].concat(), &old), None);
+        assert_eq!(only_ended(new, &old), Some(Vec::new()));
     }
 
     #[test]
