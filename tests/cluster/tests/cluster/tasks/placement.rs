@@ -11,7 +11,7 @@ use super::swarm::{Swarm, hosts};
 cases![tasks_follow_nodes_and_volumes];
 
 /// Time within which another node gets the tasks of a lost one. They must run after 25 s, which leaves five for Docker.
-/// Its part is not timed: beside other tests, starting a container can take twice as long.
+/// Its part is not timed: beside other tests, starting a container takes much longer.
 const MOVED: Duration = Duration::from_secs(20);
 const VOLUME: &str = "--constraint node.role==worker --mount source={{.Service.Name}},target=/data";
 

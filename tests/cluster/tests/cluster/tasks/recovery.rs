@@ -40,9 +40,8 @@ fn failures(swarm: &Swarm) -> Result<()> {
         "docker service ps --no-trunc broken | grep -c 'Failed.*exit (3)'",
         "2",
     )?;
-    // The second task may be prepared, and rejected, during its delay.
     ensure!(
-        swarm.history("mistyped")?.len() <= 3,
+        swarm.history("mistyped")?.len() == 2,
         "rejected tasks are replaced without delay"
     );
     swarm.remove("mistyped")

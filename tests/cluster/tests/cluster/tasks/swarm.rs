@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::ops::Deref;
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
@@ -22,6 +24,10 @@ pub(super) const ENGINE: &str = "docker --host unix:///run/docker.sock";
 pub(super) const START: &str = "start --bridge=";
 const SOCKET: &str = "/run/weft/docker.sock";
 
+/// Each lab holds one lane. With the 16 engines of all labs on a busy machine, a container can take a minute to start.
+static LANES: [Mutex<()>; 2] = [const { Mutex::new(()) }; 2];
+static NEXT_LANE: AtomicUsize = AtomicUsize::new(0);
+
 pub(super) struct Swarm(Cluster);
 
 /// A running task.
@@ -39,6 +45,8 @@ impl Swarm {
         hosts: usize,
         steps: &[fn(&Self) -> Result<()>],
     ) -> Result<()> {
+        let lane = &LANES[NEXT_LANE.fetch_add(1, Ordering::Relaxed) % LANES.len()];
+        let _lane = lane.lock().unwrap_or_else(PoisonError::into_inner);
         let swarm = Self::up(managers, hosts)?;
         (1..).zip(steps).try_for_each(|(number, step)| {
             step(&swarm).map_err(|error| anyhow!("step {number}: {error:#}\n{}", swarm.evidence()))
@@ -130,10 +138,18 @@ impl Swarm {
         })
     }
 
-    /// Waits until the column ERROR of a service's tasks contains each of `words`.
+    /// Waits until the error of a service's task, which `docker service ps` shows, contains each of `words`.
     pub(super) fn until_explains(&self, service: &str, words: &[&str]) -> Result<()> {
-        let ps = format!("docker service ps --no-trunc --format {{{{.Error}}}} {service}");
-        self.until_says(1, &ps, words)
+        eventually(&format!("a task of {service} says {words:?}"), || {
+            let tasks = self.tasks(service)?;
+            let errors: Vec<_> = tasks
+                .iter()
+                .map(|task| text(&task["Status"]["Err"]))
+                .collect();
+            let matches = |error: &String| words.iter().all(|word| error.contains(word));
+            ensure!(errors.iter().any(matches), "{errors:?}");
+            Ok(())
+        })
     }
 
     /// Fails unless commands fail with a message that contains `word`.
