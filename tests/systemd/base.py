@@ -12,7 +12,7 @@ PACKAGES = "systemd-sysv,dbus,iproute2,nftables,iputils-ping,procps,openssh-clie
 # What a fresh installation has enabled.
 SERVICES = "systemd-networkd.service"
 # Further options of mmdebstrap.
-OPTIONS = []
+OPTIONS: list[str] = []
 
 
 def directory():

@@ -69,6 +69,8 @@ class Fresh:
         names = "127.0.0.1 localhost\n" + "".join(f"{host.address} {host.name}\n" for host in self.hosts)
         for host in [self.desk, *self.hosts]:
             host.write("/etc/hosts", names)
+            # Nothing listens there, so that other names fail at once, and with them Docker's pulls.
+            host.write("/etc/resolv.conf", f"nameserver {host.address}\n")
             self.desk.admit(host)
         with ThreadPoolExecutor() as pool:
             list(pool.map(Host.power_on, self.hosts))

@@ -1,15 +1,16 @@
 """The cases: tasks of an operator."""
 
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import base
 import bootstrap
+import engines
 import failures
 import package
 import readme
 import unusual
 from cluster import Cluster
+from engines import at_once
 from hosts import Failure, Host, eventually
 
 # Seconds. systemd kills after 90, or after the 30 of the unit's TimeoutStopSec=.
@@ -27,11 +28,6 @@ def quickly(what, action):
     seconds = time.monotonic() - began
     if seconds > QUICK:
         raise Failure(f"{what} takes {seconds:.0f} s")
-
-
-def at_once(action, hosts):
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(action, hosts))
 
 
 def restart(cluster):
@@ -176,7 +172,7 @@ def prepare(names):
     if set(names) - set(readme.ALL):
         base.prepare()
     if set(names) & set(readme.ALL):
-        readme.select()
+        engines.select()
         base.prepare()
 
 

@@ -15,7 +15,7 @@ RUN = Path("/run")
 NSPAWN = {"SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1", "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"}
 CAPABILITIES = "CAP_NET_ADMIN,CAP_SYS_PTRACE,CAP_DAC_READ_SEARCH"
 # Further options of systemd-nspawn.
-OPTIONS = []
+OPTIONS: list[str] = []
 # Options for hosts with a container runtime: containers need keys, and filters for devices.
 FOR_CONTAINERS = ["--system-call-filter=add_key keyctl bpf"]
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}

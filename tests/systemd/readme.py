@@ -1,59 +1,50 @@
 """The README's main path, on hosts with Debian's Docker at its defaults."""
 
 import re
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import base
-import hosts
+import engines
+import stacks
 from bootstrap import Fresh, require_nodes
-from cluster import readme_blocks
 from hosts import Failure, Host, eventually
 
-# Docker's client is part of docker.io; `curl` is for the operator's machine.
-PACKAGES = "docker.io,iptables,busybox-static,curl"
-# The operator's machine, which is outside the cluster.
-CLIENT = "192.168.77.254"
 # The first container on Docker's default bridge.
 UNPUBLISHED = "172.17.0.2"
 ROLES = {"h1": "manager", "h2": "manager", "h3": "worker"}
 # Containers of the README, by host.
 CONTAINERS = {"h1": "db", "h2": "shell", "h3": "site"}
-# Stand-ins for the README's images, since the hosts reach no registry. They handle SIGTERM as the real servers do.
-IMAGES = r"""
-mkdir -p /root/image/bin /root/image/www/cgi-bin && cd /root/image
-cp /bin/busybox bin && for name in sh sleep ping httpd; do ln -s busybox bin/$name; done
-printf '#!/bin/sh\nprintf "\\r\\nRemoteAddr: $REMOTE_ADDR:$REMOTE_PORT\\n"\n' >www/cgi-bin/index.cgi
-chmod +x www/cgi-bin/index.cgi
-image() { tar -c . | docker import --change "CMD [\"/bin/sh\", \"-c\", \"$2\"]" - "$1"; }
-image alpine sh
-image redis 'trap exit TERM; sleep infinity & wait'
-image traefik/whoami 'trap exit TERM; httpd -f -p 0.0.0.0:80 -h /www & wait'
-"""
-
-
-def select() -> None:
-    """Selects the file system with Docker for all hosts of this process."""
-    base.PACKAGES += f",{PACKAGES}"
-    hosts.OPTIONS = hosts.FOR_CONTAINERS
 
 
 def docker(weft: Path) -> None:
-    """Types the README with one worker, checks names and the published port, and reboots all hosts."""
-    select()
-    fresh = Fresh(weft, 3)
-    fresh.desk.write("/root/.curlrc", "silent\nshow-error\nmax-time = 5\n")
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda host: host.sh(IMAGES), fresh.hosts))
-        for host in fresh.hosts:
-            host.require("iptables --list-rules FORWARD", "-P FORWARD DROP")
-        fresh.hosts[0].sh("docker run --detach --restart always redis")
-        type_readme(fresh)
-        require_working(fresh, "the README works")
-        list(pool.map(Host.shut_down, fresh.hosts))
-        list(pool.map(Host.power_on, fresh.hosts))
+    """Types the README with one worker, then deploys, upgrades, restarts Docker, reboots and uninstalls."""
+    fresh = engines.boot(weft)
+    h1, _, h3 = fresh.hosts
+    for host in fresh.hosts:
+        host.require("iptables --list-rules FORWARD", "-P FORWARD DROP")
+    h1.sh("docker run --detach --restart always redis")
+    stacks.copy_example(h1)
+    type_readme(fresh)
+    eventually("the database runs", lambda: stacks.write_data(fresh))
+    require_working(fresh, "the README works")
+    require_spread(fresh)
+    require_isolated(fresh, h1)
+
+    stacks.deploy_remotely(fresh)
+    stacks.replace_agents(fresh)
+    require_docker_stays_stopped(h3)
+    engines.at_once(lambda host: host.sh("systemctl restart docker"), fresh.hosts)
+    require_working(fresh, "Docker restarted")
+    engines.at_once(Host.shut_down, fresh.hosts)
+    engines.at_once(Host.power_on, fresh.hosts)
     require_working(fresh, "all hosts rebooted")
-    require_docker_stays_stopped(fresh.hosts[2])
+    require_spread(fresh)
+    require_isolated(fresh, h1)
+    engines.at_once(lambda host: host.sh(f"docker rm --force {CONTAINERS[host.name]}"), fresh.hosts)
+    stacks.uninstall(fresh)
+
+
+def require_spread(fresh: Fresh) -> None:
+    engines.require_equal("hosts of web", [host.name for host, _ in engines.containers(fresh, "web")], list(ROLES))
 
 
 def require_docker_stays_stopped(host: Host) -> None:
@@ -64,16 +55,14 @@ def require_docker_stays_stopped(host: Host) -> None:
 
 
 def type_readme(fresh: Fresh) -> None:
-    machines = {"your machine": fresh.desk} | {host.name: host for host in fresh.hosts}
-    for name, block in readme_blocks():
-        machine = machines[name]
+    for block in engines.typed_blocks("README.md"):
         if re.search(r"^(curl|docker exec) ", block, re.MULTILINE):
             # Names and ports reach the other hosts a moment after a container's start, before a user has typed this.
-            eventually("the container answers", lambda machine=machine, block=block: machine.sh(block))
+            eventually("the container answers", lambda block=block: engines.type_block(fresh, block))
         else:
-            machine.sh(block, login=True)
+            engines.type_block(fresh, block)
         if "weft bootstrap" in block:
-            machines["h1"].sh("weft node demote h3")
+            fresh.hosts[0].sh("weft node demote h3")
         for network in re.findall(r"^weft network create (\S+)", block, re.MULTILINE):
             eventually("every Docker has the network", lambda network=network: require_network(fresh, network))
 
@@ -90,21 +79,17 @@ def require_working(fresh: Fresh, step: str) -> None:
         raise Failure("the network is not encrypted")
     for host in fresh.hosts:
         eventually(f"{step}: containers reach each other by name", lambda host=host: require_names(host))
-    for host in fresh.hosts:
-        eventually(f"{step}: the port answers on {host.name}", lambda host=host: require_port(fresh, host))
+    eventually(f"{step}: the container's port answers", lambda: engines.require_port(fresh, 8090))
+    eventually(f"{step}: the tasks run", lambda: stacks.require_running(fresh))
+    stacks.require_data(fresh)
     for host in fresh.hosts:
         eventually(f"{step}: no problem is reported", host.require_no_problems)
-    require_isolated(fresh, h1)
     fresh.report(step)
 
 
 def require_names(host: Host) -> None:
     for name in CONTAINERS.values():
         host.sh(f"docker exec {CONTAINERS[host.name]} ping -q -c 1 -W 1 {name}")
-
-
-def require_port(fresh: Fresh, host: Host) -> None:
-    fresh.desk.require(f"curl http://{host.name}:8080", f"RemoteAddr: {CLIENT}:")
 
 
 def require_isolated(fresh: Fresh, host: Host) -> None:

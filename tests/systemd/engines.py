@@ -1,0 +1,100 @@
+"""Hosts with Debian's Docker at its defaults."""
+
+import re
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import base
+import hosts
+from bootstrap import Fresh
+from cluster import REPOSITORY
+from hosts import Failure, Host
+
+# Docker's client is part of docker.io; `curl` is for the operator's machine.
+PACKAGES = "docker.io,iptables,busybox-static,curl"
+# The operator's machine, which is outside the cluster.
+CLIENT = "192.168.77.254"
+# Stand-ins for the documents' images, since the hosts reach no registry. They handle SIGTERM as the real servers do.
+IMAGES = r"""
+mkdir -p /root/image/bin /root/image/www/cgi-bin && cd /root/image
+cp /bin/busybox bin && for name in sh sleep ping httpd cat wget timeout; do ln -s busybox bin/$name; done
+printf '#!/bin/sh\nprintf "\\r\\nRemoteAddr: $REMOTE_ADDR:$REMOTE_PORT\\n"\n' >www/cgi-bin/index.cgi
+printf '#!/bin/sh\n[ "$MYSQL_PWD" ]\n' >bin/mariadb
+chmod +x www/cgi-bin/index.cgi bin/mariadb
+server='trap exit TERM; httpd -f -p 0.0.0.0:80 -h /www & wait'
+tar -c . | docker import --change "CMD [\"/bin/sh\", \"-c\", \"$server\"]" - busybox
+for name in alpine redis traefik/whoami nginx wordpress mariadb:11; do docker tag busybox $name; done
+"""
+
+
+def select() -> None:
+    """Selects the file system with Docker for all hosts of this process."""
+    base.PACKAGES += f",{PACKAGES}"
+    hosts.OPTIONS = hosts.FOR_CONTAINERS
+
+
+def boot(weft: Path) -> Fresh:
+    """Boots three hosts that have the images."""
+    select()
+    fresh = Fresh(weft, 3)
+    fresh.desk.sh("ln -s /root/target/release/weft /usr/local/bin")
+    fresh.desk.write("/root/.curlrc", "silent\nshow-error\nmax-time = 5\n")
+    at_once(lambda host: host.sh(IMAGES), fresh.hosts)
+    return fresh
+
+
+def at_once(action: Callable[[Host], object], machines: Iterable[Host]) -> None:
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(action, machines))
+
+
+def start_swarm(fresh: Fresh) -> None:
+    """Makes all hosts managers of a real Swarm."""
+    first, *others = fresh.hosts
+    token = first.sh("docker swarm init >/dev/null; docker swarm join-token --quiet manager").strip()
+    for host in others:
+        host.sh(f"docker swarm join --token {token} {first.address}")
+
+
+def type_block(fresh: Fresh, block: str) -> None:
+    """Types commands on the machines that their first line names."""
+    places = {"your machine": [fresh.desk], "every host": fresh.hosts} | {host.name: [host] for host in fresh.hosts}
+    for machine in places[block.splitlines()[0].removeprefix("# on ")]:
+        machine.sh(f"cd /root\n{block}", login=True)
+
+
+def typed_blocks(page: str) -> list[str]:
+    return [block for block in hosts.blocks(REPOSITORY / page, "sh") if block.startswith("# on ")]
+
+
+def containers(fresh: Fresh, service: str) -> list[tuple[Host, str]]:
+    """Returns the running containers of a service, according to the engines."""
+    command = f"docker --context default ps --quiet --filter label=com.docker.swarm.service.name={service}"
+    return [(host, container) for host in fresh.hosts for container in host.sh(command).split()]
+
+
+def inside(fresh: Fresh, service: str, script: str) -> str:
+    """Runs a script in a container of a service."""
+    for host, container in containers(fresh, service):
+        return host.sh(f"docker --context default exec {container} sh -ec '{script}'").strip()
+    raise Failure(f"{service} has no container")
+
+
+def require_replicas(manager: Host, context: str, expected: dict[str, int]) -> None:
+    said = manager.sh(f"docker --context {context} service ls --format '{{{{.Name}}}} {{{{.Replicas}}}}'")
+    found = {name: int(running) for name, running in re.findall(r"(\S+) (\d+)/", said)}
+    if found != expected:
+        tasks = manager.try_to(f"docker --context {context} service ps --no-trunc {' '.join(found)}")
+        raise Failure(f"{said}{tasks.stdout}")
+
+
+def require_port(fresh: Fresh, port: int) -> None:
+    """The port answers on every host, and the server sees the client's address."""
+    for host in fresh.hosts:
+        fresh.desk.require(f"curl http://{host.name}:{port}", f"RemoteAddr: {CLIENT}:")
+
+
+def require_equal(what: str, found: object, expected: object) -> None:
+    if found != expected:
+        raise Failure(f"{what}: {found!r} instead of {expected!r}")
