@@ -325,7 +325,9 @@ impl Spec {
         {
             config.parallelism.get_or_insert(0);
             config.failure_action.get_or_insert_default();
-            config.max_failure_ratio.get_or_insert(0.0);
+            // With more digits, the stored JSON would not decode to the same number.
+            let ratio = config.max_failure_ratio.get_or_insert(0.0);
+            *ratio = (*ratio * 1e12).round() / 1e12;
             config.order.get_or_insert_default();
         }
         if let Some(endpoint) = &mut self.endpoint_spec {

@@ -107,7 +107,7 @@ impl WorkloadPlanner<'_, '_> {
         };
         update.failures += 1;
         if update.failures as f64 / update.slots.max(1) as f64
-            <= self.config.max_failure_ratio.unwrap_or(0.0)
+            <= self.config.max_failure_ratio.unwrap_or(0.0) + f64::from(f32::EPSILON)
         {
             return;
         }

@@ -186,3 +186,19 @@ fn wildcard_alias_is_only_a_warning() {
     );
     assert!(parse(spec.to_string().as_bytes()).unwrap().1[0].contains("`*.test`"));
 }
+
+#[test]
+fn ratio_survives_its_storage() {
+    for slots in 1..200 {
+        let given = spec(
+            "a",
+            1,
+            &[(
+                "UpdateConfig/MaxFailureRatio",
+                json!(1e-9 / f64::from(slots)),
+            )],
+        );
+        let (stored, _) = parse(given.to_string().as_bytes()).unwrap();
+        assert_eq!(parse(&stored.to_json()).unwrap().0, stored);
+    }
+}
