@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -10,11 +10,10 @@ use tokio::sync::watch;
 use weft_api::plugin::PluginBackend;
 use weft_api::types::ApiError;
 use weft_base::mutex::lock;
-use weft_engine::{Engine, OWNER};
+use weft_engine::Engine;
 use weft_host::config::Config;
 use weft_model::workload::Workloads;
 use weft_model::{Labels, NodeId, TaskId, View, WatchItem};
-use weft_tasks::container::TASK_ID;
 use weft_tasks::version::Versions;
 
 use crate::backend::SwarmBackend;
@@ -66,26 +65,19 @@ impl Shared {
         versions.clone()
     }
 
-    /// Returns the value of the label [`OWNER`] on this agent's containers.
+    /// Returns the value of the label [`weft_engine::OWNER`] on this agent's containers.
     pub(crate) fn owner(&self) -> String {
         self.config.run_dir.display().to_string()
     }
 
-    /// Returns the task of a container that this agent has created. Labels alone are no proof, because `docker commit`
-    /// copies them into images.
+    /// Returns the task of a container that this agent has created.
     pub(crate) fn task_of(&self, name: &str, labels: &Labels) -> Option<TaskId> {
-        let id = labels.get(TASK_ID).filter(|id| name.contains(*id))?;
-        id.parse()
-            .ok()
-            .filter(|_| labels.get(OWNER) == Some(&self.owner()))
+        weft_docker::task_of(&self.config.run_dir, name, labels)
     }
 }
 
 pub(crate) fn now_ms() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_millis() as u64
+    weft_host::facts::now_ms().try_into().unwrap_or_default()
 }
 
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], ApiError> {

@@ -351,7 +351,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Gives an endpoint its service and names. Returns what it still lacks.
+    /// Gives an endpoint its service and names. Returns the refusals.
     async fn identify(
         &self,
         row: &Endpoint,

@@ -47,7 +47,7 @@ use self::sync::Synchroniser;
 pub use self::containers::blames_weft;
 pub use self::networks::weft_network;
 pub use self::swarm::Swarm;
-pub use self::task::{TaskOption, task_network};
+pub use self::task::{TaskOption, task_network, task_of};
 
 /// Socket by which Docker finds the driver `weft`.
 const PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";
@@ -108,7 +108,11 @@ pub async fn task_containers(config: &Config) -> BTreeSet<String> {
     let engine = Engine::new(config.docker.socket.clone());
     let owner = format!("{OWNER}={}", config.run_dir.display());
     let found = engine.containers("label", &owner, TIMEOUT).await;
-    let names = found.into_iter().flatten().flat_map(|task| task.names);
+    let names = found.into_iter().flatten().flat_map(|task| {
+        task.names
+            .into_iter()
+            .filter(move |name| task_of(&config.run_dir, name, &task.labels).is_some())
+    });
     names
         .map(|name| name.trim_start_matches('/').to_owned())
         .collect()

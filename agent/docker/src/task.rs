@@ -1,13 +1,15 @@
 //! Networks and endpoints for the containers of tasks.
 
 use std::fmt;
+use std::path::Path;
 use std::str::FromStr;
 
 use tokio::sync::Mutex;
 use weft_api::name::{to_name, with_suffix};
 use weft_api::types::AttachRequest;
-use weft_engine::{Engine, EngineError, TIMEOUT};
-use weft_model::{IdError, LABEL_TASK, Network, NetworkId, ServiceId, TaskId, View};
+use weft_engine::{Engine, EngineError, OWNER, TIMEOUT};
+use weft_model::{IdError, LABEL_TASK, Labels, Network, NetworkId, ServiceId, TaskId, View};
+use weft_tasks::container::TASK_ID;
 
 use crate::call::MANAGED;
 use crate::networks::{FOR_TASKS, Offer, weft_network};
@@ -87,4 +89,29 @@ pub async fn task_network(engine: &Engine, row: &Network) -> Result<String, Engi
     request["Name"] = own.as_str().into();
     request["Options"][MANAGED] = FOR_TASKS.into();
     engine.create_network(&request).await.map(|()| own)
+}
+
+/// Returns the task of a container that the agent with this run directory has created. Labels alone are no proof,
+/// because `docker commit` copies them into images.
+pub fn task_of(run_dir: &Path, name: &str, labels: &Labels) -> Option<TaskId> {
+    let (_, id) = name.rsplit_once('.')?;
+    let is_own = labels.get(TASK_ID)? == id && *labels.get(OWNER)? == run_dir.display().to_string();
+    id.parse().ok().filter(|_| is_own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::tests::labels;
+
+    #[test]
+    fn copy_of_a_task_is_no_task() {
+        let id = TaskId::MIN.to_string();
+        let labels = labels(&[(TASK_ID, &id), (OWNER, "/run/weft")]);
+        let of = |dir, name: &str| task_of(Path::new(dir), name, &labels);
+        assert_eq!(of("/run/weft", &format!("/web.1.{id}")), Some(TaskId::MIN));
+        assert_eq!(of("/run/other", &format!("/web.1.{id}")), None);
+        assert_eq!(of("/run/weft", &format!("/web.1.{id}-copy")), None);
+        assert_eq!(of("/run/weft", "/copy"), None);
+    }
 }

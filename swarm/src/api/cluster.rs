@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use tokio::time::timeout;
+use weft_api::lookup::MIN_PREFIX;
 use weft_model::workload::{File, FileKind, Task, Workload, Workloads};
 use weft_model::{Network, Node, Role, View};
 use weft_tasks::version::Versions;
@@ -18,9 +19,6 @@ use crate::shared::Shared;
 const CATCH_UP: Duration = Duration::from_millis(500);
 /// Time for a manager that has just started or joined to load its state.
 const LOADING: Duration = Duration::from_secs(5);
-
-/// A shorter start of an ID, such as `db`, is more likely the name of a missing object.
-const SHORTEST_PREFIX: usize = 4;
 
 pub(super) struct Cluster {
     pub(super) view: Arc<View>,
@@ -153,7 +151,7 @@ fn find<T>(
             return Ok(row);
         } else if name.as_ref().eq_ignore_ascii_case(wanted) {
             named = Some(row);
-        } else if id.starts_with(wanted) && wanted.len() >= SHORTEST_PREFIX {
+        } else if id.starts_with(wanted) && wanted.len() >= MIN_PREFIX {
             begun.push(row);
         }
     }

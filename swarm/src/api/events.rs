@@ -17,7 +17,7 @@ use crate::shared::{Shared, now_ms};
 
 const LONGEST_EVENT: usize = 1 << 20;
 
-/// What events tell about an object.
+/// An object's attributes in events.
 #[derive(Default, PartialEq)]
 struct Facts {
     name: String,
