@@ -2,8 +2,12 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use nix::sys::resource::{UsageWho, getrusage};
+use tokio::time::timeout;
 use weft_netns::{EntryState, Netns, NetnsError};
+use weft_overlay::handover::{Interface, wait_until_mounted, wait_until_up};
 
 use crate::lab::*;
 
@@ -16,7 +20,35 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("mounts_on_host_sysctls_apply", masked_sysctl),
     ("sockets_stay_in_their_namespace", sockets),
     ("non_namespace_file_is_rejected", refused),
+    ("handover_waits_without_polling", handover),
 ];
+
+/// Each container that starts has such a wait, on a host that is busy starting them.
+fn handover() {
+    const IDLE: Duration = Duration::from_millis(300);
+    const PATIENCE: Duration = Duration::from_secs(30);
+    let lab = Lab::new();
+    let path = lab.path().join("late");
+    run(async {
+        let mut mounted = std::pin::pin!(wait_until_mounted(&path));
+        assert!(timeout(IDLE, &mut mounted).await.is_err());
+        weft_netns::create(&path).unwrap();
+        timeout(PATIENCE, mounted).await.unwrap().unwrap();
+    });
+    sh(&path, "ip link set lo down");
+    let sleeps = || {
+        getrusage(UsageWho::RUSAGE_THREAD)
+            .unwrap()
+            .voluntary_context_switches()
+    };
+    let before = sleeps();
+    assert!(wait_until_up(&path, &Interface::Loopback, IDLE).is_err());
+    assert!(sleeps() - before < 50, "{} sleeps", sleeps() - before);
+    std::thread::scope(|scope| {
+        scope.spawn(|| sh(&path, "ip link set lo up"));
+        wait_until_up(&path, &Interface::Loopback, PATIENCE).unwrap();
+    });
+}
 
 fn by_its_file() {
     let lab = Lab::new();

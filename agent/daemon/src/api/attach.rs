@@ -303,7 +303,8 @@ pub(super) async fn wait_for_peers(daemon: &Daemon, row: &weft_model::Endpoint) 
         if left.is_zero() || !others.iter().any(behind) {
             return;
         }
-        tokio::time::sleep(pause).await;
+        // Slow nodes are busy, and each question costs them time.
+        tokio::time::sleep(pause.max(PEERS_TIMEOUT.saturating_sub(left) / 4).min(left)).await;
         pause = PEERS_POLL.after(pause);
     }
 }

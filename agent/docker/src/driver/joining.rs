@@ -10,10 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::sys::statfs::{NSFS_MAGIC, statfs};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, warn};
 use weft_api::lookup;
@@ -23,7 +22,7 @@ use weft_engine::objects::{Listed, RequestedAddresses};
 use weft_engine::{DURING_CALL, EngineError};
 use weft_model::{Endpoint, Hold, Labels, NetworkId};
 use weft_netns::IFNAME_MAX;
-use weft_overlay::handover::{self, Interface};
+use weft_overlay::handover::{self, Interface, is_namespace};
 use weft_overlay::plan::names;
 
 use super::Driver;
@@ -37,8 +36,6 @@ use crate::state::check_addresses;
 pub(crate) const PREFIX: &str = "eth";
 /// Time for the container's namespace to appear after `Join`.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval of looking for the namespace. The container's program starts shortly after it appears.
-const SANDBOX_POLL: Duration = Duration::from_millis(1);
 /// Time for Docker to move the interface into the namespace. Later, the container's follower completes the endpoint.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -85,8 +82,15 @@ impl Driver {
         let row = self.endpoint(&join.endpoint).ok_or_else(|| {
             ApiError::not_found("the container's endpoint has been removed; start it again")
         })?;
+        // A task has its names already. Its container matters only to `finish_joining`.
+        let is_awaited = is_namespace(&join.sandbox);
+        let newcomer = if row.is_of_task() && !is_awaited {
+            Ok(None)
+        } else {
+            self.newcomer(&join).await
+        };
         // Docker does not answer while it starts. The container's follower names it then.
-        let newcomer = self.newcomer(&join).await.unwrap_or_else(|error| {
+        let newcomer = newcomer.unwrap_or_else(|error| {
             debug!(%error, "the name of a container is not known yet");
             None
         });
@@ -209,15 +213,10 @@ impl Driver {
 
     /// Completes an endpoint once Docker has configured its interface.
     async fn complete(&self, row: Arc<Endpoint>, sandbox: PathBuf) -> Result<(), String> {
-        let deadline = Instant::now() + SANDBOX_TIMEOUT;
-        while !is_namespace(&sandbox) {
-            if Instant::now() > deadline {
-                return Err(format!(
-                    "its namespace did not appear within {SANDBOX_TIMEOUT:?}"
-                ));
-            }
-            sleep(SANDBOX_POLL).await;
-        }
+        timeout(SANDBOX_TIMEOUT, handover::wait_until_mounted(&sandbox))
+            .await
+            .map_err(|_| format!("its namespace did not appear within {SANDBOX_TIMEOUT:?}"))?
+            .map_err(|error| format!("cannot wait for its namespace: {error}"))?;
         wait_until_up(&sandbox, Interface::Loopback).await?;
         let id = row.id;
         self.daemon
@@ -257,9 +256,4 @@ async fn wait_until_up(netns: &Path, interface: Interface) -> Result<(), String>
     let wait = move || handover::wait_until_up(&netns, &interface, DELIVERY_TIMEOUT);
     let waited = tokio::task::spawn_blocking(wait).await;
     waited.map_err(|error| error.to_string())?
-}
-
-/// Whether a network namespace is mounted at this path. Docker creates the file before the mount.
-fn is_namespace(path: &Path) -> bool {
-    statfs(path).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC)
 }
