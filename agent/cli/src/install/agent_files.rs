@@ -12,6 +12,7 @@ use weft_host::config::Config;
 use weft_host::files::{
     APPLIED_REVISION, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS, SEGMENTS, TASKS, VIEW_FILE,
 };
+use weft_model::TaskId;
 use weft_raft::control::DataDir;
 use weft_runtimes::container;
 use weft_runtimes::runtime::records::Records;
@@ -44,6 +45,7 @@ pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
     for empty in [
         &config.netns_dir(),
         &dir.join(SEGMENTS),
+        &config.task_files(),
         &dir.join(TASKS),
         dir,
     ] {
@@ -58,7 +60,16 @@ fn remove_task_files(config: &Config) -> io::Result<()> {
     if files.is_dir() {
         // It is a mount point only if the run directory is not on a tmpfs.
         let _ = umount2(&files, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
-        fs::remove_dir_all(&files)?;
+        for entry in fs::read_dir(&files)?.flatten() {
+            if entry
+                .file_name()
+                .to_string_lossy()
+                .parse::<TaskId>()
+                .is_ok()
+            {
+                fs::remove_dir_all(entry.path())?;
+            }
+        }
     }
     let socket = config.swarm_socket();
     // Without weft's lock, a socket of this name belongs to Docker.
@@ -73,4 +84,26 @@ fn remove_task_files(config: &Config) -> io::Result<()> {
 fn with_temporary(files: impl IntoIterator<Item = PathBuf>) -> impl Iterator<Item = PathBuf> {
     let files = files.into_iter();
     files.flat_map(|file| [file.with_extension("new"), file])
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_host::config::Overrides;
+
+    use super::*;
+
+    #[test]
+    fn only_files_of_tasks_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config::salvage(Overrides {
+            run_dir: Some(dir.path().to_owned()),
+            ..Overrides::default()
+        })
+        .unwrap();
+        let paths =
+            [&TaskId::MIN.to_string(), "foreign"].map(|name| config.task_files().join(name));
+        paths.iter().try_for_each(fs::create_dir_all).unwrap();
+        remove_task_files(&config).unwrap();
+        assert_eq!(paths.map(|path| path.exists()), [false, true]);
+    }
 }
