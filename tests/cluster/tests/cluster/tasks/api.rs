@@ -275,6 +275,14 @@ fn labels(swarm: &Swarm) -> Result<()> {
     let [task] = swarm.running("labels")?;
     let said = swarm.exec(&task, "test -c /dev/extra; df -k /dev/shm")?;
     ensure!(said.contains(" 262144 "), "{said}");
+    let mount = "busybox mount -t tmpfs none /www";
+    ensure!(swarm.exec(&task, mount).is_err());
+    swarm.update(
+        "labels",
+        r#"--label-add 'weft.host-config={"Privileged":true}'"#,
+    )?;
+    let [privileged] = swarm.replaced("labels", &[task])?;
+    swarm.exec(&privileged, mount)?;
     Ok(())
 }
 

@@ -19,7 +19,14 @@ fn tasks_follow_nodes_and_volumes() -> Result<()> {
     Swarm::test(
         1,
         3,
-        &[pending_reasons, pause, volumes_hold_tasks, drain, lost_node],
+        &[
+            pending_reasons,
+            pause,
+            volumes_hold_tasks,
+            drain,
+            lost_node,
+            excluded_node,
+        ],
     )
 }
 
@@ -124,4 +131,14 @@ fn lost_node(swarm: &Swarm) -> Result<()> {
     ensure!(hosts(&swarm.running::<1>("stays")?) == [3]);
     swarm.prints(2, "docker ps -aq --filter name=stays", "")?;
     swarm.still_runs("web", &new)
+}
+
+fn excluded_node(swarm: &Swarm) -> Result<()> {
+    swarm.on(1, "echo 'docker.tasks = false' >/etc/weft/weft.toml")?;
+    swarm.host(1)?.kill_agent()?;
+    swarm.start_agent(1)?;
+    swarm.until_says(1, "docker node inspect h1", &["takes no tasks"])?;
+    swarm.create("spread", "--replicas 3")?;
+    ensure!(!hosts(&swarm.running::<3>("spread")?).contains(&1));
+    Ok(())
 }
