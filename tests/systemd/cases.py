@@ -6,6 +6,7 @@ import base
 import bootstrap
 import engines
 import failures
+import migration
 import package
 import readme
 import unusual
@@ -162,16 +163,17 @@ def restrictions(cluster):
 
 
 IN_CLUSTER = {case.__name__: case for case in (reboot, address, roles, clone, restart, remove, restrictions, slow_start)}
+WITH_DOCKER = {**readme.ALL, "migration": migration.run}
 # Cases that install their hosts themselves.
-OWN_HOSTS = {**readme.ALL, **package.ALL, **bootstrap.ALL, **failures.ALL, **unusual.ALL}
+OWN_HOSTS = {**WITH_DOCKER, **package.ALL, **bootstrap.ALL, **failures.ALL, **unusual.ALL}
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
 
 
 def prepare(names):
     """Installs the file systems that these cases need."""
-    if set(names) - set(readme.ALL):
+    if set(names) - set(WITH_DOCKER):
         base.prepare()
-    if set(names) & set(readme.ALL):
+    if set(names) & set(WITH_DOCKER):
         engines.select()
         base.prepare()
 

@@ -49,10 +49,10 @@ def at_once(action: Callable[[Host], object], machines: Iterable[Host]) -> None:
         list(pool.map(action, machines))
 
 
-def start_swarm(fresh: Fresh) -> None:
-    """Makes all hosts managers of a real Swarm."""
+def start_swarm(fresh: Fresh, role: str = "manager") -> None:
+    """Starts a real Swarm on the first host, which the others join with this role."""
     first, *others = fresh.hosts
-    token = first.sh("docker swarm init >/dev/null; docker swarm join-token --quiet manager").strip()
+    token = first.sh(f"docker swarm init >/dev/null; docker swarm join-token --quiet {role}").strip()
     for host in others:
         host.sh(f"docker swarm join --token {token} {first.address}")
 

@@ -1,12 +1,9 @@
 """Types docs/from-swarm.md against a real Swarm. Swarm's load balancing needs IPVS; tests/vm/swarm covers it."""
 
-import re
-import shutil
 from pathlib import Path
 
 import engines
 from bootstrap import Fresh
-from cluster import REPOSITORY
 from engines import containers, inside, require_equal, require_port, require_replicas, type_block
 from hosts import Host, eventually
 
@@ -29,28 +26,27 @@ services:
     volumes: ["data:/data"]
     deploy:
       restart_policy: {condition: none}
-      placement: {constraints: ["node.hostname ${PLACE:-!= none}"]}
+      placement: {constraints: ["node.hostname ${PLACE:-!= none}", node.role == worker]}
 networks: {edge: {external: true}}
 volumes: {data: {}}
 configs: {settings: {external: true}, own: {file: stack.yml}}
 secrets: {key: {external: true}}
 """
-PINNED = "export PLACE='== h3'"
-DEPLOY = f"""
+DEPLOY = """
 cd /root
 for host in h2 h3; do docker node update --label-add tier=front --label-add "note=it's a, \\$b" $host; done
 docker network create --driver overlay --attachable --label team=web edge
 docker network create --driver overlay --internal --opt encrypted vault
 head -c 3000 /dev/urandom | docker secret create --label team=db key -
-printf 'name={{{{.Service.Name}}}}\\n\\n' | docker config create --template-driver golang settings -
-{PINNED}
-docker stack deploy --compose-file stack.yml shop
+printf 'name={{.Service.Name}}\\n\\n' | docker config create --template-driver golang settings -
+PLACE='== h3' docker stack deploy --compose-file stack.yml shop
+docker service create --detach --name probe --network host --constraint node.id==$(docker info -f '{{.Swarm.NodeID}}') nginx
 """
-REPLICAS = {"shop_web": 2, "shop_db": 1}
+REPLICAS = {"shop_web": 2, "shop_db": 1, "probe": 1}
 # Commands that must print the same in both systems.
 COPIED = [
-    "node inspect --format '{{.Spec.Labels}} {{.Spec.Availability}}' h1 h2 h3",
-    "network inspect --format '{{.Labels}} {{.Internal}}' edge vault",
+    "node inspect --format '{{.Spec.Labels}} {{.Spec.Availability}} {{.Spec.Role}}' h1 h2 h3",
+    "network inspect --format '{{.Labels}} {{.Internal}} {{range .IPAM.Config}}{{.Subnet}}{{end}}' edge vault",
     "secret inspect --format '{{.Spec.Labels}}' key",
     "config inspect --format '{{json .Spec.Data}}' settings",
 ]
@@ -59,18 +55,22 @@ COPIED = [
 def run(weft: Path) -> None:
     fresh = engines.boot(weft)
     h1 = fresh.hosts[0]
-    start, copy, move, leave, use = engines.typed_blocks("docs/from-swarm.md")
-    engines.start_swarm(fresh)
+    start, use, move, back, leave = engines.typed_blocks("docs/from-swarm.md")
+    engines.start_swarm(fresh, "worker")
     h1.write("/root/stack.yml", STACK)
-    shutil.copy(REPOSITORY / "deploy/examples/copy-from-swarm", h1.root / "root")
     h1.sh(DEPLOY)
     eventually("Swarm runs the stack", lambda: require_replicas(h1, "default", REPLICAS))
+    update = "docker --context default service update --detach"
+    h1.sh(f"{update} --constraint-rm 'node.hostname == h3' shop_db")
+    for host in fresh.hosts:
+        host.sh("docker volume create shop_data")
     inside(fresh, "shop_db", "echo 42 >/data/orders")
     before = observe(fresh)
-    fresh.report("Swarm runs the stack")
+    fresh.report("Swarm runs the stack; all hosts have a volume of its name")
 
     def require_moved(context: str, step: str) -> None:
-        eventually(step, lambda: require_replicas(h1, context, REPLICAS))
+        replicas = REPLICAS | {"probe": int(context == "weft")}
+        eventually(step, lambda: require_replicas(h1, context, replicas))
         require_equal(step, eventually(step, lambda: observe(fresh)), before)
         if context == "weft":
             eventually(step, lambda: require_port(fresh, 8080))
@@ -78,20 +78,27 @@ def run(weft: Path) -> None:
         fresh.report(step)
 
     type_block(fresh, start)
-    type_block(fresh, copy)
+    require_equal("one command", observe(fresh), before)
+    require_port(fresh, 8080)
     require_copied(h1)
-    require_moved("default", "labels, networks, configs and secrets are copied")
-    type_block(fresh, move)
+    tasks = [containers(fresh, service) for service in REPLICAS]
+    type_block(fresh, use)
     require_moved("weft", "weft runs the stack")
-    back = re.sub("default|weft", lambda name: "weft" if name[0] == "default" else "default", move)
-    type_block(fresh, back.replace("\n", f"\n{PINNED}\n", 1))
+    require_equal("containers after a deployment", [containers(fresh, service) for service in REPLICAS], tasks)
+    type_block(fresh, back)
     require_moved("default", "the stack has moved back")
+
+    refuse_neighbours(fresh)
+    h1.sh(f"{update} --label-add weft.scheduler=unknown shop_web")
+    fresh.desk.refused("ssh root@h1 weft migrate shop", "have returned to Swarm")
+    require_moved("default", "a refused service has undone the move")
+    h1.sh(f"{update} --label-rm weft.scheduler shop_web")
+    interrupt(h1)
     type_block(fresh, move)
-    require_moved("weft", "weft runs the stack again")
+    require_moved("weft", "an interrupted move is complete")
 
     tasks = [containers(fresh, service) for service in REPLICAS]
     type_block(fresh, leave)
-    type_block(fresh, use)
     require_moved("weft", "Swarm is removed")
     for host in fresh.hosts:
         eventually("no problem is reported", host.require_no_problems)
@@ -112,6 +119,26 @@ def observe(fresh: Fresh) -> list[object]:
 
 def require_copied(host: Host) -> None:
     for command in COPIED:
-        require_equal(command, host.sh(f"docker --context weft {command}"), host.sh(f"docker {command}"))
+        require_equal(command, host.sh(f"docker --host unix:///run/weft/docker.sock {command}"), host.sh(f"docker {command}"))
     require_equal("encryption", host.json("network inspect vault")["encrypted"], True)
-    require_equal("a second run", host.sh("sh /root/copy-from-swarm"), "node h1\nnode h2\nnode h3\n")
+    require_equal("leftovers", "secret-reader" in host.sh("docker images; docker ps --all; docker service ls"), False)
+    host.require("weft migrate", "No service is left to move")
+
+
+def refuse_neighbours(fresh: Fresh) -> None:
+    h1 = fresh.hosts[0]
+    tasks = containers(fresh, "shop_db")
+    h1.sh("docker --context default run --detach --name guest --network edge nginx")
+    fresh.desk.refused("ssh root@h1 weft migrate shop", "on node h1 would lose its neighbours on network edge")
+    h1.sh("weft migrate --force --dry-run shop; docker rm --force guest")
+    eventually("Swarm forgets the container", lambda: h1.sh("weft migrate --dry-run shop"))
+    require_equal("containers", containers(fresh, "shop_db"), tasks)
+
+
+def interrupt(host: Host) -> None:
+    """Kills the command while the database stops."""
+    host.sh("""
+        weft migrate shop >/dev/null &
+        until docker --context default service inspect shop_db | grep -q weft.parked; do kill -0 $!; done
+        kill -KILL $!
+    """)

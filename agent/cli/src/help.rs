@@ -18,6 +18,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Cluster",
         &[
             "bootstrap",
+            "migrate",
             "upgrade",
             "init",
             "join",

@@ -18,6 +18,9 @@ const STATE: &str = "/var/lib/docker/swarm/docker-state.json";
 /// A swarm's port and address ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Swarm {
+    /// Whether this host manages it.
+    #[serde(default)]
+    pub is_manager: bool,
     /// UDP port of its tunnels. Unknown on workers.
     pub port: Option<u16>,
     /// Its address pools. Empty on workers.
@@ -49,6 +52,7 @@ impl Swarm {
         let cluster = &info["Swarm"]["Cluster"];
         let configs = items(networks).flat_map(|network| items(&network["IPAM"]["Config"]));
         (!matches!(state, "" | "inactive")).then(|| Self {
+            is_manager: cluster.is_object(),
             port: { cluster["DataPathPort"].as_u64() }.and_then(|port| port.try_into().ok()),
             pools: items(&cluster["DefaultAddrPool"])
                 .filter_map(range)
@@ -71,6 +75,7 @@ mod tests {
         let networks =
             json!([{"IPAM": {"Config": null}}, {"IPAM": {"Config": [{"Subnet": "10.80.1.0/24"}]}}]);
         let expected = Swarm {
+            is_manager: true,
             port: Some(7777),
             pools: vec!["10.64.0.0/16".parse().unwrap()],
             subnets: vec!["10.80.1.0/24".parse().unwrap()],

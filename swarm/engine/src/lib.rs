@@ -93,8 +93,7 @@ impl Engine {
 
     /// Creates a network. Docker calls its plugin before it answers.
     pub async fn create_network(&self, body: &Value) -> Result<(), EngineError> {
-        let created = self.ask(Method::POST, "/networks/create", Some(body), TIMEOUT);
-        created.await.map(drop)
+        self.post("/networks/create", body).await.map(drop)
     }
 
     /// Removes a network. Docker refuses if running containers use it.
@@ -150,8 +149,7 @@ impl Engine {
             "Container": container,
             "EndpointConfig": {"Aliases": like.aliases, "DriverOpts": like.options},
         });
-        let connected = self.ask(Method::POST, &path, Some(&body), TIMEOUT);
-        connected.await.map(drop)
+        self.post(&path, &body).await.map(drop)
     }
 
     /// Starts a container.
@@ -184,7 +182,7 @@ impl Engine {
 
     /// Returns a response that arrives over time.
     pub async fn stream(&self, path: &str) -> Result<Incoming, EngineError> {
-        let response = timeout(TIMEOUT, self.send(Request::get(path), None)).await;
+        let response = timeout(TIMEOUT, self.send(Request::get(path), Vec::new())).await;
         Ok(response
             .map_err(|_| EngineError::TimedOut(TIMEOUT))??
             .into_body())
@@ -202,6 +200,12 @@ impl Engine {
         })
     }
 
+    /// Creates or changes any object. Returns the answer, if there is one.
+    pub async fn post(&self, path: &str, body: &Value) -> Result<Value, EngineError> {
+        let answer = self.ask(Method::POST, path, Some(body), TIMEOUT).await?;
+        Ok(serde_json::from_slice(&answer).unwrap_or_default())
+    }
+
     async fn ask(
         &self,
         method: Method,
@@ -210,7 +214,8 @@ impl Engine {
         limit: Duration,
     ) -> Result<Bytes, EngineError> {
         let head = Request::builder().method(method).uri(path);
-        let exchange = async { read(self.send(head, body).await?).await };
+        let body = body.map(Value::to_string).unwrap_or_default();
+        let exchange = async { read(self.send(head, body.into_bytes()).await?).await };
         timeout(limit, exchange)
             .await
             .unwrap_or(Err(EngineError::TimedOut(limit)))
@@ -220,14 +225,13 @@ impl Engine {
     async fn send(
         &self,
         head: hyper::http::request::Builder,
-        body: Option<&Value>,
+        body: Vec<u8>,
     ) -> Result<Response<Incoming>, EngineError> {
         let unreachable = |error: io::Error| EngineError::Unreachable(error.to_string());
         if !self.listener.is_served().await {
             return Err(EngineError::Unreachable("it is stopped".to_owned()));
         }
         let stream = UnixStream::connect(&self.socket).await;
-        let body = body.map(Value::to_string).unwrap_or_default();
         let request = head
             .header(HOST, "docker")
             .header(CONTENT_TYPE, "application/json")

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 use weft_base::http::{Lines, segment};
 
-use crate::{Engine, EngineError, MAX_EVENT_BYTES, START_TIMEOUT, TIMEOUT};
+use crate::{Engine, EngineError, MAX_EVENT_BYTES, START_TIMEOUT, TIMEOUT, read};
 
 /// Time without progress after which a pull fails.
 const STALLED: Duration = Duration::from_mins(10);
@@ -39,7 +39,7 @@ impl Engine {
         let stalled = |_| EngineError::TimedOut(STALLED);
         let response = self.send(
             Request::post(path).header("X-Registry-Auth", credentials),
-            None,
+            Vec::new(),
         );
         let mut lines = Lines::new(
             timeout(STALLED, response)
@@ -57,6 +57,19 @@ impl Engine {
             }
         }
         Ok(())
+    }
+
+    /// Creates an image without files.
+    pub async fn create_empty_image(&self, name: &str) -> Result<(), EngineError> {
+        let head = Request::post(format!("/images/create?fromSrc=-&repo={}", segment(name)));
+        // Two blocks of zeros end a tar archive.
+        let imported = timeout(TIMEOUT, async {
+            read(self.send(head, vec![0; 1024]).await?).await
+        });
+        imported
+            .await
+            .map_err(|_| EngineError::TimedOut(TIMEOUT))?
+            .map(drop)
     }
 
     /// Creates a container.
@@ -81,12 +94,13 @@ impl Engine {
 
     /// Removes a container with its anonymous volumes, if it exists.
     pub async fn remove(&self, id: &str) -> Result<(), EngineError> {
-        self.end(
-            Method::DELETE,
-            &format!("/containers/{}?v=1&force=1", segment(id)),
-            START_TIMEOUT,
-        )
-        .await
+        self.delete(&format!("/containers/{}?v=1&force=1", segment(id)))
+            .await
+    }
+
+    /// Removes any object, if it exists.
+    pub async fn delete(&self, path: &str) -> Result<(), EngineError> {
+        self.end(Method::DELETE, path, START_TIMEOUT).await
     }
 
     async fn end(&self, method: Method, path: &str, limit: Duration) -> Result<(), EngineError> {

@@ -10,17 +10,21 @@ use weft_model::Labels;
 
 use crate::short_line;
 
+/// The label that names the first node of each slot.
+pub const HOME: &str = "weft.home";
 const HOST_CONFIG: &str = "weft.host-config";
 const RESCHEDULE: &str = "weft.reschedule";
 const STOP_DELAY: &str = "weft.stop-delay";
 /// The labels that [`TaskOptions`] reads.
-pub const LABELS: [&str; 3] = [HOST_CONFIG, RESCHEDULE, STOP_DELAY];
+pub const LABELS: [&str; 4] = [HOME, HOST_CONFIG, RESCHEDULE, STOP_DELAY];
 
 const LONGEST_STOP_DELAY: Duration = Duration::from_hours(1);
 
 /// Options that concern tasks.
 #[derive(Clone, Debug, Default)]
 pub struct TaskOptions {
+    /// Names of the nodes on which slots without a past start.
+    pub homes: Vec<String>,
     /// Further fields of the container's `HostConfig`.
     pub host_config: Map<String, Value>,
     /// Whether a slot waits for its node instead of moving.
@@ -71,6 +75,12 @@ impl TaskOptions {
             )),
         };
         Ok(Self {
+            homes: labels
+                .get(HOME)
+                .iter()
+                .flat_map(|names| names.split(','))
+                .map(|name| name.trim().to_owned())
+                .collect(),
             host_config: label(labels, HOST_CONFIG, host_config)?.unwrap_or_default(),
             never_moves: label(labels, RESCHEDULE, never)?.is_some(),
             stop_delay: label(labels, STOP_DELAY, delay)?.unwrap_or_default(),

@@ -12,6 +12,7 @@ use super::value;
 Examples:
   weft bootstrap root@h1 root@h2 root@h3
   weft bootstrap --join root@h1 root@h4            adds a host
+  weft bootstrap --migrate root@h1 root@h2         takes over the stacks of Docker Swarm
   weft bootstrap ssh://admin@h1:2222 --advertise-addr eth1
 
 It uses ssh with your keys and configuration, and sudo unless you connect as root. 'localhost' is
@@ -27,6 +28,9 @@ pub struct BootstrapArgs {
     /// Add the hosts to the cluster of this manager
     #[arg(long, value_name = "USER@HOST", value_parser = value::destination)]
     pub join: Option<String>,
+    /// Keep Swarm's roles, and finish with 'weft migrate'
+    #[arg(long)]
+    pub migrate: bool,
     /// Program, .deb or .tar.gz to install [default: this program]
     #[arg(long, value_name = "FILE")]
     pub package: Option<PathBuf>,
@@ -63,6 +67,32 @@ impl fmt::Display for Advertise {
             Self::Network(network) => network.fmt(f),
         }
     }
+}
+
+/// `weft migrate`.
+#[derive(Debug, Default, Args)]
+#[command(after_help = "\
+Examples:
+  weft migrate --dry-run
+  weft migrate shop proxy
+  weft migrate --back shop proxy
+
+Run it as root on a manager of both systems. It copies node labels, networks, configs and secrets,
+stops the services in Swarm, and starts them in weft on the same hosts. It removes no service from
+Swarm. Repeat the command to continue after an interruption.")]
+pub struct MigrateArgs {
+    /// Stacks or services [default: all]
+    #[arg(value_name = "NAME")]
+    pub names: Vec<String>,
+    /// Return them to Swarm, with the specs that they had there
+    #[arg(long)]
+    pub back: bool,
+    /// Examine both systems and print the plan
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Move even if services lose their nodes, volumes or neighbours
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// `weft upgrade`.

@@ -25,7 +25,7 @@ pub use cluster::{
 pub use container::{
     AttachArgs, DetachArgs, EndpointCommand, EndpointUpdateArgs, ExecArgs, RunArgs,
 };
-pub use fleet::{Advertise, BootstrapArgs, UpgradeArgs};
+pub use fleet::{Advertise, BootstrapArgs, MigrateArgs, UpgradeArgs};
 pub use health::{HealthTimingArgs, ProbeOrNone};
 pub use install::{InstallArgs, ManArgs, UninstallArgs};
 pub use lab::{LabCommand, LabDemoArgs, LabExecArgs, LabName, LabStatusArgs, LabUpArgs};
@@ -77,6 +77,8 @@ pub enum Verb {
     Agent(AgentArgs),
     /// Install weft on several hosts over ssh and make them a cluster
     Bootstrap(BootstrapArgs),
+    /// Move running stacks from Docker Swarm to weft, or back
+    Migrate(MigrateArgs),
     /// Upgrade the hosts of a cluster over ssh, one after the other
     Upgrade(UpgradeArgs),
     /// Start a cluster with this host as its first manager

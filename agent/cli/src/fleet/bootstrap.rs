@@ -91,8 +91,33 @@ impl Work for Request {
         let warnings: Vec<Finding> = warnings
             .chain(hosts.iter().flat_map(|host| host.warnings.take()))
             .collect();
-        Ok(print_result(&members, &nodes, &warnings, out)?)
+        print_result(&nodes, &warnings, out)?;
+        let (Some(first), Some(last)) = (members.first(), members.last()) else {
+            return Ok(());
+        };
+        if self.args.migrate {
+            migrate(first, out).await?;
+        } else {
+            print_example(&first.name, &last.name, out)?;
+        }
+        if let Some(socket) = &first.before.swarm_socket {
+            docker_context::explain(&first.name, socket, out)?;
+        }
+        Ok(())
     }
+}
+
+async fn migrate(host: &Host<'_>, out: &mut dyn Write) -> Result<(), CliError> {
+    out.flush()?;
+    host.progress("moves Swarm's services");
+    let answer = host.perform(&Step::Migrate).await;
+    let (output, error): (String, _) = answer.unwrap_or_else(|lost| (String::new(), Some(lost)));
+    for line in output.lines() {
+        writeln!(out, "{}", terminal::line(line))?;
+    }
+    error.map_or(Ok(()), |error| {
+        Err(CliError::failed(format!("{}: {error}", host.name)))
+    })
 }
 
 /// Returns the tasks, the cluster's settings and a warning about public addresses, or all problems.
@@ -128,9 +153,12 @@ async fn make_plan<'a>(
         .collect();
     let network =
         network::select(member, &surveys, request).map_err(|found| problems.extend(found));
-    let (Ok(actions), Ok(mut network), true) = (actions, network, problems.is_empty()) else {
+    let (Ok(mut actions), Ok(mut network), true) = (actions, network, problems.is_empty()) else {
         return Err(problems);
     };
+    if request.args.migrate {
+        plan::follow_swarm(&mut actions, &surveys, request).map_err(|problem| vec![problem])?;
+    }
     let public = addresses::warning(&candidates, &addresses);
     let first = addresses.first().copied().flatten();
     network.alternative = addresses::alternative(&candidates, first, request);
@@ -181,12 +209,7 @@ async fn settle(hosts: &[&Host<'_>]) -> (Vec<Node>, Vec<Finding>) {
     (nodes, problems)
 }
 
-fn print_result(
-    hosts: &[&Host<'_>],
-    nodes: &[Node],
-    warnings: &[Finding],
-    out: &mut dyn Write,
-) -> io::Result<()> {
+fn print_result(nodes: &[Node], warnings: &[Finding], out: &mut dyn Write) -> io::Result<()> {
     let mut table = Table::new(&["NODE", "STATUS", "ROLE", "ADDR", "VERSION"]);
     for node in nodes {
         table.row(vec![
@@ -199,12 +222,10 @@ fn print_result(
     }
     table.write(out)?;
     writeln!(out)?;
-    problems::write("WARNING", warnings, out)?;
-    let (Some(first), Some(last)) = (hosts.first(), hosts.last()) else {
-        return Ok(());
-    };
-    let socket = first.before.swarm_socket.as_ref();
-    let (first, last) = (&first.name, &last.name);
+    problems::write("WARNING", warnings, out)
+}
+
+fn print_example(first: &str, last: &str, out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
         "All nodes are ready, and the tunnels between them work. Connect containers, for example:\n\n  \
@@ -212,6 +233,5 @@ fn print_result(
          {first}# weft run --network web --name a --detach -- sleep infinity\n  \
          {last}# weft run --network web --name b --detach -- sleep infinity\n  \
          {first}# weft exec a -- ping -c 3 b"
-    )?;
-    socket.map_or(Ok(()), |socket| docker_context::explain(first, socket, out))
+    )
 }

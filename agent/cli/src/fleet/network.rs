@@ -277,6 +277,7 @@ mod tests {
         assert_eq!((network.port, network.notes.len()), (Some(14789), 2));
         assert_eq!(network.pools, ["10.64.0.0/12".parse().unwrap()]);
         let swarm = Swarm {
+            is_manager: true,
             port: None,
             pools: vec![DEFAULT_POOL.into(), "10.64.0.0/16".parse().unwrap()],
             subnets: vec!["10.80.3.0/24".parse().unwrap()],

@@ -8,7 +8,7 @@ use weft_api::types::{Node, Role, Status};
 use weft_host::finding::{Finding, Severity};
 
 use super::request::Request;
-use crate::doctor::{HostReport, SYNCHRONISE};
+use crate::doctor::{HostReport, SYNCHRONISE, Survey};
 
 /// Clock difference at which a host is refused. Smaller ones are findings of `weft doctor`.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
@@ -118,6 +118,31 @@ pub(super) fn plan(
         }
     }
     Ok(actions)
+}
+
+/// Gives new hosts their roles in Swarm, on which the constraints of stacks depend.
+pub(super) fn follow_swarm(
+    actions: &mut [Action],
+    surveys: &[(&Candidate<'_>, Survey)],
+    request: &Request,
+) -> Result<(), Finding> {
+    let new = actions
+        .iter_mut()
+        .filter(|action| matches!(action, Action::Create | Action::Join(_)));
+    for (action, (host, survey)) in new.zip(surveys) {
+        let manages = survey.swarm.as_ref().is_some_and(|swarm| swarm.is_manager);
+        match action {
+            Action::Create if !manages => {
+                let message = "--migrate: the first host is no manager of Docker Swarm".to_owned();
+                return Err(host.problem("swarm", message, "name one of Swarm's managers first"));
+            }
+            Action::Join(role) if request.args.managers.is_none() => {
+                *role = if manages { Role::Manager } else { Role::Worker };
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Number of managers: the smallest odd one that tolerates as many failures as the cluster's size allows, up to

@@ -40,6 +40,7 @@ impl Request {
         let options = options.filter_map(|(flag, value)| Some([flag.to_owned(), value?]));
         let words = [self.program.clone(), "bootstrap".to_owned()].into_iter();
         let words = words.chain(args.hosts).chain(options.flatten());
+        let words = words.chain(args.migrate.then(|| "--migrate".to_owned()));
         let words = words.chain(args.dry_run.then(|| "--dry-run".to_owned()));
         let words: Vec<String> = words.map(|word| quoted(&word).into_owned()).collect();
         words.join(" ")

@@ -19,8 +19,10 @@ use weft_raft::control::DataDir;
 use super::signals::Signals;
 use super::step::{Answer, LINE_MAX, READY, SILENCE, Step};
 use super::{RETRY, VERIFY};
+use crate::args::MigrateArgs;
 use crate::doctor::{HostReport, Survey};
 use crate::install::{self, Change, InstallLock, Installed, Program, settings};
+use crate::verbs::migrate;
 
 /// Time limit for the agent's status.
 const STATUS: Duration = Duration::from_secs(4);
@@ -130,6 +132,19 @@ impl Server {
                 return json(&self.install(replaces, protocol).await?);
             }
             Step::Token(role) => return json(&self.client.token(role, false).await?),
+            Step::Migrate => {
+                let _lock = self
+                    .change
+                    .is_none()
+                    .then(InstallLock::acquire)
+                    .transpose()?;
+                let mut out = Vec::new();
+                let moved = migrate::perform(&self.config, MigrateArgs::default(), &mut out).await;
+                return json(&(
+                    String::from_utf8_lossy(&out),
+                    moved.err().map(|error| error.to_string()),
+                ));
+            }
             Step::Activate => {
                 self.fetch_key().await?;
                 return json(&install::lift_limit()?);

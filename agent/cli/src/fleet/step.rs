@@ -57,6 +57,8 @@ pub(super) enum Step {
     },
     /// Lifts the limit of the protocol. Returns whether that has restarted the agent.
     Activate,
+    /// Moves all of Swarm's services. Returns the output of `weft migrate`, and its error or `null`.
+    Migrate,
 }
 
 impl Step {
@@ -65,6 +67,7 @@ impl Step {
         match self {
             // These may wait for another package manager, for systemd and for slow disks.
             Self::Install { .. } | Self::Revert { .. } | Self::Activate => Duration::from_secs(600),
+            Self::Migrate => Duration::from_hours(1),
             _ => Duration::from_secs(120),
         }
     }

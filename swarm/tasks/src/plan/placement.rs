@@ -150,12 +150,25 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         let plan = &slot.tasks[head].plan;
         Request {
             slot: slot.key,
-            home: plan.home,
+            home: plan.home.or_else(|| self.labelled_home(slot.key)),
             volumes: local_volumes(self.version, slot.key),
             freed,
             starts_first: plan.starts_first,
             is_restart: plan.cause == Cause::Restart,
         }
+    }
+
+    fn labelled_home(&self, slot: Slot) -> Option<NodeId> {
+        let Slot::Number(number) = slot else {
+            return None;
+        };
+        let name = self
+            .version
+            .options
+            .homes
+            .get((number as usize).checked_sub(1)?)?;
+        let mut nodes = self.round.hosts.0.values().map(|host| host.node);
+        Some(nodes.find(|node| node.name.eq_ignore_ascii_case(name))?.id)
     }
 
     /// Returns the node that has the volumes of a slot without a past, as after `stack rm` or a move from Swarm. `None`

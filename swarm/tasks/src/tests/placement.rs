@@ -165,6 +165,24 @@ fn volume_binds_until_the_node_is_drained() {
 }
 
 #[test]
+fn label_selects_among_copies_of_a_volume() {
+    let mut world = World::new(3);
+    for node in 1..=3 {
+        world.set_engine(
+            node,
+            EngineInfo {
+                volumes: ["data".to_owned()].into(),
+                ..engine()
+            },
+        );
+    }
+    world.deploy("a", 2, &[volume(), ("Labels/weft.home", json!("h3, h2"))]);
+    assert_eq!(world.serving(), "a3 a2");
+    world.deploy("b", 2, &[volume()]);
+    assert_eq!(world.serving(), "b3 b2");
+}
+
+#[test]
 fn redeployed_task_waits_for_its_volume() {
     let mut world = World::new(2);
     world.deploy("a", 1, &[volume()]);
