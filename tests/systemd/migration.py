@@ -40,7 +40,8 @@ docker network create --driver overlay --internal --opt encrypted vault
 head -c 3000 /dev/urandom | docker secret create --label team=db key -
 printf 'name={{.Service.Name}}\\n\\n' | docker config create --template-driver golang settings -
 PLACE='== h3' docker stack deploy --compose-file stack.yml shop
-docker service create --detach --name probe --network host --constraint node.id==$(docker info -f '{{.Swarm.NodeID}}') nginx
+this=$(docker info --format '{{.Swarm.NodeID}}')
+docker service create --detach --name probe --network host --constraint node.id==$this nginx
 """
 REPLICAS = {"shop_web": 2, "shop_db": 1, "probe": 1}
 # Commands that must print the same in both systems.
@@ -82,9 +83,10 @@ def run(weft: Path) -> None:
     require_port(fresh, 8080)
     require_copied(h1)
     tasks = [containers(fresh, service) for service in REPLICAS]
+    type_block(fresh, start)
     type_block(fresh, use)
     require_moved("weft", "weft runs the stack")
-    require_equal("containers after a deployment", [containers(fresh, service) for service in REPLICAS], tasks)
+    require_equal("containers after repetitions", [containers(fresh, service) for service in REPLICAS], tasks)
     type_block(fresh, back)
     require_moved("default", "the stack has moved back")
 
@@ -119,7 +121,8 @@ def observe(fresh: Fresh) -> list[object]:
 
 def require_copied(host: Host) -> None:
     for command in COPIED:
-        require_equal(command, host.sh(f"docker --host unix:///run/weft/docker.sock {command}"), host.sh(f"docker {command}"))
+        copied = host.sh(f"docker --host unix:///run/weft/docker.sock {command}")
+        require_equal(command, copied, host.sh(f"docker {command}"))
     require_equal("encryption", host.json("network inspect vault")["encrypted"], True)
     require_equal("leftovers", "secret-reader" in host.sh("docker images; docker ps --all; docker service ls"), False)
     host.require("weft migrate", "No service is left to move")

@@ -7,6 +7,7 @@ mod filter;
 mod fleet;
 mod help;
 mod install;
+mod migrate;
 mod secret;
 mod table;
 mod usage;

@@ -51,6 +51,8 @@ pub(super) struct Plan {
     pub(super) remove: Vec<Network>,
     /// Why a weft network (by name) cannot be offered.
     pub(super) conflicts: BTreeMap<String, String>,
+    /// Networks whose names Swarm has.
+    pub(super) shadowed: BTreeSet<String>,
 }
 
 /// Lists the networks that accept containers on this node. `wanted` restricts them to certain names.
@@ -92,6 +94,9 @@ pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network
         match docker.iter().find(|one| one.name == offer.name) {
             _ if reachable => {}
             None => plan.create.push(offer.clone()),
+            Some(other) if other.driver == "overlay" => {
+                _ = plan.shadowed.insert(offer.name.clone())
+            }
             Some(other) => {
                 let why = conflict(&offer.name, &other.driver);
                 plan.conflicts.insert(offer.name.clone(), why);

@@ -86,7 +86,7 @@ impl Synchroniser {
                 info!("Docker has stopped");
                 self.followers.clear();
                 self.driver.set_containers_dir(None);
-                self.publish(None, BTreeMap::new());
+                self.publish(None, BTreeMap::new(), BTreeSet::new());
             }
             if Instant::now() >= expiry {
                 self.reservations.remove_expired(&*self.driver.daemon).await;
@@ -204,7 +204,7 @@ impl Synchroniser {
                 plan.conflicts.insert(offer.name, why);
             }
         }
-        self.publish(Some(revision), plan.conflicts);
+        self.publish(Some(revision), plan.conflicts, plan.shadowed);
         self.kept = false;
         for network in plan.remove {
             self.kept |= !self.remove(&network).await?;
@@ -250,11 +250,17 @@ impl Synchroniser {
     }
 
     /// Publishes the state of the networks, with an event for each new and each resolved conflict.
-    fn publish(&self, revision: Option<Revision>, conflicts: BTreeMap<String, String>) {
+    fn publish(
+        &self,
+        revision: Option<Revision>,
+        conflicts: BTreeMap<String, String>,
+        shadowed: BTreeSet<String>,
+    ) {
         let before = self.report.borrow().clone();
         self.report.send_modify(|report| {
             let report = Arc::make_mut(report);
             (report.revision, report.conflicts) = (revision, conflicts);
+            report.shadowed = shadowed;
         });
         let now = self.report.borrow().clone();
         let is_in = |report: &DockerReport, (name, why): (&String, &String)| {

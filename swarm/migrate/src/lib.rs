@@ -338,8 +338,13 @@ async fn await_start(system: &System, parked: &[&Value]) -> Result<()> {
             };
             let running = count(is_serving);
             let wanted = count(|task| matches!(text(&task["DesiredState"]), "ready" | "running"));
+            let least = if service["Spec"]["Mode"]["Global"].is_object() {
+                1
+            } else {
+                *before
+            };
             let is_done =
-                running == wanted && running + count(|task| state(task) == "complete") > 0;
+                running == wanted && running + count(|task| state(task) == "complete") >= least;
             ensure!(
                 running >= *before || is_done,
                 "service {} runs {running} of {before} tasks in {}: {}",

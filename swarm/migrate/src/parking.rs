@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, constraints, container, id, is_serving, items, tasks_of};
+use crate::cluster::{Cluster, constraints, container, id, is_serving, items, tasks_of, text};
 
 const LABEL: &str = "weft.parked";
 /// Stops global services, and keeps `docker service scale` from starting others.
@@ -58,7 +58,7 @@ impl Record {
         }
         spec["EndpointSpec"]["Ports"] = Value::Null;
         spec["Labels"][LABEL] = json!(self).to_string().into();
-        constrain(&mut spec, &[NOWHERE.to_owned()]);
+        constrain(&mut spec, NOWHERE, &[NOWHERE.to_owned()]);
         spec
     }
 
@@ -70,18 +70,19 @@ impl Record {
         if let Some(labels) = spec["Labels"].as_object_mut() {
             labels.remove(LABEL);
         }
-        let own = constraints(&spec).iter().filter(|one| *one != NOWHERE);
-        spec["TaskTemplate"]["Placement"]["Constraints"] = own.cloned().collect();
+        constrain(&mut spec, NOWHERE, &[]);
         spec
     }
 }
 
-fn constrain(spec: &mut Value, added: &[String]) {
+/// Replaces the constraints that begin with `prefix`.
+fn constrain(spec: &mut Value, prefix: &str, added: &[String]) {
     let others = constraints(spec)
         .iter()
-        .filter(|one| !added.iter().any(|new| *one == new));
-    let all = others.cloned().chain(added.iter().map(|one| json!(one)));
-    spec["TaskTemplate"]["Placement"]["Constraints"] = all.collect();
+        .map(text)
+        .filter(|one| !one.starts_with(prefix));
+    spec["TaskTemplate"]["Placement"]["Constraints"] =
+        others.chain(added.iter().map(String::as_str)).collect();
 }
 
 pub(crate) fn has_volume(spec: &Value) -> bool {
@@ -102,5 +103,5 @@ pub(crate) fn pin(spec: &mut Value, homes: &[&Value], swarm: &Cluster) {
             .map(|node| format!("node.id!={}", id(node)))
             .collect()
     };
-    constrain(spec, &added);
+    constrain(spec, "node.id", &added);
 }

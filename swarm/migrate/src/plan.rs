@@ -1,17 +1,16 @@
 //! Selects what moves, and finds what would not work afterwards.
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
+mod service;
+
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use weft_tasks::validate;
 
 use crate::cluster::{
-    Cluster, by_id, constraints, container, id, is_job, is_on, is_serving, items, name, namesake,
-    stack, tasks_of, text,
+    Cluster, by_id, container, id, is_job, is_on, is_serving, items, name, namesake, stack, text,
 };
 use crate::parking::{Record, has_volume};
-use crate::translate;
 
 /// Objects of Swarm that a command concerns.
 #[derive(Default)]
@@ -44,16 +43,7 @@ impl<'a> Plan<'a> {
         let services = plan.services.clone();
         plan.check_neighbours(&services, swarm);
         for service in services {
-            let mut check = Check {
-                plan: &mut plan,
-                service,
-                record: Record::of(swarm, service),
-                swarm,
-                weft,
-            };
-            check.spec();
-            check.nodes();
-            check.tasks();
+            service::check(&mut plan, service, swarm, weft);
         }
         plan
     }
@@ -138,7 +128,9 @@ impl<'a> Plan<'a> {
         for network in &swarm.networks {
             let is_used = self.services.iter().any(|one| is_on(one, network));
             let (called, is_ingress) = (name(network), network["Ingress"] == true);
-            if !is_used && !self.includes(network) || matches!(called, "host" | "bridge") {
+            // A network that Swarm has failed to allocate has no driver.
+            let is_wanted = is_used || self.includes(network) && network["Driver"] != "";
+            if !is_wanted || matches!(called, "host" | "bridge") {
                 continue;
             }
             let ingress = weft
@@ -239,151 +231,6 @@ impl<'a> Plan<'a> {
                     "container {:.12} on node {} would lose its neighbours on network {called}; remove it first",
                     text(&task["Spec"]["NetworkAttachmentSpec"]["ContainerID"]),
                     by_id(&from.nodes, text(&task["NodeID"])).map_or("", name)
-                ));
-            }
-        }
-    }
-}
-
-/// Examines one service that moves to weft.
-struct Check<'c, 'a> {
-    plan: &'c mut Plan<'a>,
-    service: &'c Value,
-    record: Record,
-    swarm: &'c Cluster,
-    weft: &'c Cluster,
-}
-
-impl Check<'_, '_> {
-    fn about(&self, message: &str) -> String {
-        format!("service {}: {message}", name(self.service))
-    }
-
-    fn obstacle(&mut self, message: &str) {
-        self.plan.obstacles.insert(self.about(message));
-    }
-
-    fn risk(&mut self, message: &str) {
-        self.plan.risks.insert(self.about(message));
-    }
-
-    fn spec(&mut self) {
-        let spec = translate::service(self.service, self.swarm, self.weft);
-        match validate::parse(spec.to_string().as_bytes()) {
-            Ok((_, warnings)) => {
-                for warning in warnings {
-                    self.plan.warnings.insert(self.about(&warning));
-                }
-            }
-            Err(why) => self.obstacle(&why),
-        }
-        if let Some(copy) = namesake(&self.weft.services, self.service) {
-            if Record::stored(self.service).is_none() {
-                self.obstacle("weft has a service of this name; remove one of them");
-            } else if Record::stored(copy).is_some() {
-                self.obstacle("it is on its way to Swarm; complete that with --back");
-            }
-            return;
-        }
-        for port in items(&spec["EndpointSpec"]["Ports"]) {
-            let collides = |own: &Value| {
-                ["Protocol", "PublishedPort"]
-                    .iter()
-                    .all(|key| own[key] == port[key])
-                    && [own, port].iter().any(|one| one["PublishMode"] != "host")
-            };
-            if let Some(user) = self
-                .weft
-                .services
-                .iter()
-                .find(|own| items(&own["Endpoint"]["Ports"]).iter().any(collides))
-            {
-                self.obstacle(&format!(
-                    "weft's service {} has its port {}; change one of them",
-                    name(user),
-                    port["PublishedPort"]
-                ));
-            }
-        }
-    }
-
-    fn nodes(&mut self) {
-        let spec = &self.service["Spec"];
-        let serving = tasks_of(&self.swarm.tasks, self.service).filter(|task| is_serving(task));
-        let mut used: BTreeSet<String> = serving
-            .map(|task| text(&task["NodeID"]).to_owned())
-            .collect();
-        used.extend(
-            self.record
-                .homes
-                .values()
-                .filter(|_| has_volume(spec))
-                .cloned(),
-        );
-        let needs_role = constraints(spec)
-            .iter()
-            .any(|rule| text(rule).to_lowercase().contains("node.role"));
-        for node in used
-            .iter()
-            .filter_map(|node| by_id(&self.swarm.nodes, node))
-        {
-            let (host, role) = (name(node), text(&node["Spec"]["Role"]));
-            let Some(own) = self
-                .weft
-                .counterpart(node)
-                .filter(|own| own["Status"]["Message"].is_null())
-            else {
-                self.risk(&format!("weft runs no tasks on its node {host}; start weft there, for example with 'weft bootstrap'"));
-                continue;
-            };
-            if translate::node(node, own, self.weft)["Availability"] != "active" {
-                self.risk(&format!(
-                    "its node {host} takes no new tasks; make it active in both systems"
-                ));
-            }
-            if needs_role && own["Spec"]["Role"] != role {
-                let verb = if role == "manager" {
-                    "promote"
-                } else {
-                    "demote"
-                };
-                self.risk(&format!(
-                    "it needs {host} as a {role}; run 'weft node {verb} {}'",
-                    name(own)
-                ));
-            }
-        }
-    }
-
-    fn tasks(&mut self) {
-        let wanted = container(&self.service["Spec"]);
-        let update = text(&self.service["UpdateStatus"]["State"]);
-        let is_outdated =
-            |task: &Value| is_serving(task) && task["Spec"]["ContainerSpec"] != *wanted;
-        if !update.is_empty()
-            && !update.ends_with("completed")
-            && tasks_of(&self.swarm.tasks, self.service).any(is_outdated)
-        {
-            self.risk(
-                "its update is incomplete, so its spec may not work; complete it, or roll it back",
-            );
-        }
-        let has_gaps = self
-            .record
-            .homes
-            .keys()
-            .zip(1..)
-            .any(|(slot, place)| *slot != place);
-        for source in items(&wanted["Mounts"])
-            .iter()
-            .map(|mount| text(&mount["Source"]))
-        {
-            if source.contains(".Node.ID")
-                || source.contains(".Service.ID")
-                || has_gaps && source.contains(".Task.Slot")
-            {
-                self.risk(&format!(
-                    "mount {source} would get another name, and start empty; copy its data"
                 ));
             }
         }

@@ -18,21 +18,18 @@ use crate::system::{POLL, System};
 /// Name of the service and its image.
 pub(crate) const READER: &str = "weft-secret-reader";
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Secrets per task. Swarm sends a node all of them in one message.
-const BATCH: usize = 64;
 
 /// Returns the specs of secrets with their data. `node` is this host's ID.
 pub(crate) async fn read(swarm: &System, node: &str, secrets: &[&Value]) -> Result<Vec<Value>> {
     // An interrupted command may have left it.
     clean(swarm).await?;
-    let mut specs = Vec::new();
-    for batch in secrets.chunks(BATCH) {
-        let read = through_task(swarm, node, batch).await;
-        let cleaned = clean(swarm).await;
-        specs.extend(read.context("cannot read Swarm's secrets")?);
-        cleaned?;
+    if secrets.is_empty() {
+        return Ok(Vec::new());
     }
-    Ok(specs)
+    let read = through_task(swarm, node, secrets).await;
+    let cleaned = clean(swarm).await;
+    let specs = read.context("cannot read Swarm's secrets")?;
+    cleaned.map(|()| specs)
 }
 
 async fn clean(swarm: &System) -> Result<()> {

@@ -163,6 +163,11 @@ fn services_that_would_fail_are_refused() {
     refused("update is incomplete", |swarm, _| {
         swarm.services[0]["UpdateStatus"]["State"] = "paused".into()
     });
+    refused("older secret key", |swarm, weft| {
+        swarm.secrets[0]["CreatedAt"] = "2026-02-01T00:00:00Z".into();
+        weft.secrets
+            .push(json!({"Spec": {"Name": "key"}, "UpdatedAt": "2026-01-01T00:00:00Z"}));
+    });
     refused("start empty", |swarm, _| {
         swarm.tasks.push(task(3, "s1", "running", "1"));
         swarm.services[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["Source"] =
@@ -195,4 +200,6 @@ fn several_homes_exclude_the_other_nodes() {
     let ((swarm, _), mut spec) = (clusters(), json!({}));
     pin(&mut spec, &[&swarm.nodes[0], &swarm.nodes[2]], &swarm);
     assert_eq!(constraints(&spec), ["node.id!=s2"]);
+    pin(&mut spec, &[&swarm.nodes[1]], &swarm);
+    assert_eq!(constraints(&spec), ["node.id==s2"]);
 }

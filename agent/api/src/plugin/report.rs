@@ -1,6 +1,6 @@
 //! State of this host's Docker, for `weft status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::Revision;
 
@@ -11,6 +11,8 @@ pub struct DockerReport {
     pub revision: Option<Revision>,
     /// Why networks (by name) are not available in Docker.
     pub conflicts: BTreeMap<String, String>,
+    /// Networks whose names Swarm has in Docker, as during a migration.
+    pub shadowed: BTreeSet<String>,
     /// Why Docker cannot use any network.
     pub error: Option<String>,
     /// Containers with findings, by id.
@@ -29,11 +31,12 @@ pub struct Findings {
 }
 
 impl DockerReport {
-    /// Returns the warnings about all containers.
+    /// Returns the warnings about all networks and containers.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        self.containers.values().flat_map(|findings| {
+        let networks = self.shadowed.iter().map(|name| format!("network {name}: 'docker run' gets Swarm's network of this name, while tasks get weft's; remove Swarm's, or leave Swarm"));
+        networks.chain(self.containers.values().flat_map(|findings| {
             let warnings = findings.warnings.iter();
             warnings.map(|warning| format!("container {}: {warning}", findings.name))
-        })
+        }))
     }
 }

@@ -22,7 +22,7 @@ use super::{RETRY, VERIFY};
 use crate::args::MigrateArgs;
 use crate::doctor::{HostReport, Survey};
 use crate::install::{self, Change, InstallLock, Installed, Program, settings};
-use crate::verbs::migrate;
+use crate::migrate;
 
 /// Time limit for the agent's status.
 const STATUS: Duration = Duration::from_secs(4);

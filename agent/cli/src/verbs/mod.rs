@@ -5,7 +5,6 @@ mod cluster;
 pub(crate) mod container;
 mod endpoint;
 pub(crate) mod lab;
-pub(crate) mod migrate;
 mod network;
 mod node;
 mod read;
@@ -64,7 +63,7 @@ pub(super) async fn run(verb: Verb, client: &Client, out: &mut dyn Write) -> Res
         Verb::Status(args) => status::status(client, args, out).await,
         Verb::Doctor(args) => crate::doctor::run(client, args.format, out).await,
         Verb::Bootstrap(args) => crate::fleet::bootstrap(args, out).await,
-        Verb::Migrate(args) => migrate::run(client, args, out).await,
+        Verb::Migrate(args) => crate::migrate::run(client, args, out).await,
         Verb::Upgrade(args) => crate::fleet::upgrade(client, args, out).await,
         Verb::Wait(args) => watch::wait(client, args).await,
         Verb::Events(args) => watch::events(client, args, out).await,

@@ -11,7 +11,7 @@ use crate::args::MigrateArgs;
 use crate::install::{InstallLock, settings};
 use crate::{docker_context, error_chain};
 
-pub(super) async fn run(
+pub(crate) async fn run(
     client: &Client,
     args: MigrateArgs,
     out: &mut dyn Write,
