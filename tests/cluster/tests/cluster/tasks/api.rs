@@ -275,7 +275,7 @@ fn labels(swarm: &Swarm) -> Result<()> {
     let [task] = swarm.running("labels")?;
     let said = swarm.exec(&task, "test -c /dev/extra; df -k /dev/shm")?;
     ensure!(said.contains(" 262144 "), "{said}");
-    // Test machines may lack the capabilities to start it. tests/vm/swarm does so.
+    // These rootless engines cannot start it. tests/vm/privileged does so.
     swarm.create("mighty", r#"--constraint node.hostname==h1 --restart-condition none -l 'weft.host-config={"Privileged":true}'"#)?;
     swarm.until(
         1,
