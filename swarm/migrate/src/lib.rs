@@ -30,7 +30,7 @@ use crate::system::System;
 /// Time for tasks to start, and to stop after their grace period.
 const PATIENCE: Duration = Duration::from_mins(5);
 
-/// What the operator asks for.
+/// Options of a migration.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
     /// Stacks and services. None selects all.
@@ -115,7 +115,7 @@ impl Migration<'_> {
         );
         ensure!(
             plan.risks.is_empty() || request.force,
-            "nothing was moved; solve the problems above, or accept them with 'weft migrate --force'"
+            "nothing was moved; solve the problems above, or accept them with 'weft migrate --force' and the same names"
         );
         if plan.services.is_empty() {
             self.say("No service is left to move.");
@@ -165,7 +165,9 @@ impl Migration<'_> {
             return Ok(());
         }
         let unfinished = |error| {
-            anyhow!("{error:#}; repeat 'weft migrate' to continue, or add --back to return")
+            anyhow!(
+                "{error:#}; run 'weft migrate' with the same names to continue, or add --back to return"
+            )
         };
         self.say("Stopping the services in Swarm.");
         park(&self.swarm, services).await.map_err(unfinished)?;
@@ -322,13 +324,8 @@ async fn park(system: &System, services: &[&Value]) -> Result<()> {
 
 /// Waits until the services with these names have as many tasks as before they were parked.
 async fn await_start(system: &System, parked: &[&Value]) -> Result<()> {
-    let cluster = system.read().await?;
-    let pair = |one: &&Value| {
-        Some((
-            namesake(&cluster.services, one)?,
-            Record::stored(one)?.running,
-        ))
-    };
+    let services: Vec<Value> = system.get("/services").await?;
+    let pair = |one: &&Value| Some((namesake(&services, one)?, Record::stored(one)?.running));
     let expected: Vec<(&Value, usize)> = parked.iter().filter_map(pair).collect();
     let started = system.until(PATIENCE, |tasks| {
         for (service, before) in &expected {

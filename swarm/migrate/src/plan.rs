@@ -1,4 +1,4 @@
-//! Selects what moves, and finds what would not work afterwards.
+//! Plans a migration: selects its objects and reports obstacles.
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 mod service;

@@ -28,7 +28,7 @@ impl System {
         }
     }
 
-    async fn get<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T> {
+    pub(crate) async fn get<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T> {
         let answer = self.engine.get(path, TIMEOUT).await;
         answer.with_context(|| format!("cannot read {path} of {}", self.name))
     }
