@@ -1,0 +1,42 @@
+// Formats numbers and text.
+
+export const number = new Intl.NumberFormat("en").format;
+/** Orders names, with h2 before h10. */
+export const compare = new Intl.Collator("en", { numeric: true }).compare;
+/** Formats local time in the order of ISO 8601. */
+export const time = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" }).format;
+
+/** @param {number} amount @param {string} noun */
+export const count = (amount, noun) => `${number(amount)} ${noun}${amount === 1 ? "" : "s"}`;
+
+/** @param {number} amount */
+export function bytes(amount) {
+  const power = Math.floor(Math.log10(Math.max(Number(amount.toPrecision(3)), 1)) / 3);
+  const value = amount / 1000 ** power;
+  return `${value.toFixed(power && value < 9.95 ? 1 : 0)} ${["B", "kB", "MB", "GB", "TB", "PB", "EB"][power]}`;
+}
+
+/** @param {number} perSecond */
+export const rate = (perSecond) => (perSecond ? `${bytes(perSecond)}/s` : "idle");
+
+/** @param {number} seconds */
+export const duration = (seconds) => (seconds < 120 ? `${Math.round(seconds)} s` : `${Math.round(seconds / 60)} min`);
+
+/** @param {Api.Warning} warning */
+export const warningText = ({ node, message }) => (node ? `${node}: ${message}` : message);
+
+/** Omits the middle, since the names of a stack share their beginning. @param {string} text @param {number} most */
+export const shorten = (text, most) => (text.length > most ? `${text.slice(0, 6)}…${text.slice(7 - most)}` : text);
+
+/** Quotes a word for a shell. @param {string} word */
+export const quote = (word) => (/^[\w.:/@=-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
+/** Formats the destination of a trace. @param {string} name @param {number} port @param {string} protocol */
+export function destination(name, port, protocol) {
+  return `${name.includes(":") ? `[${name}]` : name}:${port}${protocol === "tcp" ? "" : `/${protocol}`}`;
+}
+
+/** @param {Api.Service} [service] */
+export function published(service) {
+  return service?.ports.map((port) => `${port.published} → ${port.target}/${port.protocol}`).join(", ") ?? "";
+}

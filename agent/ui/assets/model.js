@@ -1,0 +1,101 @@
+// Groups endpoints into containers, and containers into units. Pure.
+
+import { compare } from "./format.js";
+
+/** Order of urgency. */
+export const RANK = { bad: 0, warn: 1, good: 2, plain: 3 };
+
+/** Classifies a state, a severity or an event's action. @param {string} word @returns {Tone} */
+export function toneOf(word) {
+  if (/^(ready|running|protected|created|cleared)$/.test(word)) return "good";
+  if (/^(down|failed|rejected|unhealthy|blocked|error)$/.test(word)) return "bad";
+  return /^(pending|preparing|starting|draining|drain|pause|warning|repaired|resync)$/.test(word) ? "warn" : "plain";
+}
+
+/** @param {number} ready @param {number} total @returns {Tone} */
+export function shareTone(ready, total) {
+  if (!total) return "plain";
+  if (ready >= total) return "good";
+  return ready ? "warn" : "bad";
+}
+
+/** @template T @param {Iterable<T>} items @param {(item: T) => string} keyOf @returns {Map<string, T[]>} */
+export function groupBy(items, keyOf) {
+  const groups = new Map();
+  for (const item of items) {
+    const key = keyOf(item);
+    if (!groups.has(key)) groups.set(key, []);
+    groups.get(key).push(item);
+  }
+  return groups;
+}
+
+/** @template T @param {T[]} items @param {(item: T) => number} amount */
+export const sum = (items, amount) => items.reduce((total, item) => total + amount(item), 0);
+
+/** @param {string} id @returns {Api.Peer} */
+export function parseId(id) {
+  const [kind, ...name] = id.split(":");
+  return { kind, name: name.join(":") };
+}
+
+/** @param {Api.Endpoint[]} endpoints @returns {Container} */
+function container(endpoints) {
+  const { name, node, service } = endpoints.find((endpoint) => endpoint.service) ?? endpoints[0];
+  const states = endpoints.map(({ state, backend }) => (state === "ready" ? (backend ?? state) : state));
+  const [state] = states.sort((a, b) => RANK[toneOf(a)] - RANK[toneOf(b)]);
+  return { name, node, state, endpoints, unit: service ? `service:${service}` : `container:${name}` };
+}
+
+/** @param {string} id @param {Container[]} containers @param {Api.Service} [service] @returns {Unit} */
+function unit(id, containers, service) {
+  const attached = containers.flatMap(({ endpoints }) => endpoints.map(({ network }) => network));
+  const networks = [...new Set([...(service?.networks.map(({ name }) => name) ?? []), ...attached])].sort(compare);
+  const serving = containers.filter(({ state }) => state === "ready").length;
+  // Tasks without a network have no endpoints.
+  const ready = containers.length ? serving : (service?.workload?.running ?? 0);
+  const total = service?.workload?.desired ?? containers.length;
+  const warns = service?.warnings.length || service?.workload?.warnings.length;
+  const tone = warns && ready >= total ? "warn" : shareTone(ready, total);
+  return { id, ...parseId(id), containers, networks, ready, total, tone, service };
+}
+
+/** @param {Api.Data} data @returns {Model} */
+export function buildModel(data) {
+  const endpoints = (data.endpoints ?? []).filter(({ kind }) => kind.type !== "host");
+  const namespaces = groupBy(endpoints, ({ id, node_id, netns }) => `${node_id} ${netns || id}`);
+  const containers = [...namespaces.values()].map(container).sort((a, b) => compare(a.name, b.name));
+  // A container may belong to another service on each network.
+  const memberships = containers.flatMap((item) => {
+    const ids = new Set(item.endpoints.map(({ service }) => (service ? `service:${service}` : item.unit)));
+    return [...ids].map((id) => ({ ...item, unit: id }));
+  });
+  const members = groupBy(memberships, (item) => item.unit);
+  const services = new Map(data.services?.map((service) => [`service:${service.name}`, service]));
+  const ids = [...new Set([...services.keys(), ...members.keys()])].sort(compare);
+  const units = new Map(ids.map((id) => [id, unit(id, members.get(id) ?? [], services.get(id))]));
+  const owners = new Map(
+    containers.flatMap((item) => item.endpoints.map(({ name }) => [`container:${name}`, item.unit])),
+  );
+  /** @param {Api.Peer} peer */
+  const idOf = ({ kind, name }) => {
+    const id = `${kind}:${name}`;
+    return units.has(id) ? id : (owners.get(id) ?? id);
+  };
+  const links = (data.flows?.flows ?? []).map((flow) => ({ ...flow, source: idOf(flow.from), target: idOf(flow.to) }));
+  return { ...data, containers, units, links };
+}
+
+/** Whether a TCP server has sent nothing; UDP needs no answer. @param {Api.Flow} flow */
+export const isUnanswered = (flow) => flow.protocol === "tcp" && !flow.returned_bytes;
+
+/** Returns the ids in a network, or an id and its peers. @param {Model} model @param {string} scope */
+export function idsInScope({ units, links }, scope) {
+  const { kind, name } = parseId(scope);
+  if (!scope) return new Set(units.keys());
+  if (kind === "network") {
+    return new Set([...units.values()].filter(({ networks }) => networks.includes(name)).map(({ id }) => id));
+  }
+  const pairs = links.map(({ source, target }) => [source, target]);
+  return new Set([scope, ...pairs.filter((pair) => pair.includes(scope)).flat()]);
+}

@@ -1,0 +1,121 @@
+// The page's frame: navigation, health, connection state and the current view.
+
+import { currentFailures, data, failures, hasObjects, isRefused, lastContact } from "./api.js";
+import { h } from "./dom.js";
+import { number, time } from "./format.js";
+import { hostsView } from "./hosts.js";
+import { eventsView, flowsView, problemsView, servicesView, tasksView } from "./lists.js";
+import { mapView } from "./map.js";
+import { buildModel, shareTone, toneOf } from "./model.js";
+import { panel } from "./panel.js";
+import { route, traceHref, viewHref } from "./route.js";
+import { badge, empty, icon, note, prose } from "./widgets.js";
+
+/** @type {[string, (model: Model) => Child][]} */
+export const VIEWS = [
+  ["map", mapView],
+  ["services", servicesView],
+  ["hosts", hostsView],
+  ["tasks", tasksView],
+  ["flows", flowsView],
+  ["events", eventsView],
+  ["problems", problemsView],
+];
+const KEYS = "`1`–`7` views `/` filter `←↑↓→` move `Enter` open `Esc` back `t` trace `d` dark or light";
+
+export function page() {
+  if (isRefused()) {
+    const advice = "Open the whole link that `weft ui` prints, including `#token=…`. Each start creates a new token.";
+    return h("body", {}, h("main", { id: "refused" }, empty("This page needs a valid token", advice, "close")));
+  }
+  const model = buildModel(data);
+  const [name, view] = VIEWS.find(([name]) => name === route().view) ?? VIEWS[0];
+  const obstacle = placeholder(model);
+  const lost = failures.has("status");
+  const errors =
+    !lost && currentFailures().map(([source, { message }]) => note(`Cannot read ${source}: ${message}`, "bad"));
+  const content = obstacle && name !== "problems" ? obstacle : view(model);
+  const main = h("main", { tabindex: -1, "data-key": `${name} ${route().scope}` }, errors, content);
+  return h(
+    "body",
+    { class: lost && "lost" },
+    header(model, name),
+    lostBanner(),
+    !obstacle && health(model),
+    h("div", { id: "workspace" }, main, !obstacle && panel(model)),
+    h("footer.muted", {}, prose(KEYS)),
+  );
+}
+
+/** Explains why there is no cluster to show. @param {Model} model */
+function placeholder({ status }) {
+  if (status?.locked) return empty("This manager is locked", "Run `weft unlock` on this host.", "node");
+  if (status && !status.cluster) {
+    return empty("This host is in no cluster", "Create one with `weft init`, or join one with `weft join`.", "network");
+  }
+  return !hasObjects() && empty(failures.size ? "No data" : "Loading…");
+}
+
+function lostBanner() {
+  const failure = failures.get("status");
+  if (!failure) return false;
+  const [title, advice] = failure.status
+    ? ["The agent is unreachable: ", `${failure.message}.`]
+    : ["The connection to weft ui is lost. ", "Check that `weft ui` and your SSH tunnel still run."];
+  const age = lastContact > 0 && ` This is the state of ${time(lastContact)}.`;
+  return h("p.note.bad", { id: "lost", role: "alert" }, h("b", {}, title), prose(advice), age, " Retrying.");
+}
+
+/** @param {Model} model @param {string} current */
+function header({ status }, current) {
+  const tabs = VIEWS.map(([name]) =>
+    h("a", { href: viewHref(name), "aria-current": name === current && "page" }, name),
+  );
+  return h(
+    "header",
+    {},
+    h("span.named.brand", {}, h("img", { src: "logo.svg", alt: "", width: 26, height: 26 }), "weft"),
+    h("nav", { "aria-label": "Views" }, tabs),
+    h("span.muted", {}, status?.name && `${status.name} · ${status.role}`),
+    failures.has("status") ? badge("offline", "bad") : status && badge("live", "good"),
+    h("button.button", { id: "theme", "aria-label": "Switch between dark and light" }, icon("theme")),
+    h("a.button.primary", { href: traceHref() }, "Trace"),
+  );
+}
+
+/** @param {Model} model */
+function health({ status, nodes = [], containers, findings }) {
+  if (!status) return false;
+  /** @param {string} view @param {string} label @param {string} value @param {Tone} tone */
+  const figure = (view, label, value, tone) => h("a", { href: viewHref(view), class: tone }, h("b", {}, value), label);
+  /** @param {string} view @param {string} label @param {number} part @param {number} total */
+  const share = (view, label, part, total) =>
+    figure(view, label, `${number(part)}/${number(total)}`, shareTone(part, total));
+  const { managers, tasks, leader, role } = status;
+  const hasQuorum = leader && (role === "worker" || managers.reachable >= managers.needed);
+  // A worker is connected to only one manager.
+  const quorum =
+    role === "worker"
+      ? figure("hosts", "known", "Leader", "good")
+      : share("hosts", "managers reachable", managers.reachable, managers.total);
+  const severity = findings?.length ? toneOf(findings[0].severity) : "good";
+  return h(
+    "section",
+    { id: "health", "aria-label": "Health" },
+    hasQuorum ? quorum : figure("problems", "changes fail", "No quorum", "bad"),
+    share("hosts", "hosts ready", nodes.filter((node) => node.status === "ready").length, nodes.length),
+    share(
+      "services",
+      "containers ready",
+      containers.filter(({ state }) => state === "ready").length,
+      containers.length,
+    ),
+    tasks && share("tasks", "tasks running", tasks.running, tasks.desired),
+    figure(
+      "problems",
+      findings?.length === 1 ? "problem" : "problems",
+      `${findings?.length ?? "…"}`,
+      findings ? severity : "plain",
+    ),
+  );
+}

@@ -1,0 +1,76 @@
+// The form and the result of a trace.
+
+import { request } from "./api.js";
+import { h } from "./dom.js";
+import { destination, warningText } from "./format.js";
+import { route } from "./route.js";
+import { command, note, prose, remedy } from "./widgets.js";
+
+/** The last trace; it has neither value nor failure while it runs.
+ * @type {{from: string, to: string, value?: Api.Trace, failure?: {message: string}} | undefined} */
+let last;
+
+const fields = () => ({ from: route().from?.trim() ?? "", to: route().to?.trim() ?? "" });
+const current = () => (last?.from === fields().from && last.to === fields().to ? last : undefined);
+
+/** Traces the path in the form. A link alone never sends a probe. @param {() => void} onChange */
+export async function runTrace(onChange) {
+  if (current() && !last?.value && !last?.failure) return;
+  const trace = fields();
+  last = trace;
+  onChange();
+  Object.assign(trace, await request("trace", { source: trace.from, destination: trace.to }));
+  onChange();
+}
+
+/** @param {"from" | "to"} id @param {string} label @param {string} placeholder @param {string[]} suggestions */
+function field(id, label, placeholder, suggestions) {
+  const list = `${id}-suggestions`;
+  const value = route()[id] ?? "";
+  const input = h("input", { id, list, value, placeholder, required: true, autocomplete: "off", spellcheck: "false" });
+  const options = [...new Set(suggestions)].sort().map((suggestion) => h("option", { value: suggestion }));
+  return [h("label", {}, label, input), h("datalist", { id: list }, options)];
+}
+
+/** @param {Model} model */
+export function traceForm({ units, nodes = [], links }) {
+  const { from, to } = fields();
+  const sources = [...units.values(), ...nodes].map(({ name }) => name);
+  const servers = links.map((flow) => destination(flow.to.name, flow.port, flow.protocol));
+  const form = h(
+    "form",
+    {},
+    field("from", "Source", "service, container or host", sources),
+    field("to", "Destination", "db:5432 or dns:53/udp", servers),
+    h("button.button.primary", {}, "Send probe"),
+  );
+  return [
+    form,
+    to.endsWith("/udp") && note("The server's program receives a UDP probe."),
+    h("div.stack", { id: "result", "aria-live": "polite" }, result()),
+    command("trace", from || "SOURCE", to || "NAME:PORT"),
+  ];
+}
+
+function result() {
+  const trace = current();
+  if (trace?.failure) return note(trace.failure.message, "bad");
+  if (!trace?.value) return h("p.muted", {}, trace ? "Tracing…" : "Follows one packet across hosts and firewalls.");
+  const { explanation, hops, warnings, verdict } = trace.value;
+  const tone = ["reached", "explained"].includes(verdict.outcome) ? "good" : "bad";
+  const steps = hops.map((hop, index) => {
+    const place = h("p", {}, h("b", {}, hop.node), ` · ${hop.place}`, hop.answer && " · answer");
+    return h("li", { class: index === hops.length - 1 ? tone : "plain" }, place, h("p.muted", {}, hop.result));
+  });
+  return [
+    h(
+      "div.note",
+      { id: "verdict", class: tone },
+      h("b", {}, prose(verdict.message)),
+      verdict.remedy && remedy(verdict.remedy),
+    ),
+    warnings.map((warning) => note(warningText(warning))),
+    h("p.muted", {}, prose(explanation.join(" "))),
+    h("ol.hops", {}, steps),
+  ];
+}
