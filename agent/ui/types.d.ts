@@ -113,7 +113,7 @@ declare namespace Api {
     explanation: string[];
     hops: { node: string; place: string; answer: boolean; result: string }[];
     warnings: Warning[];
-    verdict: { outcome: string; message: string; remedy: string | null };
+    verdict: { outcome: string; node: string | null; place: string | null; message: string; remedy: string | null };
   };
   /** The last response of each route below /api. */
   type Data = {

@@ -58,9 +58,10 @@ function result() {
   if (!trace?.value) return h("p.muted", {}, trace ? "Tracing…" : "Follows one packet across hosts and firewalls.");
   const { explanation, hops, warnings, verdict } = trace.value;
   const tone = ["reached", "explained"].includes(verdict.outcome) ? "good" : "bad";
+  const decisive = hops.findLastIndex(({ node, place }) => node === verdict.node && place === verdict.place);
   const steps = hops.map((hop, index) => {
     const place = h("p", {}, h("b", {}, hop.node), ` · ${hop.place}`, hop.answer && " · answer");
-    return h("li", { class: index === hops.length - 1 ? tone : "plain" }, place, h("p.muted", {}, hop.result));
+    return h("li", { class: index === decisive ? tone : "plain" }, place, h("p.muted", {}, hop.result));
   });
   return [
     h(
