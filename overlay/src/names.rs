@@ -22,6 +22,12 @@ pub(crate) const LOOPBACK: &str = "lo";
 
 /// Gateway interface of the host.
 pub const HOST_END: &str = "weft-gw";
+/// Docker's bridge for the external traffic of its containers on overlay networks.
+pub const DOCKER_GATEWAY: &str = "docker_gwbridge";
+/// Prefix of the temporary tables of `weft trace`.
+pub const TRACE_TABLE: &str = "weft-trace";
+/// The temporary table of `weft flows`.
+pub const FLOWS_TABLE: &str = "weft-flows";
 
 /// `rtm_protocol` and `FRA_PROTOCOL` of the gateway's routes and rules in the host's namespace. Not assigned
 /// in iproute2's `rt_protos`, and not used by the routing daemons that we know.
@@ -33,6 +39,11 @@ pub(crate) const FORWARD6: &str = "ipv6/conf/all/forwarding";
 /// Number of characters of an endpoint id that fit in an interface name after [`PREFIX`]: `IFNAMSIZ` is 16
 /// including the terminating zero. 13 characters of base32 are 65 bits.
 const ID_CHARACTERS: usize = 13;
+
+/// Whether a table only observes packets, and is no part of the desired state.
+pub fn is_observing_table(name: &str) -> bool {
+    name == FLOWS_TABLE || name.starts_with(TRACE_TABLE)
+}
 
 /// Returns the name of the sandbox's end of an endpoint's veth pair.
 pub fn port(endpoint: &str) -> String {

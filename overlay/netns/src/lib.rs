@@ -23,7 +23,7 @@ pub use namespace::{
     EntryState, NamespaceFile, NamespaceIdentity, Netns, NetnsError, create, delete, entry_state,
     list,
 };
-pub use packet::FrameSender;
+pub use packet::{FrameReceiver, FrameSender, ReceivedFrame};
 pub use sysctl::{Sysctls, sysctls};
 
 /// Maximum length of an interface name in bytes (`IFNAMSIZ` without the terminating zero).

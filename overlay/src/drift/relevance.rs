@@ -25,8 +25,11 @@ pub(super) fn is_news(place: &DriftLocation, received: io::Result<&[u8]>) -> boo
         Err(error) => return error.raw_os_error() == Some(libc::ENOBUFS),
     };
     match place {
-        DriftLocation::HostFilter => changed_tables(datagram)
-            .any(|table| table.is_none_or(|table| table.starts_with(TABLE_PREFIX))),
+        DriftLocation::HostFilter => changed_tables(datagram).any(|table| {
+            table.is_none_or(|table| {
+                table.starts_with(TABLE_PREFIX) && !names::is_observing_table(&table)
+            })
+        }),
         DriftLocation::Host => any_message(datagram, is_of_host),
         DriftLocation::Hub => any_message(datagram, is_of_hub),
         DriftLocation::Sandbox(_) | DriftLocation::Container(_) => {

@@ -188,7 +188,7 @@ impl NetfilterSocket {
 
 /// Enlarges the socket's buffers beyond the system's limits, or up to them if the process lacks the
 /// privilege, as in a user namespace.
-fn enlarge(socket: &Socket) -> io::Result<()> {
+pub(crate) fn enlarge(socket: &Socket) -> io::Result<()> {
     let fd = socket.as_fd();
     setsockopt(&fd, sockopt::SndBufForce, &SEND_BUFFER)
         .or_else(|_| setsockopt(&fd, sockopt::SndBuf, &SEND_BUFFER))?;

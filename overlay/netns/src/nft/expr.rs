@@ -2,7 +2,7 @@
 
 mod codec;
 
-pub(super) use codec::{DATA_VALUE, LIST_ELEM, read_verdict, write_verdict};
+pub(super) use codec::{DATA_VALUE, LIST_ELEM, read_verdict, read_verdict_fields, write_verdict};
 
 /// Expression of a rule. Evaluation of the rule stops at the first expression that does not match.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,6 +101,16 @@ pub enum Expr {
         /// Timeout of the element in milliseconds. The kernel stores it in jiffies, and a second is a
         /// whole number of them.
         timeout_ms: u64,
+    },
+    /// Adds a key to a set of [`MapTarget::Dynamic`](super::MapTarget::Dynamic), and counts the packet if the set has
+    /// counters. Does not match when adding to a full set.
+    Insert {
+        /// Name of the set.
+        set: String,
+        /// Register with the key.
+        register: Register,
+        /// Timeout of a new element in milliseconds.
+        timeout_ms: Option<u64>,
     },
     /// Loads a random number below `modulus`, in host order.
     Random {
@@ -305,6 +315,8 @@ impl MetaKey {
     pub const OUTPUT_NAME: Self = Self(7);
     /// Type (`ARPHRD_*`) of the input device, two bytes in host order.
     pub const INPUT_TYPE: Self = Self(8);
+    /// Whether nftrace reports the packet: one byte, 1 or 0.
+    pub const TRACE: Self = Self(12);
     /// Netfilter's protocol family, one byte.
     pub const NFPROTO: Self = Self(15);
     /// Transport protocol, one byte.

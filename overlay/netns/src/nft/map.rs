@@ -59,6 +59,13 @@ pub enum MapTarget {
     },
     /// No value: a set with a packet counter per element. Linux 5.7 and later.
     Counted,
+    /// No value: a set to which rules add elements.
+    Dynamic {
+        /// Maximum number of elements.
+        size: u32,
+        /// Whether each element has a packet counter.
+        counted: bool,
+    },
     /// End of a range that starts at the key: a set of non-overlapping ranges. Each value of a concatenated
     /// key must lie within its own range. Linux 5.6 and later.
     RangeEnd,
@@ -129,6 +136,7 @@ impl NftObject for Map {
         let (target_flag, target, size) = match self.target {
             MapTarget::Nothing | MapTarget::Counted => (0, None, None),
             MapTarget::Limited { size } => (0, None, Some(size)),
+            MapTarget::Dynamic { size, .. } => (FLAGS_LEARNED, None, Some(size)),
             MapTarget::RangeEnd => (FLAG_INTERVAL, None, None),
             MapTarget::Value { kind, len } => (FLAG_MAP, Some((kind.0, len)), None),
             MapTarget::Learned { kind, len, size } => {
@@ -159,7 +167,10 @@ impl NftObject for Map {
         }
         // Transaction-local set id. The kernel requires one, although rules refer to the map by name.
         attrs.u32(10, 1);
-        if self.target == MapTarget::Counted {
+        if matches!(
+            self.target,
+            MapTarget::Counted | MapTarget::Dynamic { counted: true, .. }
+        ) {
             Expr::Counter(Counter::default()).write_as(SET_EXPR, attrs);
         }
     }
@@ -187,6 +198,10 @@ impl NftObject for Map {
             }
         }
         let target = match (flags & FLAG_MAP, data_type) {
+            (0, _) if flags == flags & FLAG_CONCAT | FLAGS_LEARNED => MapTarget::Dynamic {
+                size: size.unwrap_or(0),
+                counted,
+            },
             (0, _) if counted => MapTarget::Counted,
             (0, _) if flags & FLAG_INTERVAL != 0 => MapTarget::RangeEnd,
             (0, _) if object_type == TYPE_TIMEOUT => MapTarget::Timeout,

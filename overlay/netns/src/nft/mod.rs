@@ -10,6 +10,7 @@
 //! - [`content`]: desired content of a table, and reconciliation with it.
 //! - [`foreign_tables`]: reads third-party chains of all IP families.
 //! - [`notifications`]: change notifications.
+//! - [`trace`]: messages about marked packets.
 //!
 //! linux/netfilter/nf_tables.h describes the protocol. weft's tables have the families `inet` and `bridge`.
 
@@ -26,6 +27,7 @@ pub mod owned_tables;
 pub mod socket;
 mod table_error;
 pub mod timeout;
+pub mod trace;
 
 pub use batch::{NftBatch, OwnedFamily};
 pub use build::{device_key, device_name, priority, set_elements};

@@ -240,6 +240,7 @@ impl ChainWalk<'_> {
             | Expr::SetCt { .. }
             | Expr::SetTimeout { .. }
             | Expr::Learn { .. }
+            | Expr::Insert { .. }
             | Expr::DestinationNat { .. }
             | Expr::SourceNat { .. }
             | Expr::Masquerade

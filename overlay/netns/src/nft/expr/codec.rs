@@ -99,7 +99,7 @@ impl Expr {
             Self::Payload { .. } | Self::SetPayload { .. } => "payload",
             Self::Compare { .. } => "cmp",
             Self::Lookup { .. } | Self::MapLookup { .. } | Self::VerdictMap { .. } => "lookup",
-            Self::Learn { .. } => "dynset",
+            Self::Learn { .. } | Self::Insert { .. } => "dynset",
             Self::SetMeta { .. } => "meta",
             Self::Immediate { .. } | Self::Verdict(_) => "immediate",
             Self::Random { .. } | Self::Counted { .. } => "numgen",
@@ -170,6 +170,7 @@ impl Expr {
             Self::Lookup { .. }
             | Self::MapLookup { .. }
             | Self::VerdictMap { .. }
+            | Self::Insert { .. }
             | Self::Learn { .. } => self.write_lookup(data),
             Self::Immediate { value, register } => {
                 data.u32(1, register.0);
@@ -267,6 +268,18 @@ impl Expr {
                     data.u32(kind, value);
                 }
                 data.u64(6, *timeout_ms);
+            }
+            Self::Insert {
+                set,
+                register,
+                timeout_ms,
+            } => {
+                data.string(1, set);
+                data.u32(3, LearnOp::ADD.0);
+                data.u32(4, register.0);
+                if let Some(timeout_ms) = timeout_ms {
+                    data.u64(6, *timeout_ms);
+                }
             }
             _ => {}
         }
@@ -547,9 +560,12 @@ pub(in crate::nft) fn write_verdict(data: &mut AttrWriter, verdict: &Verdict) {
 
 /// Returns the verdict in a data attribute; `None` if it is missing or unsupported.
 pub(in crate::nft) fn read_verdict(data: Attr<'_>) -> Result<Option<Verdict>, Malformed> {
-    let Some(verdict) = data.nested().find(DATA_VERDICT)? else {
-        return Ok(None);
-    };
+    data.nested()
+        .find(DATA_VERDICT)?
+        .map_or(Ok(None), read_verdict_fields)
+}
+
+pub(in crate::nft) fn read_verdict_fields(verdict: Attr<'_>) -> Result<Option<Verdict>, Malformed> {
     let code = verdict.nested().find(VERDICT_CODE)?.ok_or(Malformed)?;
     let chain = || -> Result<String, Malformed> {
         let name = verdict.nested().find(VERDICT_CHAIN)?.ok_or(Malformed)?;
