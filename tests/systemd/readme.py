@@ -29,6 +29,7 @@ def docker(weft: Path) -> None:
     require_spread(fresh)
     require_isolated(fresh, h1)
 
+    stacks.observe(fresh)
     stacks.deploy_remotely(fresh)
     stacks.replace_agents(fresh)
     require_docker_stays_stopped(h3)

@@ -42,6 +42,26 @@ def require_running(fresh: Fresh) -> None:
     inside(fresh, "shop_db", "/usr/local/bin/db-ready")
 
 
+def observe(fresh: Fresh) -> None:
+    """Traces, flows, captures and the history cover tasks, under the unit and beside Docker's firewall rules."""
+    manager = fresh.hosts[0]
+
+    def says(command: str, text: str) -> None:
+        eventually(command, lambda: manager.require(command, text))
+
+    says("weft trace shop_app db:80", "reached container shop_db")
+    says("weft trace shop_proxy.1 app:80", "reached container shop_app")
+    says(f"weft trace h3 h2:{SHOP_PORT}", "reached container shop_proxy")
+    says("! weft trace shop_proxy shop_db:80", "no common network")
+    says("weft events --since 1h --until now --type task shop_db", "-> running")
+    # Probes are traffic too.
+    probes = f"for _ in 1 2 3; do sleep 1; weft trace shop_app db:80; weft trace web h2:{SHOP_PORT}; done >/dev/null &"
+    rows = "'^(shop_app +shop_db|outside +shop_proxy|web +h2) '"
+    says(f"{probes} weft flows | grep -cE {rows}; wait", "3")
+    says(f"{probes} weft capture shop_db --port 80 --duration 4s; wait", " in  shop_app")
+    fresh.report("tasks are observed")
+
+
 def write_data(fresh: Fresh) -> None:
     inside(fresh, "shop_db", "echo 42 >/var/lib/mysql/orders")
 

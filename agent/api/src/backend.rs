@@ -6,10 +6,11 @@ use futures_util::stream::BoxStream;
 use weft_model::BackupFile;
 
 use crate::types::{
-    ApiError, Applied, AttachRequest, Ca, Diagnosis, Endpoint, EndpointUpdateRequest, Event,
-    InitRequest, JoinRequest, Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest,
-    NetworkUpdateRequest, Node, NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer,
-    ServiceCreateRequest, ServiceUpdateRequest, Status, Token, UnlockKey, UnlockRequest,
+    ApiError, Applied, AttachRequest, Ca, CaptureItem, CaptureRequest, Diagnosis, Endpoint,
+    EndpointUpdateRequest, Event, FlowReport, FlowsRequest, HistoryQuery, InitRequest, JoinRequest,
+    Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest, NetworkUpdateRequest, Node,
+    NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
+    ServiceUpdateRequest, Status, Token, Trace, TraceRequest, UnlockKey, UnlockRequest,
 };
 
 /// Result of an [`ApiBackend`] method.
@@ -120,6 +121,14 @@ pub trait ApiBackend: Send + Sync + 'static {
     fn wait(&self, what: WaitFor, timeout: Duration) -> ApiFuture<'_, u64>;
     /// Streams changes from now on, until the agent stops.
     fn events(&self) -> ApiFuture<'_, EventStream>;
+    /// Streams the recorded events of a period.
+    fn history(&self, query: HistoryQuery) -> ApiFuture<'_, EventStream>;
+    /// Explains a path, and follows one packet along it.
+    fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace>;
+    /// Records flows while the stream exists, and streams their totals.
+    fn flows(&self, request: FlowsRequest) -> ApiFuture<'_, BoxStream<'static, FlowReport>>;
+    /// Captures packets while the stream exists.
+    fn capture(&self, request: CaptureRequest) -> ApiFuture<'_, BoxStream<'static, CaptureItem>>;
     /// Returns the revision that each ready node's kernel reflects.
     fn applied(&self) -> ApiFuture<'_, Vec<Applied>>;
 }

@@ -1,10 +1,11 @@
 //! Client for an agent's Unix socket, with one connection per request.
 
+mod observe;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{self, BoxStream};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST};
@@ -13,16 +14,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
-use weft_base::http::{self, Lines, TooLong, segment};
+use weft_base::http::{self, segment};
 use weft_model::BackupFile;
 
 use crate::exit::CliError;
 use crate::types::{
     ApiError, Applied, AttachRequest, Ca, Diagnosis, Endpoint, EndpointUpdateRequest,
-    EndpointsQuery, ErrorCode, Event, InitRequest, JoinRequest, Joined, KeyChange, LeaveRequest,
-    Network, NetworkCreateRequest, NetworkUpdateRequest, Node, NodeUpdateRequest, RestoreQuery,
-    Role, Service, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, Status, Token,
-    UnlockKey, UnlockRequest, WaitRequest,
+    EndpointsQuery, ErrorCode, InitRequest, JoinRequest, Joined, KeyChange, LeaveRequest, Network,
+    NetworkCreateRequest, NetworkUpdateRequest, Node, NodeUpdateRequest, RestoreQuery, Role,
+    Service, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, Status, Token, UnlockKey,
+    UnlockRequest, WaitRequest,
 };
 use crate::{
     BACKUP_COMPLETE, BACKUP_REVISION, DRAIN_TIMEOUT, MAX_BACKUP_BYTES, MAX_WAIT, REQUEST_TIMEOUT,
@@ -35,8 +36,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 /// Maximum size of a response; also sufficient for a list of 100,000 endpoints.
 const MAX_ANSWER_BYTES: usize = MAX_BACKUP_BYTES;
-/// Maximum size of an event, which contains a single object.
-const MAX_EVENT_BYTES: usize = 1 << 20;
 
 /// Client for an agent's socket.
 #[derive(Clone, Debug)]
@@ -313,34 +312,6 @@ impl Client {
     /// Returns the OpenAPI document.
     pub async fn openapi(&self) -> Result<serde_json::Value, CliError> {
         self.get("/openapi.json").await
-    }
-
-    /// See [`crate::ApiBackend::events`]. Each item is one event; the stream ends when the agent stops.
-    pub async fn events(&self) -> Result<BoxStream<'static, Result<Event, CliError>>, CliError> {
-        let response = self
-            .send(
-                Method::GET,
-                "/v1/events?tasks=true",
-                Bytes::new(),
-                REQUEST_TIMEOUT,
-            )
-            .await?;
-        if !response.status().is_success() {
-            let body = self.body(response).await?;
-            return Err(self.refusal(&body));
-        }
-        let lines = Lines::new(response.into_body(), MAX_EVENT_BYTES);
-        let state = (self.clone(), lines);
-        Ok(Box::pin(stream::unfold(
-            state,
-            |(client, mut lines)| async move {
-                let event = match lines.next().await? {
-                    Ok(line) => client.decode(&line),
-                    Err(TooLong) => Err(client.foreign(&"unterminated line")),
-                };
-                Some((event, (client, lines)))
-            },
-        )))
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {

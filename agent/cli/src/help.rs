@@ -13,7 +13,12 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "network", "service", "endpoint", "run", "exec", "attach", "detach",
         ],
     ),
-    ("Inspection", &["status", "doctor", "events", "wait"]),
+    (
+        "Inspection",
+        &[
+            "status", "doctor", "trace", "flows", "capture", "events", "ui", "wait",
+        ],
+    ),
     (
         "Cluster",
         &[

@@ -80,6 +80,11 @@ fn dispatch(cli: Cli, agent: Agent) -> Result<ExitCode, CliError> {
         Verb::Exec(args) => {
             weft_runtimes::container::exec(&client(cli.socket), &args.endpoint, &args.command)
         }
+        Verb::Trace(args) => block_on(verbs::trace::run(
+            &client(cli.socket),
+            args,
+            &mut Printable(io::stdout()),
+        ))?,
         Verb::Lab(command) => verbs::lab::run(command),
         Verb::Cni => weft_runtimes::cni::run(&client(cli.socket)),
         Verb::Netavark(command) => weft_runtimes::netavark::run(&client(cli.socket), &command),
@@ -95,6 +100,7 @@ fn dispatch(cli: Cli, agent: Agent) -> Result<ExitCode, CliError> {
             fleet::serve(&mark, &dir, &ssh)
         }
         Verb::Internal(InternalCommand::Ssh { destination }) => fleet::exec_ssh(&destination),
+        Verb::Internal(InternalCommand::Capture) => verbs::capture::internal(),
         Verb::Internal(InternalCommand::PreparePurge) => install::prepare_purge(),
         Verb::Internal(InternalCommand::RemoveState) => install::remove_state(agent),
         Verb::Internal(InternalCommand::ReplaceInstallation) => install::replace_installation(),

@@ -65,6 +65,24 @@ impl Table {
     }
 }
 
+/// Formats bytes as `1.0 MiB`.
+pub(crate) fn size(bytes: u64) -> String {
+    const UNITS: [(&str, u32); 6] = [
+        ("EiB", 60),
+        ("PiB", 50),
+        ("TiB", 40),
+        ("GiB", 30),
+        ("MiB", 20),
+        ("KiB", 10),
+    ];
+    // Tenths of a unit, rounded down.
+    let tenths = |(unit, bits)| (unit, (u128::from(bytes) * 10) >> bits);
+    match { UNITS.into_iter().map(tenths) }.find(|(_, tenths)| *tenths >= 10) {
+        Some((unit, tenths)) => format!("{}.{} {unit}", tenths / 10, tenths % 10),
+        None => format!("{bytes} B"),
+    }
+}
+
 fn shortened(cell: &str, width: usize) -> String {
     if cell.chars().count() <= width {
         return cell.to_owned();

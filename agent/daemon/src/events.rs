@@ -1,38 +1,55 @@
 mod changes;
+mod fields;
+mod history;
+mod recorder;
+mod replay;
 mod tasks;
 mod warnings;
 
+use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::{StreamExt, stream};
 use tokio::sync::{Mutex, broadcast};
-use weft_api::lookup;
 use weft_api::types::{
     Endpoint, EndpointState, Event, EventAction, EventObject, EventType, Network, Node, Service,
-    Warning,
 };
-use weft_model::{Change, NetworkId, NodeId, Revision, View};
+use weft_api::{EventStream, lookup};
+use weft_base::mutex::lock;
+use weft_host::facts::now_ms;
+use weft_model::{Change, EndpointId, NetworkId, NodeId, Revision, View};
+use weft_raft::control::ControlPlane;
 
+use self::history::History;
 use crate::health_reasons::Reasons;
 use crate::translate::{self, EndpointIndex};
 
 /// Number of events that a slow listener may lag behind before it gets a resync event.
 const BACKLOG: usize = 1024;
 
+const REPLACED: &str = "this node has received the whole state; intermediate changes are unknown";
+
 /// Broadcasts events to API clients.
 #[derive(Clone, Debug)]
 pub(crate) struct EventBroadcaster {
     sender: broadcast::Sender<Arc<Event>>,
     reasons: Reasons,
+    /// Causes of the latest removals that this node has proposed.
+    removals: Arc<std::sync::Mutex<VecDeque<(EndpointId, String)>>>,
+    pub(crate) history: History,
     /// Whether a task is sending events about the cluster state.
     publishing: Arc<Mutex<bool>>,
 }
 
 impl EventBroadcaster {
-    pub(super) fn new(reasons: Reasons) -> Self {
+    pub(super) fn start(reasons: Reasons, data_dir: &Path) -> Self {
         Self {
             sender: broadcast::channel(BACKLOG).0,
             reasons,
             publishing: Arc::default(),
+            removals: Arc::default(),
+            history: History::start(data_dir),
         }
     }
 
@@ -42,7 +59,7 @@ impl EventBroadcaster {
 
     /// Reports that the whole state was replaced and intermediate changes are unknown.
     fn snapshot(&self, revision: Revision) {
-        self.send(resync(revision));
+        self.send(resync(revision, REPLACED));
     }
 
     /// Sends events for the changes from `before` to `revision`.
@@ -58,7 +75,8 @@ impl EventBroadcaster {
             return;
         }
         for change in changes {
-            let mut event = event(before, index, local, revision, change);
+            let mut event = self.describe(before, revision, change, changes);
+            event.object = object(before, index, local, change);
             if let (Change::Endpoint(row), Some(EventObject::Endpoint(shown))) =
                 (change, &mut event.object)
             {
@@ -69,24 +87,62 @@ impl EventBroadcaster {
                 self.send(warning);
             }
         }
-        for warning in warnings::of_networks(before, revision, changes) {
+        let news = translate::shortage_changes(before, changes)
+            .into_iter()
+            .chain(translate::overlap_changes(before, changes));
+        for warning in warnings::of_networks(before, revision, news) {
             self.send(warning);
         }
+    }
+
+    /// Describes one of a revision's changes, with the reasons that this node knows.
+    fn describe(
+        &self,
+        before: &View,
+        revision: Revision,
+        change: &Change,
+        all: &[Change],
+    ) -> Event {
+        let mut event = fields::event(before, revision, change, all);
+        let known = match change {
+            Change::Endpoint(row) if event.reason.is_some() => self.reasons.of(row),
+            Change::EndpointGone(id) => lock(&self.removals)
+                .iter()
+                .rfind(|it| it.0 == *id)
+                .map(|it| it.1.clone()),
+            _ => None,
+        };
+        event.reason = known.or(event.reason);
+        event
+    }
+
+    /// Notes the reason for an endpoint's removal, which is no part of the log.
+    pub(super) fn expect_removal(&self, id: EndpointId, reason: String) {
+        let mut removals = lock(&self.removals);
+        if removals.len() == BACKLOG {
+            removals.pop_front();
+        }
+        removals.push_back((id, reason));
     }
 
     /// Sends a notice about an endpoint of this node.
     pub(super) fn notice(&self, view: &View, row: &weft_model::Endpoint, notice: String) {
         let endpoint = Endpoint {
-            notice: Some(notice),
+            notice: Some(notice.clone()),
             ..Endpoint::from_row(row, view, EndpointState::Ready, None)
         };
-        self.send(Event {
-            revision: view.revision,
-            object_type: EventType::Endpoint,
-            action: EventAction::Changed,
-            id: row.id.to_string(),
+        self.send_own(Event {
             name: Some(row.name.clone()),
+            node: Some(endpoint.node.clone()),
+            service: endpoint.service.clone(),
+            reason: Some(notice),
             object: Some(EventObject::Endpoint(Box::new(endpoint))),
+            ..Event::new(
+                view.revision,
+                EventType::Endpoint,
+                EventAction::Changed,
+                row.id,
+            )
         });
     }
 
@@ -98,17 +154,10 @@ impl EventBroadcaster {
         action: EventAction,
         message: &str,
     ) {
-        self.send(Event {
-            revision: view.revision,
-            object_type: EventType::Network,
-            action,
-            id: network.to_string(),
-            name: view.networks.get(&network).map(|row| row.name.clone()),
-            object: Some(EventObject::Warning(Warning {
-                node: view.nodes.get(&node).map(|row| row.name.clone()),
-                message: message.to_owned(),
-            })),
-        });
+        let event = Event::new(view.revision, EventType::Network, action, network);
+        let name = view.networks.get(&network).map(|row| &row.name);
+        let node = view.nodes.get(&node).map(|row| &row.name);
+        self.send_own(warnings::warning(event, name, node, message));
     }
 
     /// Reports that external changes to weft's kernel objects were reverted on this node.
@@ -128,133 +177,83 @@ impl EventBroadcaster {
     }
 
     fn of_node(&self, view: &View, node: NodeId, action: EventAction, message: String) {
-        let name = view.nodes.get(&node).map(|row| row.name.clone());
-        self.send(Event {
-            revision: view.revision,
-            object_type: EventType::Node,
-            action,
-            id: node.to_string(),
-            name: name.clone(),
-            object: Some(EventObject::Warning(Warning {
-                node: name,
-                message,
-            })),
-        });
+        let name = view.nodes.get(&node).map(|row| &row.name);
+        let event = Event::new(view.revision, EventType::Node, action, node);
+        self.send_own(warnings::warning(event, name, name, &message));
+    }
+
+    /// Sends and records an event that does not follow from the cluster's state.
+    fn send_own(&self, event: Event) {
+        self.history.add(event.clone());
+        self.send(event);
     }
 
     fn send(&self, event: Event) {
         // Sending without listeners is not an error.
-        let _ = self.sender.send(Arc::new(event));
+        let _ = self.sender.send(Arc::new(stamped(event)));
+    }
+}
+
+/// Streams a listener's events.
+pub(super) fn follow(
+    listener: broadcast::Receiver<Arc<Event>>,
+    control: ControlPlane,
+) -> EventStream {
+    let events = stream::unfold((listener, control), |(mut listener, control)| async {
+        let event = match listener.recv().await {
+            Ok(event) => (*event).clone(),
+            Err(broadcast::error::RecvError::Lagged(_)) => resync(
+                control.with_view(|view| view.revision),
+                "the reader was too slow",
+            ),
+            Err(broadcast::error::RecvError::Closed) => return None,
+        };
+        Some((event, (listener, control)))
+    });
+    events.boxed()
+}
+
+fn stamped(event: Event) -> Event {
+    Event {
+        time: Some(Event::time_of(now_ms())),
+        ..event
     }
 }
 
 /// Event for a listener that has missed events: it must read the state again.
-pub(super) fn resync(revision: Revision) -> Event {
-    Event {
-        revision,
-        object_type: EventType::Cluster,
-        action: EventAction::Resync,
-        id: String::new(),
-        name: None,
-        object: None,
-    }
+fn resync(revision: Revision, reason: &str) -> Event {
+    stamped(Event {
+        reason: Some(reason.to_owned()),
+        ..Event::new(revision, EventType::Cluster, EventAction::Resync, "")
+    })
 }
 
-fn event(
+/// Returns the new state of a changed row. Networks and services take a pass over all endpoints.
+fn object(
     before: &View,
     index: &EndpointIndex,
     local: Option<NodeId>,
-    revision: Revision,
     change: &Change,
-) -> Event {
-    let now = |object_type, known, id: &dyn ToString, name: Option<&String>, object| Event {
-        revision,
-        object_type,
-        action: match known {
-            true => EventAction::Changed,
-            false => EventAction::Created,
-        },
-        id: id.to_string(),
-        name: name.cloned(),
-        object,
-    };
-    let gone = |object_type, id: &dyn ToString, name: Option<&String>| Event {
-        revision,
-        object_type,
-        action: EventAction::Removed,
-        id: id.to_string(),
-        name: name.cloned(),
-        object: None,
-    };
-    match change {
-        Change::Cluster(row) => {
-            let known = before.cluster.is_some();
-            now(EventType::Cluster, known, &row.id, None, None)
-        }
-        Change::Node(row) => {
-            let known = before.nodes.contains_key(&row.id);
-            let object = EventObject::Node(Box::new(Node::from_row(row, None, local)));
-            now(
-                EventType::Node,
-                known,
-                &row.id,
-                Some(&row.name),
-                Some(object),
-            )
-        }
-        Change::NodeGone(id) => {
-            let name = before.nodes.get(id).map(|row| &row.name);
-            gone(EventType::Node, id, name)
-        }
+) -> Option<EventObject> {
+    Some(match change {
+        Change::Node(row) => EventObject::Node(Box::new(Node::from_row(row, None, local))),
         Change::Network(row) => {
-            let known = before.networks.contains_key(&row.id);
             let mtu = translate::network_mtu(before, index, row, local);
-            let object = EventObject::Network(Box::new(Network::from_row(row, mtu, before)));
-            now(
-                EventType::Network,
-                known,
-                &row.id,
-                Some(&row.name),
-                Some(object),
-            )
+            EventObject::Network(Box::new(Network::from_row(row, mtu, before)))
         }
-        Change::NetworkGone(id) => {
-            let name = before.networks.get(id).map(|row| &row.name);
-            gone(EventType::Network, id, name)
-        }
-        Change::Endpoint(row) => {
-            let known = before.endpoints.contains_key(&row.id);
-            let endpoint = Endpoint::from_row(row, before, EndpointState::Pending, None);
-            let object = EventObject::Endpoint(Box::new(endpoint));
-            now(
-                EventType::Endpoint,
-                known,
-                &row.id,
-                Some(&row.name),
-                Some(object),
-            )
-        }
-        Change::EndpointGone(id) => {
-            let name = before.endpoints.get(id).map(|row| &row.name);
-            gone(EventType::Endpoint, id, name)
-        }
+        Change::Endpoint(row) => EventObject::Endpoint(Box::new(Endpoint::from_row(
+            row,
+            before,
+            EndpointState::Pending,
+            None,
+        ))),
         Change::Service(row) => {
-            let known = before.services.contains_key(&row.id);
             let members = lookup::members(before, row.id);
             let untold = "events contain no traffic counters; inspect the service";
-            let service = Service::from_row(row, members, before, |_| Err(untold.to_owned()));
-            let object = EventObject::Service(Box::new(service));
-            now(
-                EventType::Service,
-                known,
-                &row.id,
-                Some(&row.name),
-                Some(object),
-            )
+            EventObject::Service(Box::new(Service::from_row(row, members, before, |_| {
+                Err(untold.to_owned())
+            })))
         }
-        Change::ServiceGone(id) => {
-            let name = before.services.get(id).map(|row| &row.name);
-            gone(EventType::Service, id, name)
-        }
-    }
+        _ => return None,
+    })
 }

@@ -18,6 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use futures_util::FutureExt;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -212,7 +213,7 @@ async fn assemble(
     let segments = SegmentReconciler::open(config.run_dir.join(SEGMENTS))?;
     let health = Health::start(control.clone(), &config.run_dir);
     let (reasons, probes) = (health.reasons(), health.counters());
-    let events = EventBroadcaster::new(reasons.clone());
+    let events = EventBroadcaster::start(reasons.clone(), &config.data_dir);
     let dataplane = Dataplane::start(config);
     let task_socket = TaskSocket::open(config, &dataplane)
         .await
@@ -312,6 +313,11 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
         api::portmap::take_over(daemon.clone(), stop.clone()),
     );
     tasks.spawn("path MTU", pmtu::keep(control.clone(), stop.clone()));
+    let history = daemon.events.clone().record(control.clone()).boxed();
+    let flows = daemon.observer().record(daemon.kernel.clone()).boxed();
+    for (name, task) in [("event history", history), ("flows", flows)] {
+        tasks.spawn(name, stop.clone().run_until_cancelled_owned(task).map(drop));
+    }
 }
 
 fn make_dir(path: &Path, mode: u32) -> Result<(), anyhow::Error> {

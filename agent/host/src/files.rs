@@ -20,3 +20,6 @@ pub const FORMER_ADDRESSES: &str = "addresses";
 
 /// File in the data directory, with a line for each network: Docker's id, name of the weft network.
 pub const KNOWN_NETWORKS: &str = "docker-networks";
+
+/// Files in the data directory with the history of events, the older one first.
+pub const EVENT_HISTORY: [&str; 2] = ["events.1", "events"];

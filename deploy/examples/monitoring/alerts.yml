@@ -11,6 +11,14 @@ groups:
           summary: The agent at {{ $labels.instance }} does not answer Prometheus.
           remedy: Run `systemctl status weft` and `weft doctor` on that host.
 
+      - alert: WeftHostProblems
+        expr: sum by (job, instance) (weft_problems) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The host at {{ $labels.instance }} reports problems, such as its disk, certificate or firewall.
+          remedy: Run `weft doctor` on that host.
+
       - alert: WeftNoLeader
         expr: max by (job) (weft_leader_known) == 0
         for: 1m

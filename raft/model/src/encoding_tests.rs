@@ -218,6 +218,7 @@ fn commands() -> Vec<Command> {
                     encrypted: Some(false),
                     multicast: Some(true),
                     attachable: None,
+                    flows: None,
                 },
                 routes_add: vec![route()],
                 routes_remove: vec!["172.18.0.0/16".parse().unwrap()],

@@ -19,6 +19,10 @@ pub enum Topic {
     TaskDetails,
     /// Stream of the output of tasks on the receiving node.
     TaskLogs,
+    /// Stream of requests and responses for a trace, flows or a capture on the receiving node.
+    Observe,
+    /// Reasons of recent events of the receiving node's endpoints.
+    EventReasons,
 }
 
 impl Topic {
@@ -26,9 +30,9 @@ impl Topic {
     pub fn is_open_to_workers(self) -> bool {
         match self {
             // One worker could make all nodes work.
-            Self::OwnNumbers => false,
-            // Output may contain secrets.
-            Self::TaskLogs => false,
+            Self::OwnNumbers | Self::EventReasons => false,
+            // Output and packets may contain secrets.
+            Self::TaskLogs | Self::Observe => false,
             // The answers concern only the caller.
             Self::Assignments | Self::TaskDetails => true,
             // A manager limits its gatherings, and a test costs only a few packets to the caller.

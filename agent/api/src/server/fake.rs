@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -195,6 +196,18 @@ impl ApiBackend for Fake {
             first.boxed()
         };
         self.reply("events".into(), events)
+    }
+    fn history(&self, query: HistoryQuery) -> ApiFuture<'_, EventStream> {
+        self.reply(format!("{query:?}"), stream::iter(some_events()).boxed())
+    }
+    fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace> {
+        self.reply(format!("{request:?}"), Trace::default())
+    }
+    fn flows(&self, request: FlowsRequest) -> ApiFuture<'_, BoxStream<'static, FlowReport>> {
+        self.reply(format!("{request:?}"), stream::empty().boxed())
+    }
+    fn capture(&self, request: CaptureRequest) -> ApiFuture<'_, BoxStream<'static, CaptureItem>> {
+        self.reply(format!("{request:?}"), stream::empty().boxed())
     }
     fn applied(&self) -> ApiFuture<'_, Vec<Applied>> {
         let node = a_node();

@@ -5,6 +5,7 @@ mod answer;
 pub mod fake;
 mod limits;
 mod nodes;
+mod observe;
 mod recovery;
 mod routes;
 mod services;
@@ -23,7 +24,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use tokio::net::UnixListener;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -120,6 +121,14 @@ impl Api {
             restores: Arc::new(Semaphore::new(1)),
             stop: CancellationToken::new(),
         }
+    }
+
+    /// Admits a request that may last long.
+    fn waiter(&self) -> Result<OwnedSemaphorePermit, ErrorResponse> {
+        self.waiters
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| too_many_requests())
     }
 
     /// Reads the complete body of a request.

@@ -1,27 +1,23 @@
-use std::convert::Infallible;
-use std::future::ready;
 use std::time::Duration;
 
-use axum::body::Body as HttpBody;
 use axum::extract::State;
 use axum::http::{Method, StatusCode, header};
-use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use bytes::Bytes;
-use futures_util::StreamExt;
 use tokio::time::timeout;
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::answer::{ApiResult, ErrorResponse, JsonBody, PathParams, QueryString};
-use super::{Api, limits, nodes, recovery, services, timeout_error, too_many_requests, unlock};
+use super::{
+    Api, limits, nodes, observe, recovery, services, timeout_error, too_many_requests, unlock,
+};
 use crate::types::{
     ApiError, Applied, AttachRequest, Ca, DetachQuery, Diagnosis, Endpoint, EndpointUpdateRequest,
-    EndpointsQuery, ErrorCode, Event, EventType, EventsQuery, InitRequest, JoinRequest, Joined,
-    LeaveRequest, Network, NetworkCreateRequest, NetworkUpdateRequest, Role, Status, Token,
-    WaitRequest, flattened,
+    EndpointsQuery, ErrorCode, InitRequest, JoinRequest, Joined, LeaveRequest, Network,
+    NetworkCreateRequest, NetworkUpdateRequest, Role, Status, Token, WaitRequest, flattened,
 };
 use crate::{ApiFuture, DEFAULT_WAIT, DRAIN_TIMEOUT, MAX_WAIT, WaitFor};
 
@@ -29,7 +25,7 @@ use crate::{ApiFuture, DEFAULT_WAIT, DRAIN_TIMEOUT, MAX_WAIT, WaitFor};
 pub(super) fn is_long(method: &Method, path: &str) -> bool {
     let drains =
         [Method::DELETE, Method::PATCH].contains(method) && path.starts_with("/v1/endpoints/");
-    drains || ["/v1/wait", "/v1/events"].contains(&path)
+    drains || ["/v1/wait", "/v1/events", "/v1/trace"].contains(&path)
 }
 
 /// Time by which the backend may exceed the requested timeout before it counts as stuck.
@@ -48,6 +44,7 @@ const WAIT_MARGIN: Duration = Duration::from_secs(5);
         (name = "networks", description = "Isolated layer-2 segments"),
         (name = "endpoints", description = "Attachments of containers"),
         (name = "services", description = "Groups of endpoints with a common name, virtual IPs and published ports"),
+        (name = "traffic", description = "Traces, flows and captures"),
         (name = "changes", description = "Events, and the progress of changes"),
     )
 )]
@@ -98,7 +95,7 @@ fn documented() -> OpenApiRouter<Api> {
         .merge(recovery::documented())
         .merge(unlock::documented())
         .routes(routes!(wait))
-        .routes(routes!(events))
+        .merge(observe::documented())
         .routes(routes!(applied));
     flattened::merge(router.get_openapi_mut());
     limits::add(router.get_openapi_mut());
@@ -419,33 +416,6 @@ async fn wait(State(api): State<Api>, JsonBody(request): JsonBody<WaitRequest>) 
         )
         .into()),
     }
-}
-
-/// Stream changes from now on, one JSON object per line
-#[utoipa::path(get, path = "/v1/events", tag = "changes", params(EventsQuery), responses(
-    (status = 200, description = "success", body = Event, content_type = "application/x-ndjson"),
-    (status = "default", description = "refused", body = ApiError)
-))]
-async fn events(
-    State(api): State<Api>,
-    QueryString(query): QueryString<EventsQuery>,
-) -> Result<Response, ErrorResponse> {
-    let permit = api
-        .waiters
-        .clone()
-        .try_acquire_owned()
-        .map_err(|_| too_many_requests())?;
-    let stop = api.stop.clone().cancelled_owned();
-    let is_wanted = move |event: &Event| ready(query.tasks || event.object_type != EventType::Task);
-    let events = api.backend.events().await?.filter(is_wanted);
-    let lines = events.map(move |event| {
-        let _held = &permit;
-        let mut line = serde_json::to_vec(&event).unwrap_or_default();
-        line.push(b'\n');
-        Ok::<_, Infallible>(Bytes::from(line))
-    });
-    let body = HttpBody::from_stream(lines.take_until(stop));
-    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
 /// Get the revision that each ready node's kernel reflects

@@ -4,10 +4,12 @@
 //! Objects are identified by their ids (16 characters of a-z and 2-7) and, for people, also by their names.
 //! Requests with unknown fields are rejected, so that a misspelt option never goes unnoticed.
 
+mod capture;
 mod diagnosis;
 mod endpoint;
 mod event;
 pub(crate) mod flattened;
+mod flow;
 mod health;
 mod network;
 mod node;
@@ -20,13 +22,18 @@ mod service;
 mod service_request;
 mod status;
 pub(crate) mod text;
+mod trace;
 mod workload;
 
+pub use capture::{CaptureItem, CaptureProtocol, CaptureRequest, CapturedPacket};
 pub use diagnosis::{
     Diagnosis, Disk, EspReport, MissingRoute, SmallMtu, TestPackets, TunnelReport,
 };
 pub use endpoint::{Endpoint, EndpointState, Kind};
-pub use event::{Event, EventAction, EventObject, EventType, EventsQuery};
+pub use event::{
+    Event, EventAction, EventObject, EventType, EventsQuery, FieldChange, HistoryQuery,
+};
+pub use flow::{Flow, FlowPeer, FlowReport, FlowsRequest, PeerKind};
 pub use health::{HealthCheck, HealthUpdate, Probe};
 pub use network::{Network, Route, Subnet};
 pub use node::{Listener, Node, Warning, host_wide};
@@ -48,6 +55,7 @@ pub use status::{
     Applied, Ca, CaHolder, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, Feature,
     Joined, Managers, Peer, Problem, ProtectedPeer, ProtectionState, Status, Token, UnlockKey,
 };
+pub use trace::{DropRule, Hop, Trace, TraceOutcome, TraceRequest, TraceVerdict};
 pub use weft_model::error::{ApiError, ErrorCode};
 pub use weft_model::{
     Availability, EndpointMode, NodeStatus, Protocol, PublishMode, Role, Scheduler, SourceMode,

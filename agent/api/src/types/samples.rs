@@ -295,36 +295,44 @@ pub fn a_token(role: Role) -> Token {
 pub fn some_events() -> Vec<Event> {
     vec![
         Event {
-            revision: 9,
-            object_type: EventType::Endpoint,
-            action: EventAction::Created,
-            id: "cccccccccccccccc".into(),
             name: Some("api".into()),
             object: Some(EventObject::Endpoint(Box::new(an_endpoint()))),
+            ..Event::new(
+                9,
+                EventType::Endpoint,
+                EventAction::Created,
+                "cccccccccccccccc",
+            )
         },
         Event {
-            revision: 10,
-            object_type: EventType::Network,
-            action: EventAction::Removed,
-            id: "bbbbbbbbbbbbbbbb".into(),
             name: Some("web".into()),
             object: None,
+            ..Event::new(
+                10,
+                EventType::Network,
+                EventAction::Removed,
+                "bbbbbbbbbbbbbbbb",
+            )
         },
         Event {
-            revision: 11,
-            object_type: EventType::Service,
-            action: EventAction::Created,
-            id: "ffffffffffffffff".into(),
             name: Some("front".into()),
             object: Some(EventObject::Service(Box::new(a_service()))),
+            ..Event::new(
+                11,
+                EventType::Service,
+                EventAction::Created,
+                "ffffffffffffffff",
+            )
         },
         Event {
-            revision: 12,
-            object_type: EventType::Task,
-            action: EventAction::Created,
-            id: "tttttttttttttttt".into(),
             name: Some("front.1".into()),
             object: Some(EventObject::Task(Box::new(a_workload().tasks.remove(0)))),
+            ..Event::new(
+                12,
+                EventType::Task,
+                EventAction::Created,
+                "tttttttttttttttt",
+            )
         },
     ]
 }

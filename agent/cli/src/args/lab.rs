@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use weft_lab::AgentArg;
 
-use super::{ReadArgs, value};
+use super::{ReadArgs, UiArgs, value};
 
 /// `weft lab`.
 #[derive(Debug, Subcommand)]
@@ -24,6 +24,15 @@ pub enum LabCommand {
     Demo(LabDemoArgs),
     /// Run a command on a host of the lab ('outside' is a machine without an agent)
     Exec(LabExecArgs),
+    /// Serve the web page of the lab's cluster on this machine
+    Ui {
+        /// The lab to show.
+        #[command(flatten)]
+        lab: LabName,
+        /// As for `weft ui`.
+        #[command(flatten)]
+        page: UiArgs,
+    },
     /// Show the labs and their hosts
     Status(LabStatusArgs),
     /// Stop a lab and remove everything that it created

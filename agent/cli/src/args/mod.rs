@@ -8,6 +8,7 @@ mod install;
 mod lab;
 mod network;
 mod node;
+mod observe;
 mod service;
 pub(crate) mod value;
 
@@ -31,6 +32,7 @@ pub use install::{InstallArgs, ManArgs, UninstallArgs};
 pub use lab::{LabCommand, LabDemoArgs, LabExecArgs, LabName, LabStatusArgs, LabUpArgs};
 pub use network::{NetworkCommand, NetworkCreateArgs, NetworkUpdateArgs};
 pub use node::{NodeCommand, NodeUpdateArgs};
+pub use observe::{CaptureArgs, EventsArgs, FlowsArgs, Grouping, TraceArgs, UiArgs};
 pub use service::{Publish, ServiceCommand, ServiceCreateArgs, ServiceUpdateArgs, Unpublish};
 pub use weft_runtimes::netavark::NetavarkCommand;
 
@@ -127,8 +129,16 @@ pub enum Verb {
     Doctor(DoctorArgs),
     /// Wait until every node has applied a change
     Wait(WaitArgs),
-    /// Follow the changes in the cluster
+    /// Follow the changes in the cluster, or show past ones
     Events(EventsArgs),
+    /// Follow a probe across hosts, and show where it stops
+    Trace(TraceArgs),
+    /// Show who talks to whom
+    Flows(FlowsArgs),
+    /// Capture the packets of containers on any host
+    Capture(CaptureArgs),
+    /// Serve a live web page about the cluster
+    Ui(UiArgs),
     /// Install this program as this host's agent, or upgrade it
     Install(InstallArgs),
     /// Remove weft from this host
@@ -281,9 +291,9 @@ pub struct DoctorArgs {
     pub format: Format,
 }
 
-/// `weft events`.
+/// The option `--format`.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct EventsArgs {
+pub struct FormatArg {
     /// Output format
     #[arg(
         long,
@@ -328,6 +338,8 @@ pub enum InternalCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
     },
+    /// See [`weft_observe::capture::run`].
+    Capture,
     /// Removes the kernel state of agents.
     RemoveState,
     /// Replaces a manual installation by that of a package.

@@ -112,6 +112,9 @@ pub struct NetworkCreateArgs {
     #[arg(long, value_name = "BOOL", default_value = "true", default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = ArgAction::Set, hide_possible_values = true)]
     pub attachable: bool,
+    /// Always record flows; see 'weft flows'
+    #[arg(long)]
+    pub flows: bool,
     /// Allow a subnet that another network has; both stay isolated
     #[arg(long)]
     pub allow_overlap: bool,
@@ -122,17 +125,20 @@ pub struct NetworkCreateArgs {
 
 /// `weft network update`.
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    override_usage = "weft network update [OPTIONS] <NETWORK>",
+    after_help = "\
 Examples:
   weft network update db --encrypted true
   weft network update db --route-add 172.16.0.0/12=10.20.0.9
   weft network update web --mtu 1400
   weft network update web --subnet-add 10.21.0.0/24 --gateway 10.21.0.254
-  weft network update db --label-add tier=back --label-rm owner")]
+  weft network update db --label-add tier=back --label-rm owner"
+)]
 pub struct NetworkUpdateArgs {
     /// NAME, ID or unique ID prefix
-    #[arg(value_parser = value::wanted)]
-    pub network: String,
+    #[arg(value_parser = value::wanted, required_unless_present = "flows")]
+    network: Option<String>,
     /// Whether to encrypt traffic between hosts
     #[arg(
         long,
@@ -163,6 +169,10 @@ pub struct NetworkUpdateArgs {
         hide_possible_values = true
     )]
     pub attachable: Option<bool>,
+    /// Whether to always record flows; see 'weft flows'
+    #[arg(long, value_name = "true|false", default_missing_value = "true", num_args = 0..=1,
+          hide_possible_values = true)]
+    flows: Option<String>,
     /// MTU of the endpoints, 576-65485; auto: from the underlay
     #[arg(long, value_name = "BYTES|auto", value_parser = value::mtu_or_auto)]
     pub mtu: Option<u32>,
@@ -185,4 +195,27 @@ pub struct NetworkUpdateArgs {
     /// Label to remove; may be repeated
     #[arg(long, value_name = "KEY", value_parser = value::wanted)]
     pub label_rm: Vec<String>,
+}
+
+impl NetworkUpdateArgs {
+    /// Returns the network and `--flows`. In `--flows web`, clap takes the network for the flag's optional value.
+    ///
+    /// # Errors
+    /// If the network is missing, or the value is invalid.
+    pub fn network_and_flows(&self) -> Result<(String, Option<bool>), String> {
+        let flows = self
+            .flows
+            .as_ref()
+            .map(|text| text.parse().map_err(|_| text));
+        match (&self.network, flows.transpose()) {
+            (Some(network), Ok(flows)) => Ok((network.clone(), flows)),
+            (None, Err(network)) => Ok((value::wanted(network)?, Some(true))),
+            (Some(_), Err(text)) => Err(format!(
+                "invalid value '{text}' for --flows; use true or false"
+            )),
+            (None, Ok(_)) => {
+                Err("the network is missing; use 'weft network update NETWORK --flows'".to_owned())
+            }
+        }
+    }
 }

@@ -56,13 +56,18 @@ struct Facts {
     now_s: u64,
 }
 
-/// Runs all checks and prints the findings, most severe first.
+/// Runs all checks. The most severe findings come first.
+pub(crate) async fn findings(client: &Client) -> Vec<Finding> {
+    checks::examine(&read::facts(client, Some(DATA_PATH_PORT)).await)
+}
+
+/// Prints the findings.
 pub(crate) async fn run(
     client: &Client,
     format: Format,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let findings = checks::examine(&read::facts(client, Some(DATA_PATH_PORT)).await);
+    let findings = findings(client).await;
     match format {
         Format::Json => {
             let text = serde_json::to_string_pretty(&findings)

@@ -10,7 +10,8 @@ use weft_dataplane::DataplanePaths;
 use weft_encrypt::kernel::LEDGER_FILE;
 use weft_host::config::Config;
 use weft_host::files::{
-    APPLIED_REVISION, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS, SEGMENTS, TASKS, VIEW_FILE,
+    APPLIED_REVISION, EVENT_HISTORY, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS, SEGMENTS,
+    TASKS, VIEW_FILE,
 };
 use weft_model::TaskId;
 use weft_raft::control::DataDir;
@@ -20,7 +21,10 @@ use weft_runtimes::runtime::records::Records;
 /// Returns the files that a data directory may contain.
 pub(crate) fn data_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
     let own = [FORMER_ADDRESSES, KNOWN_NETWORKS].map(|name| dir.join(name));
-    DataDir(dir).files().chain(with_temporary(own))
+    DataDir(dir)
+        .files()
+        .chain(with_temporary(own))
+        .chain(EVENT_HISTORY.map(|name| dir.join(name)))
 }
 
 /// Removes the files in the run directory, then the directory if it is empty. Containers, namespaces and processes

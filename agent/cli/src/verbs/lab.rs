@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use weft_api::client::block_on;
 use weft_api::exit::CliError;
 use weft_lab::{Lab, LabDir, LabError, LabOptions, LabStatus, OUTSIDE};
 
@@ -25,6 +26,11 @@ pub(crate) fn run(command: LabCommand) -> Result<ExitCode, CliError> {
         }
         LabCommand::Exec(LabExecArgs { lab, host, command }) => {
             Ok(weft_lab::exec(&lab.name, &host, &command)?)
+        }
+        LabCommand::Ui { lab, page } => {
+            let host = Lab::find(&lab.name, &current_exe()?, &[])?.host(1)?;
+            block_on(super::ui::of_lab(host, page, &mut std::io::stdout()))??;
+            Ok(ExitCode::SUCCESS)
         }
         LabCommand::Status(args) => status(&args),
         LabCommand::Down(lab) => down(&lab.name),
@@ -76,6 +82,7 @@ fn next_steps(options: &LabOptions, dir: &std::path::Path) -> String {
             &last,
             "weft run --network demo -- ping -c 3 10.0.1.2",
         ));
+        text.push_str(&format!("  weft lab ui{flag}\n"));
     } else if options.agents {
         text.push_str(&exec("h1", "weft init"));
     }

@@ -1,9 +1,11 @@
 //! Subcommands that send requests to the agent: one function per subcommand, writing to `out`.
 
 mod ca;
+pub(crate) mod capture;
 mod cluster;
 pub(crate) mod container;
 mod endpoint;
+mod flows;
 pub(crate) mod lab;
 mod network;
 mod node;
@@ -11,6 +13,8 @@ mod read;
 mod recovery;
 mod service;
 mod status;
+pub(crate) mod trace;
+mod ui;
 mod unlock;
 mod watch;
 
@@ -66,11 +70,15 @@ pub(super) async fn run(verb: Verb, client: &Client, out: &mut dyn Write) -> Res
         Verb::Migrate(args) => crate::migrate::run(client, args, out).await,
         Verb::Upgrade(args) => crate::fleet::upgrade(client, args, out).await,
         Verb::Wait(args) => watch::wait(client, args).await,
+        Verb::Flows(args) => flows::run(client, args, out).await,
+        Verb::Capture(args) => capture::run(client, args, out).await,
+        Verb::Ui(args) => ui::run(client, args, out).await,
         Verb::Events(args) => watch::events(client, args, out).await,
         Verb::Agent(_)
         | Verb::Dataplane(_)
         | Verb::Run(_)
         | Verb::Exec(_)
+        | Verb::Trace(_)
         | Verb::Lab(_)
         | Verb::Cni
         | Verb::Netavark(_)

@@ -40,6 +40,7 @@ pub(super) async fn create(
             multicast: args.multicast,
             encrypted: args.encrypted,
             attachable: args.attachable,
+            flows: args.flows,
         },
         allow_overlap: args.allow_overlap,
         labels: args.label.into_iter().collect(),
@@ -75,11 +76,13 @@ pub(super) async fn update(
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
     check_gateways(&args.gateway, &args.subnet_add, "--subnet-add")?;
+    let (network, flows) = args.network_and_flows().map_err(CliError::usage)?;
     let request = NetworkUpdateRequest {
         settings: NetworkSettingsChange {
             encrypted: args.encrypted,
             multicast: args.multicast,
             attachable: args.attachable,
+            flows,
         },
         routes_add: args.route_add,
         routes_rm: args.route_rm,
@@ -96,7 +99,7 @@ pub(super) async fn update(
             "nothing to change; give at least one flag, see 'weft network update --help'",
         ));
     }
-    let network = client.network_update(&args.network, &request).await?;
+    let network = client.network_update(&network, &request).await?;
     writeln!(out, "{}", network.name)?;
     warn(&network);
     Ok(())

@@ -78,6 +78,15 @@ pub(super) fn json<T: Serialize + ?Sized>(value: &T, out: &mut dyn Write) -> Res
     Ok(writeln!(out, "{text}")?)
 }
 
+/// Prints JSON on one line.
+pub(super) fn json_line(value: &impl Serialize, out: &mut dyn Write) -> Result<(), CliError> {
+    Ok(writeln!(
+        out,
+        "{}",
+        serde_json::to_string(value).map_err(io::Error::from)?
+    )?)
+}
+
 /// Prints a line below a table.
 pub(super) fn print_note(kind: &str, text: &dyn Display, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "{kind}: {}", terminal::line(&text.to_string()))
@@ -131,6 +140,7 @@ impl Listed for Network {
             (self.settings.encrypted, "encrypted"),
             (self.settings.multicast, "multicast"),
             (!self.settings.attachable, "attachable=false"),
+            (self.settings.flows, "flows"),
         ]
         .into_iter()
         .filter_map(|(is_set, name)| is_set.then_some(name))
@@ -287,6 +297,7 @@ mod tests {
             multicast: true,
             encrypted: true,
             attachable: false,
+            flows: false,
         };
         let mut endpoint = an_endpoint();
         endpoint.name = long.clone();

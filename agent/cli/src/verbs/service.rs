@@ -15,7 +15,7 @@ use crate::args::{
     Format, HealthTimingArgs, InspectArgs, ProbeOrNone, ServiceCommand, ServiceCreateArgs,
     ServiceUpdateArgs,
 };
-use crate::table::Table;
+use crate::table::{Table, size};
 
 pub(super) async fn run(
     client: &Client,
@@ -263,21 +263,7 @@ fn numbers(service: &Service) -> Table {
 
 /// Formats a traffic volume as `10000 (1.0 MiB)`: packets and bytes.
 fn volume(packets: u64, bytes: u64) -> String {
-    const UNITS: [(&str, u32); 6] = [
-        ("EiB", 60),
-        ("PiB", 50),
-        ("TiB", 40),
-        ("GiB", 30),
-        ("MiB", 20),
-        ("KiB", 10),
-    ];
-    // Tenths of a unit, rounded down.
-    let tenths = |(unit, bits)| (unit, (u128::from(bytes) * 10) >> bits);
-    let bytes = match { UNITS.into_iter().map(tenths) }.find(|(_, tenths)| *tenths >= 10) {
-        Some((unit, tenths)) => format!("{}.{} {unit}", tenths / 10, tenths % 10),
-        None => format!("{bytes} B"),
-    };
-    format!("{packets} ({bytes})")
+    format!("{packets} ({})", size(bytes))
 }
 
 /// Continues after an error, like `network rm`; the first error determines the exit status.

@@ -3,9 +3,12 @@ use std::io::Write;
 use futures_util::StreamExt;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_api::types::{Event, EventAction, EventObject, EventType, WaitRequest};
+use weft_api::types::{
+    Event, EventAction, EventObject, EventType, HistoryQuery, Role, WaitRequest,
+};
 use weft_base::terminal;
 
+use super::read::json_line;
 use crate::args::{EventsArgs, Format, WaitArgs};
 
 pub(super) async fn wait(client: &Client, args: WaitArgs) -> Result<(), CliError> {
@@ -24,24 +27,116 @@ pub(super) async fn events(
     args: EventsArgs,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let mut events = client.events().await?;
-    while let Some(event) = events.next().await {
-        let event = event?;
-        match args.format {
-            Format::Json => {
-                let line = serde_json::to_string(&event)
-                    .map_err(|error| CliError::failed(error.to_string()))?;
-                writeln!(out, "{line}")?;
-            }
+    let is_history = args.since.or(args.until).is_some();
+    let mut events = if is_history {
+        let query = HistoryQuery {
+            since_ms: args.since.unwrap_or_default(),
+            until_ms: args.until,
+        };
+        let events = client.history(query).await?;
+        if client.status().await?.role == Some(Role::Worker) {
+            terminal::warn(
+                "a worker records no tasks and only its own endpoints; a manager has all events",
+            );
+        }
+        events
+    } else {
+        client.events().await?
+    };
+    while let Some(event) = events.next().await.transpose()? {
+        match args.output.format {
+            _ if !is_selected(&args, &event) => {}
+            Format::Json => json_line(&event, out)?,
+            Format::Table if is_history => writeln!(out, "{}", terminal::line(&record(&event)))?,
             Format::Table => writeln!(out, "{}", terminal::line(&sentence(&event)))?,
         }
         out.flush()?;
     }
+    if args
+        .until
+        .is_some_and(|until| until <= weft_host::facts::now_ms())
+    {
+        return Ok(());
+    }
     Err(CliError::failed("the agent stopped"))
 }
 
-/// Formats an event, for example `4711 endpoint api.web changed: ready at 10.0.1.2 on h2`.
+/// Gaps concern every selection.
+fn is_selected(args: &EventsArgs, event: &Event) -> bool {
+    let mut names = [&event.name, &event.node, &event.service]
+        .into_iter()
+        .flatten()
+        .chain([&event.id]);
+    let has_name = args
+        .name
+        .as_ref()
+        .is_none_or(|wanted| names.any(|name| name.eq_ignore_ascii_case(wanted)));
+    event.action == EventAction::Resync
+        || has_name && (args.types.is_empty() || args.types.contains(&event.object_type))
+}
+
+/// Formats a recorded event, for example `2026-01-31T08:00:00.000Z node h2 changed: status ready -> down`.
+fn record(event: &Event) -> String {
+    let (time, details) = (
+        event.time.as_deref().unwrap_or_default(),
+        details(event, ""),
+    );
+    if event.action == EventAction::Resync {
+        return format!("{time} gap: {details}");
+    }
+    let (kind, action) = words(event);
+    let mut text = format!(
+        "{time} {kind} {} {action}",
+        event.name.as_ref().unwrap_or(&event.id)
+    );
+    text.extend(
+        event
+            .node
+            .iter()
+            .filter(|_| event.object_type != EventType::Node)
+            .map(|node| format!(" on {node}")),
+    );
+    if details.is_empty() {
+        text
+    } else {
+        format!("{text}: {details}")
+    }
+}
+
+/// Formats an event, for example `4711 endpoint api.web changed: ready at 10.0.1.2 on h2`. Scripts read that
+/// beginning, so time and changes follow it.
 fn sentence(event: &Event) -> String {
+    let ((kind, action), (name, state)) = (words(event), describe(event));
+    let mut text = format!("{} {kind} {name} {action}{state}", event.revision);
+    if let Some(time) = &event.time {
+        let details = if event.action == EventAction::Created {
+            String::new()
+        } else {
+            details(event, &state)
+        };
+        text += &format!(" [{}]", format!("{time} {details}").trim_end());
+    }
+    text
+}
+
+/// Lists the changed fields, and the reason unless `shown` contains it.
+fn details(event: &Event, shown: &str) -> String {
+    let changes = event.changes.iter().map(|change| {
+        let [old, new] = [&change.old, &change.new].map(|value| value.as_deref().unwrap_or("none"));
+        match event.action {
+            EventAction::Created => format!("{} {new}", change.field),
+            EventAction::Removed => format!("{} {old}", change.field),
+            _ => format!("{} {old} -> {new}", change.field),
+        }
+    });
+    let reason = event
+        .reason
+        .clone()
+        .filter(|reason| !shown.contains(reason));
+    changes.chain(reason).collect::<Vec<_>>().join("; ")
+}
+
+fn words(event: &Event) -> (&'static str, &'static str) {
     let kind = match event.object_type {
         EventType::Cluster => "cluster",
         EventType::Node => "node",
@@ -59,8 +154,7 @@ fn sentence(event: &Event) -> String {
         EventAction::Repaired => "repaired",
         EventAction::Resync => "needs a full read: events were lost",
     };
-    let (name, detail) = describe(event);
-    format!("{} {kind} {name} {action}{detail}", event.revision)
+    (kind, action)
 }
 
 /// Returns the name of an event's object, and the end of its sentence.

@@ -10,7 +10,7 @@ use weft_api::plugin::ContainerNames;
 use weft_api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Warning};
 use weft_base::backoff::Backoff;
 use weft_model::command::{Command, EndpointSpec, RefusalKind};
-use weft_model::{BackendState, EndpointId, NetworkId, NodeId, Revision};
+use weft_model::{BackendState, EndpointId, EndpointKind, NetworkId, NodeId, Revision};
 use weft_raft::control::ProposeError;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
@@ -80,6 +80,9 @@ pub(super) async fn attach(
             })
         }
         Err(error) => {
+            daemon
+                .events
+                .expect_removal(row.id, format!("it could not be attached: {error}"));
             let undo = Command::RemoveEndpoint { id: row.id };
             if let Err(undo) = daemon.control.propose(undo, PROPOSE_TIMEOUT).await {
                 warn!(endpoint = %row.id, error = %undo, "cannot undo a failed attach");
@@ -208,6 +211,13 @@ pub(super) async fn detach(
     if !force {
         drain::drain(&daemon, &row).await?;
     }
+    let reason = match row.kind {
+        _ if row.node != this => "another node has detached it with --force",
+        EndpointKind::Docker { .. } => "its Docker container has stopped or was disconnected",
+        EndpointKind::Run { .. } => "its command has ended or was detached",
+        EndpointKind::Attached | EndpointKind::Host => "it was detached",
+    };
+    daemon.events.expect_removal(row.id, reason.to_owned());
     let remove = Command::RemoveEndpoint { id: row.id };
     let applied = match daemon.control.propose(remove, PROPOSE_TIMEOUT).await {
         Ok(applied) => applied,

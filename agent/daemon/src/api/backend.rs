@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, stream};
-use tokio::sync::broadcast;
+use futures_util::stream::BoxStream;
 use weft_api::types::{
-    ApiError, Applied, AttachRequest, Ca, Diagnosis, Endpoint, EndpointUpdateRequest, InitRequest,
-    JoinRequest, Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest,
-    NetworkUpdateRequest, Node, NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer,
-    ServiceCreateRequest, ServiceUpdateRequest, Status, Token, UnlockKey, UnlockRequest,
+    ApiError, Applied, AttachRequest, Ca, CaptureItem, CaptureRequest, Diagnosis, Endpoint,
+    EndpointUpdateRequest, FlowReport, FlowsRequest, HistoryQuery, InitRequest, JoinRequest,
+    Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest, NetworkUpdateRequest, Node,
+    NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
+    ServiceUpdateRequest, Status, Token, Trace, TraceRequest, UnlockKey, UnlockRequest,
 };
 use weft_api::{ApiBackend, ApiFuture, WaitFor, lookup};
 use weft_model::BackupFile;
@@ -317,18 +317,24 @@ impl ApiBackend for Daemon {
         let control = self.control.clone();
         Box::pin(async move {
             self.events.publish_changes(&control).await;
-            let stream = stream::unfold((listener, control), |(mut listener, control)| async {
-                let event = match listener.recv().await {
-                    Ok(event) => (*event).clone(),
-                    Err(broadcast::error::RecvError::Lagged(_)) => {
-                        events::resync(control.with_view(|view| view.revision))
-                    }
-                    Err(broadcast::error::RecvError::Closed) => return None,
-                };
-                Some((event, (listener, control)))
-            });
-            Ok(stream.boxed())
+            Ok(events::follow(listener, control))
         })
+    }
+
+    fn history(&self, query: HistoryQuery) -> ApiFuture<'_, weft_api::EventStream> {
+        Box::pin(self.events.history.replay(&self.control, query))
+    }
+
+    fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace> {
+        Box::pin(async { self.observer().trace(request).await })
+    }
+
+    fn flows(&self, request: FlowsRequest) -> ApiFuture<'_, BoxStream<'static, FlowReport>> {
+        Box::pin(async { self.observer().flows(request).await })
+    }
+
+    fn capture(&self, request: CaptureRequest) -> ApiFuture<'_, BoxStream<'static, CaptureItem>> {
+        Box::pin(async { self.observer().capture(request).await })
     }
 
     fn applied(&self) -> ApiFuture<'_, Vec<Applied>> {

@@ -31,6 +31,12 @@ impl NodeHandler for Callees {
     }
 
     fn stream(&self, caller: NodeId, topic: Topic, body: Vec<u8>) -> Result<StreamTask, String> {
+        if topic == Topic::Observe {
+            let daemon = self.daemon.clone();
+            return Ok(Box::new(move |stream| {
+                Box::pin(daemon.serve_session(caller, stream))
+            }));
+        }
         let mut frames = self.swarm.stream(caller, topic, &body)?;
         Ok(Box::new(|stream| {
             Box::pin(async move {
@@ -68,7 +74,8 @@ impl Callees {
                 .swarm
                 .details(caller, &body)
                 .map_err(anyhow::Error::msg)?,
-            Topic::Assignments | Topic::TaskLogs => {
+            Topic::EventReasons => encode(&daemon.events.history.reasons(decode(&body)?).await?)?,
+            Topic::Assignments | Topic::TaskLogs | Topic::Observe => {
                 anyhow::bail!("topic {topic:?} has no call; open a stream")
             }
             Topic::TestTunnel => {

@@ -14,6 +14,7 @@ use weft_host::config::Config;
 use weft_host::files::GATEWAY_HUB;
 use weft_model::command::{Command, Object};
 use weft_model::{Endpoint, Id, NodeId, NumbersOf, Service, ServiceId, View};
+use weft_observe::ObserverState;
 use weft_overlay::IPV6;
 use weft_raft::control::{ControlPlane, Everything};
 use weft_runtimes::runtime::records::Records;
@@ -81,6 +82,7 @@ pub(crate) struct Daemon {
     pub(super) features: Arc<[Feature]>,
     /// Limits concurrent collections of statistics.
     pub(super) gatherings: Arc<Semaphore>,
+    pub(super) observed: Arc<ObserverState>,
     random: SystemRandom,
 }
 
@@ -137,6 +139,7 @@ impl Daemon {
             task_reader: TaskReader::default(),
             features: features.into(),
             gatherings: Arc::new(Semaphore::new(GATHERINGS)),
+            observed: Arc::new(ObserverState::new(config)),
             random: SystemRandom::new(),
         }
     }

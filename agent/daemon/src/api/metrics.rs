@@ -8,7 +8,8 @@ use std::fs;
 use std::sync::Arc;
 
 use MetricKind::{Counter, Gauge};
-use weft_api::types::BackendState;
+use weft_api::ApiBackend;
+use weft_api::types::{BackendState, Status};
 use weft_lb::ingress::{Ingress, IngressReport};
 use weft_model::{BackendNumbers, Endpoint, NodeStatus, NumbersOf, View};
 use weft_netns::Netns;
@@ -36,10 +37,14 @@ pub(crate) async fn page(daemon: Daemon) -> String {
     let drops = tokio::task::spawn_blocking(Drops::read).await;
     let drops = drops.unwrap_or_default();
     let forged = source_filter::forged(&daemon).await;
+    let status = daemon.status().await;
     let control = daemon.control.status();
     let kernel = daemon.kernel.borrow().clone();
     let mut page = MetricsPage::default();
     build(&mut page);
+    if let Ok(status) = status {
+        problems(&mut page, &status);
+    }
     let extent = daemon.control.extent();
     daemon.control.with_view(|view| {
         cluster(&mut page, &control, view);
@@ -81,6 +86,20 @@ fn build(page: &mut MetricsPage) {
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     page.family("weft_build_info", Gauge, "Version of the agent; always 1.")
         .sample(&version, 1);
+}
+
+fn problems(page: &mut MetricsPage, status: &Status) {
+    let mut family = page.family(
+        "weft_problems",
+        Gauge,
+        "Problems and warnings of this host.",
+    );
+    for (severity, count) in [
+        ("error", status.problems.len()),
+        ("warning", status.warnings.len()),
+    ] {
+        family.sample(&[("severity", severity)], count as u64);
+    }
 }
 
 fn cluster(page: &mut MetricsPage, control: &ControlStatus, view: &View) {

@@ -20,6 +20,7 @@ mod network_spec;
 mod networks;
 mod nodes;
 mod numbers;
+mod observe;
 mod own_ports;
 mod plugin;
 pub(super) mod portmap;

@@ -7,8 +7,6 @@ use weft_encrypt::datapath::ESP_PORT;
 use weft_model::state::reserved_port;
 use weft_model::{PublishedPort, View};
 
-use crate::translate;
-
 /// Rejects publishing a port that the cluster needs. From protocol 9 on, the managers check this themselves.
 pub(super) fn check_published(view: &View, port: &Port) -> Result<(), ApiError> {
     let udp = Some(port.published).filter(|_| port.protocol == Protocol::Udp);
@@ -44,7 +42,7 @@ pub(super) fn check_encryption(view: &View) -> Result<(), ApiError> {
 
 /// Returns the ports of ESP and of the tunnels inside it.
 fn encryption_ports(view: &View) -> Vec<u16> {
-    let inner = view.cluster.as_ref().map(translate::inner_port);
+    let inner = view.cluster.as_ref().map(weft_model::Cluster::inner_port);
     inner.into_iter().chain([ESP_PORT]).collect()
 }
 

@@ -18,7 +18,7 @@ use super::services::{PriorState, new_warnings};
 use super::{drain, idle_services};
 
 /// Time to open a stream, and to receive a config over a slow link.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl SwarmBackend for Daemon {

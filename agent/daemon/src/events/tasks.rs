@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weft_api::types::{Event, EventAction, EventObject, EventType, Task, Warning};
+use weft_api::types::{Event, EventAction, EventObject, EventType, Task};
 use weft_model::{Revision, ServiceId};
 use weft_raft::control::ControlPlane;
 
+use super::fields::{compare, of_task};
+use super::warnings::warning;
 use crate::task_report::{TaskReader, TaskReport};
 
 /// Interval between comparisons, each of which reads all tasks.
@@ -16,7 +18,8 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(super) struct TaskEvents {
     reader: TaskReader,
-    known: TaskReport,
+    /// `None` until this node is a manager with its own copy. The first report is no news.
+    known: Option<TaskReport>,
     read_at: Option<Revision>,
 }
 
@@ -31,42 +34,52 @@ impl TaskEvents {
             self.read_at = None;
             return Vec::new();
         };
-        let before = std::mem::replace(&mut self.known, now);
-        differences(&before, &self.known, revision)
+        let events = self
+            .known
+            .as_ref()
+            .map(|before| differences(before, &now, revision));
+        self.known = Some(now);
+        events.unwrap_or_default()
     }
 }
 
 fn differences(before: &TaskReport, now: &TaskReport, revision: Revision) -> Vec<Event> {
-    let event = |action, task: &Task| Event {
-        revision,
-        object_type: EventType::Task,
-        action,
-        id: task.id.clone(),
+    let event = |action, task: &Task, changes| Event {
         name: Some(task.name.clone()),
         object: (action != EventAction::Removed).then(|| EventObject::Task(Box::new(task.clone()))),
+        node: task.node.clone(),
+        service: Some(task.service.clone()),
+        changes,
+        reason: task.reason.clone(),
+        ..Event::new(revision, EventType::Task, action, &task.id)
     };
+    let changes =
+        |old: Option<&Task>, new: Option<&Task>| compare(old.map(of_task), new.map(of_task));
     let mut former: BTreeMap<_, _> = tasks(before).map(|task| (&task.id, task)).collect();
     let changed = tasks(now).filter_map(|task| match former.remove(&task.id) {
-        None => Some(event(EventAction::Created, task)),
-        Some(old) => (old != task).then(|| event(EventAction::Changed, task)),
+        None => Some(event(EventAction::Created, task, changes(None, Some(task)))),
+        Some(old) => {
+            (old != task).then(|| event(EventAction::Changed, task, changes(Some(old), Some(task))))
+        }
     });
     let mut events: Vec<Event> = changed.collect();
-    events.extend(former.values().map(|old| event(EventAction::Removed, old)));
+    events.extend(
+        former
+            .values()
+            .map(|old| event(EventAction::Removed, old, changes(Some(old), None))),
+    );
     let (was, is) = (warnings(before), warnings(now));
     for (action, news) in [
         (EventAction::Cleared, &was - &is),
         (EventAction::Warning, &is - &was),
     ] {
-        events.extend(news.into_iter().map(|(id, name, message)| Event {
-            revision,
-            object_type: EventType::Service,
-            action,
-            id: id.to_string(),
-            name: Some(name.clone()),
-            object: Some(EventObject::Warning(Warning {
-                node: None,
-                message: message.clone(),
-            })),
+        events.extend(news.into_iter().map(|(id, name, message)| {
+            warning(
+                Event::new(revision, EventType::Service, action, id),
+                Some(name),
+                None,
+                message,
+            )
         }));
     }
     events

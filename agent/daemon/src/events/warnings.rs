@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use weft_api::types::{Event, EventAction, EventObject, EventType, Warning, unassigned_address};
-use weft_model::{Change, Node, NodeId, Revision, View};
-
-use crate::translate;
+use weft_model::{Change, NetworkId, Node, NodeId, Revision, View};
 
 pub(super) fn of_change(before: &View, revision: Revision, change: &Change) -> Vec<Event> {
     match change {
@@ -26,24 +24,44 @@ pub(super) fn of_change(before: &View, revision: Revision, change: &Change) -> V
 }
 
 /// Networks with a new or resolved shortage of addresses or conflict with a host's routes.
-pub(super) fn of_networks(before: &View, revision: Revision, changes: &[Change]) -> Vec<Event> {
-    let news = translate::shortage_changes(before, changes).into_iter();
-    let news = news.chain(translate::overlap_changes(before, changes));
-    news.map(|(id, is_short, message)| Event {
-        revision,
-        object_type: EventType::Network,
-        action: match is_short {
-            true => EventAction::Warning,
-            false => EventAction::Cleared,
-        },
-        id: id.to_string(),
-        name: before.networks.get(&id).map(|row| row.name.clone()),
-        object: Some(EventObject::Warning(Warning {
-            node: None,
-            message,
-        })),
+pub(super) fn of_networks(
+    view: &View,
+    revision: Revision,
+    news: impl IntoIterator<Item = (NetworkId, bool, String)>,
+) -> impl Iterator<Item = Event> {
+    news.into_iter().map(move |(id, is_new, message)| {
+        let action = if is_new {
+            EventAction::Warning
+        } else {
+            EventAction::Cleared
+        };
+        let name = view.networks.get(&id).map(|row| &row.name);
+        warning(
+            Event::new(revision, EventType::Network, action, id),
+            name,
+            None,
+            &message,
+        )
     })
-    .collect()
+}
+
+/// Completes the event of a problem of the object `name`.
+pub(super) fn warning(
+    event: Event,
+    name: Option<&String>,
+    node: Option<&String>,
+    message: &str,
+) -> Event {
+    Event {
+        name: name.cloned(),
+        node: node.cloned(),
+        reason: Some(message.to_owned()),
+        object: Some(EventObject::Warning(Warning {
+            node: node.cloned(),
+            message: message.to_owned(),
+        })),
+        ..event
+    }
 }
 
 /// New and resolved notices and narrow paths of a node.
@@ -53,16 +71,13 @@ fn notices(view: &View, before: Option<&Node>, now: &Node, revision: Revision) -
         messages.chain(narrow_paths(view, row)).collect()
     };
     let (was, is) = (before.map(of).unwrap_or_default(), of(now));
-    let event = |action, message: &String| Event {
-        revision,
-        object_type: EventType::Node,
-        action,
-        id: now.id.to_string(),
-        name: Some(now.name.clone()),
-        object: Some(EventObject::Warning(Warning {
-            node: Some(now.name.clone()),
-            message: message.clone(),
-        })),
+    let event = |action, message: &String| {
+        warning(
+            Event::new(revision, EventType::Node, action, now.id),
+            Some(&now.name),
+            Some(&now.name),
+            message,
+        )
     };
     let gone = was.difference(&is).map(|m| event(EventAction::Cleared, m));
     let new = is.difference(&was).map(|m| event(EventAction::Warning, m));
@@ -96,17 +111,13 @@ fn addresses(
             if others(ip) {
                 continue;
             }
-            events.push(Event {
-                revision,
-                object_type: EventType::Service,
-                action,
-                id: service.id.to_string(),
-                name: Some(service.name.clone()),
-                object: Some(EventObject::Warning(Warning {
-                    node: None,
-                    message: unassigned_address(ip, port),
-                })),
-            });
+            let event = Event::new(revision, EventType::Service, action, service.id);
+            events.push(warning(
+                event,
+                Some(&service.name),
+                None,
+                &unassigned_address(ip, port),
+            ));
         }
     }
     events

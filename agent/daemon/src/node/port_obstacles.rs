@@ -27,7 +27,6 @@ use self::backends::BackendChecks;
 use self::permit::Progress;
 use super::host_ports::{self, HostPorts};
 use super::kernel_state::KernelState;
-use crate::translate;
 
 /// Interval between full checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -234,7 +233,7 @@ pub(crate) async fn firewall_now(control: &ControlPlane, id: NodeId) -> Option<V
             .networks
             .values()
             .any(|network| network.settings.encrypted);
-        let inner = encrypted.then(|| translate::inner_port(cluster));
+        let inner = encrypted.then(|| cluster.inner_port());
         let routed = { view.networks.values() }.any(|network| network.driver == Driver::HostGw);
         Some((row, cluster.data_path_port, inner, routed))
     })?;

@@ -51,17 +51,26 @@ pub(crate) fn shortage_changes(
         let was = before.networks.get(&id).map(|old| shortage(old, &held));
         let was = was.unwrap_or_default();
         let is = shortage(now, &addresses_after(before, id, held, changes));
-        let gone = was.iter().filter(|(family, _)| !is.contains_key(family));
-        let new = is.iter().filter(|(family, _)| !was.contains_key(family));
-        news.extend(gone.map(|(_, line)| (id, false, line.clone())));
-        news.extend(new.map(|(_, line)| (id, true, line.clone())));
+        news.extend(shortage_news(id, &was, &is));
     }
     news
 }
 
+/// Compares two results of [`shortage`].
+pub(crate) fn shortage_news(
+    id: NetworkId,
+    was: &BTreeMap<IpFamily, String>,
+    is: &BTreeMap<IpFamily, String>,
+) -> impl Iterator<Item = (NetworkId, bool, String)> {
+    let gone = was.iter().filter(|(family, _)| !is.contains_key(family));
+    let new = is.iter().filter(|(family, _)| !was.contains_key(family));
+    gone.map(move |(_, line)| (id, false, line.clone()))
+        .chain(new.map(move |(_, line)| (id, true, line.clone())))
+}
+
 /// Returns the networks whose subnets or used addresses may have changed. Changes of nodes are ignored: they
 /// are too rare to exhaust a network between two other changes.
-fn affected_networks(before: &View, changes: &[Change]) -> BTreeSet<NetworkId> {
+pub(crate) fn affected_networks(before: &View, changes: &[Change]) -> BTreeSet<NetworkId> {
     let mut found = BTreeSet::new();
     for change in changes {
         match change {

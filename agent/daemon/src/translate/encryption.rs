@@ -9,8 +9,8 @@ use weft_encrypt::datapath::{DeviceForm, ESP_PORT, PathSpec, PeerSpec, PortSpec,
 use weft_model::{NetworkId, Node, NodeId, NodeStatus, View, Vni};
 use weft_overlay::{Mac, SandboxSpec};
 
+use super::EndpointIndex;
 use super::services::published;
-use super::{EndpointIndex, inner_port};
 
 /// Desired encryption of a node that has encrypted networks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(crate) fn encryption(
     let mut path = PathSpec {
         local: here.data_path_addr,
         esp_port: ESP_PORT,
-        inner_port: inner_port(cluster),
+        inner_port: cluster.inner_port(),
         underlay_mtu: here.underlay_mtu,
         peers: BTreeMap::new(),
         form: DeviceForm::Vxlan,

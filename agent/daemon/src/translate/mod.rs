@@ -27,7 +27,7 @@ use weft_overlay::handover::Handover;
 use weft_overlay::plan::names;
 use weft_overlay::{LocalEndpoint, Mac, Remote, SandboxSpec, StaticRoute, Tunnel, Vtep};
 
-pub(crate) use address_usage::{shortage, shortage_changes};
+pub(crate) use address_usage::{affected_networks, shortage, shortage_changes, shortage_news};
 pub(crate) use encryption::{NodeEncryption, encryption, port};
 pub(crate) use endpoint_changes::endpoint_changes;
 pub(crate) use health::{health_changes, health_targets};
@@ -121,16 +121,10 @@ fn vtep(cluster: &Cluster, network: &Network, here: &Node) -> Vtep {
     Vtep {
         local: here.data_path_addr,
         port: match network.settings.encrypted {
-            true => inner_port(cluster),
+            true => cluster.inner_port(),
             false => cluster.data_path_port,
         },
     }
-}
-
-/// Inner UDP port of ESP packets: the data-path port plus one. It never appears on the underlay.
-pub(crate) fn inner_port(cluster: &Cluster) -> u16 {
-    // Data-path ports end at 49151.
-    cluster.data_path_port.saturating_add(1)
 }
 
 /// MTU of a network's endpoints in bytes: configured by the operator, or the smallest underlay MTU among the

@@ -14,9 +14,10 @@ use weft_lb::dns::ContainerZones;
 use weft_netns::Netns;
 use weft_netns::rtnl::{Rtnl, RtnlError};
 use weft_overlay::gateway::layout::LEG;
+use weft_overlay::names::DOCKER_GATEWAY;
 
 /// Docker's bridges on which containers have no names.
-const NAMELESS: [&str; 2] = ["docker_gwbridge", "docker0"];
+const NAMELESS: [&str; 2] = [DOCKER_GATEWAY, "docker0"];
 /// Minimum time for which an observation is used. Docker also finishes a change within this time.
 const KEPT_MIN: Duration = Duration::from_secs(1);
 /// Maximum time for which an observation is used: `docker rename` changes no link.

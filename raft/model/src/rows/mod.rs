@@ -98,6 +98,12 @@ pub struct FormerCa {
 }
 
 impl Cluster {
+    /// Inner UDP port of ESP packets: the data-path port plus one. It never appears on the underlay.
+    pub fn inner_port(&self) -> u16 {
+        // Data-path ports end at 49151.
+        self.data_path_port.saturating_add(1)
+    }
+
     /// Pool for automatic IPv6 subnets: a /48 of locally assigned addresses, whose global ID (RFC 4193
     /// section 3.2) is the first 40 bits of the cluster's random id.
     pub fn ula_prefix(&self) -> Ipv6Net {

@@ -22,6 +22,12 @@ pub struct NetworkSettings {
         deserialize_with = "since::read_flag::<10, true, _>"
     )]
     pub attachable: bool,
+    /// Record flows even while nobody watches them.
+    #[serde(
+        serialize_with = "since::write::<12, _, _>",
+        deserialize_with = "since::read::<12, _, _>"
+    )]
+    pub flows: bool,
 }
 
 /// Changes of [`NetworkSettings`]; `None` keeps the current value. Encoded like these.
@@ -35,6 +41,12 @@ pub struct NetworkSettingsChange {
     pub multicast: Option<bool>,
     /// See `NetworkCreateRequest`. Existing endpoints stay.
     pub attachable: Option<bool>,
+    /// See `NetworkCreateRequest`.
+    #[serde(
+        serialize_with = "since::write::<12, _, _>",
+        deserialize_with = "since::read::<12, _, _>"
+    )]
+    pub flows: Option<bool>,
 }
 
 impl Default for NetworkSettings {
@@ -44,6 +56,7 @@ impl Default for NetworkSettings {
             multicast: false,
             encrypted: false,
             attachable: true,
+            flows: false,
         }
     }
 }
@@ -55,6 +68,7 @@ impl NetworkSettingsChange {
             multicast: self.multicast.unwrap_or(old.multicast),
             encrypted: self.encrypted.unwrap_or(old.encrypted),
             attachable: self.attachable.unwrap_or(old.attachable),
+            flows: self.flows.unwrap_or(old.flows),
             ..old
         }
     }

@@ -498,6 +498,7 @@ fn any_network_change() -> impl Strategy<Value = NetworkChange> {
                     encrypted,
                     multicast,
                     attachable,
+                    flows: None,
                 },
                 mtu,
                 subnets_add,

@@ -71,6 +71,8 @@ async fn topics_authorise_calls_and_streams() {
         (1, 2, Topic::TestTunnel, "any", None),
         (1, 2, Topic::OwnNumbers, "any", Some("only managers")),
         (1, 0, Topic::OwnNumbers, "any", Some("only managers")),
+        (1, 2, Topic::Observe, "any", Some("only managers")),
+        (1, 0, Topic::EventReasons, "any", Some("only managers")),
         (0, 1, Topic::TestTunnel, "", Some("empty")),
         (1, 1, Topic::TestTunnel, "any", Some("not another node")),
     ] {

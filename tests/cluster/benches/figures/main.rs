@@ -15,6 +15,7 @@ mod convergence;
 mod docker;
 mod etcd;
 mod failover;
+mod flows;
 mod growth;
 mod ingress;
 mod memory;
@@ -47,6 +48,7 @@ const SECTIONS: &[Section] = &[
     ("sessions", sessions::sessions),
     ("throughput", throughput::throughput),
     ("ingress", ingress::ingress),
+    ("flows", flows::flows),
 ];
 
 fn main() -> ExitCode {

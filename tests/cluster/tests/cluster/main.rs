@@ -17,6 +17,7 @@ mod control;
 mod encryption;
 mod isolation;
 mod names;
+mod observe;
 mod operator;
 mod overlay;
 mod services;
@@ -47,6 +48,7 @@ fn main() -> ExitCode {
         tasks::CASES,
         containers::CASES,
         control::CASES,
+        observe::CASES,
         services::CASES,
         overlay::CASES,
         encryption::CASES,

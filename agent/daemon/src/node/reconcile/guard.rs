@@ -81,7 +81,7 @@ impl GuardKeeper {
         let networks = { view.networks.values() }.filter_map(|network| network.vni);
         GuardSpec {
             port: cluster.data_path_port,
-            inner_port: translate::inner_port(cluster),
+            inner_port: cluster.inner_port(),
             members: translate::members(view),
             local: view.nodes.get(&node).map(|row| row.data_path_addr),
             networks: networks.map(Vni::get).chain([TEST_VNI]).collect(),

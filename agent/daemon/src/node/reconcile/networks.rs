@@ -13,6 +13,7 @@ use super::encryption::EncryptionPlane;
 use super::guard::GuardKeeper;
 use super::pass::Pass;
 use super::removals::Removals;
+use crate::events::EventBroadcaster;
 use crate::node::kernel_state::KernelState;
 use crate::node::routing::Routing;
 use crate::translate;
@@ -30,6 +31,7 @@ pub(super) struct NetworkPlane {
 impl NetworkPlane {
     pub(super) fn new(
         control: ControlPlane,
+        events: EventBroadcaster,
         overlay: Overlay,
         segments: SegmentReconciler,
     ) -> Self {
@@ -38,7 +40,7 @@ impl NetworkPlane {
             segments,
             guard: GuardKeeper::default(),
             routing: Routing::default(),
-            removals: Removals::new(control),
+            removals: Removals::new(control, events),
         }
     }
 

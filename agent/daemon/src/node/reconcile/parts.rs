@@ -103,7 +103,12 @@ impl Reconciler {
                 ipv6: parts.overlay.features().has(IPV6),
             }),
             encryption: EncryptionPlane::new(parts.encryptor, parts.netns_dir),
-            networks: NetworkPlane::new(parts.control.clone(), parts.overlay, parts.segments),
+            networks: NetworkPlane::new(
+                parts.control.clone(),
+                parts.events.clone(),
+                parts.overlay,
+                parts.segments,
+            ),
             names: parts.names,
             forwarding: Forwarding::default(),
             plugins: PluginFiles::new(parts.records),

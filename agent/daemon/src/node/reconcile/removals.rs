@@ -10,6 +10,7 @@ use weft_model::command::Command;
 use weft_raft::control::ControlPlane;
 
 use super::desired::Desired;
+use crate::events::EventBroadcaster;
 use crate::translate;
 
 /// Time after which the removal of an endpoint without a namespace is proposed again.
@@ -18,13 +19,15 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Removals that this node has proposed.
 pub(super) struct Removals {
     control: ControlPlane,
+    events: EventBroadcaster,
     proposed: BTreeMap<EndpointId, Instant>,
 }
 
 impl Removals {
-    pub(super) fn new(control: ControlPlane) -> Self {
+    pub(super) fn new(control: ControlPlane, events: EventBroadcaster) -> Self {
         Self {
             control,
+            events,
             proposed: BTreeMap::new(),
         }
     }
@@ -43,6 +46,8 @@ impl Removals {
         }
         self.proposed.insert(id, now);
         info!(endpoint = %id, "its container has ended or left; removing the endpoint");
+        self.events
+            .expect_removal(id, "its container has ended or left".to_owned());
         let control = self.control.clone();
         weft_base::task::spawn(async move {
             if let Err(error) = control

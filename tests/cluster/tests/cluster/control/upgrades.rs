@@ -74,6 +74,7 @@ fn mixed_versions_interoperate() -> Result<()> {
         for new in [
             "unlock-key --rotate",
             "network create db --attachable=false",
+            "network create db --flows",
         ] {
             cluster.refused(asked, new, 1, &["upgrade", "h4"])?;
         }

@@ -1,0 +1,341 @@
+//! Describes the changes of rows. Commands are left out, because they may contain secrets.
+
+#![deny(clippy::disallowed_methods, reason = "a pure module")]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use weft_api::types::{Event, EventAction, EventType, FieldChange, Task};
+use weft_model::{
+    BackendState, CaDigest, Change, Cluster, Endpoint, Labels, Network, Node, NodeStatus, Probe,
+    PublishMode, PublishedPort, Revision, Service, SourceMode, View,
+};
+
+/// Reasons for which the endpoint's node may know details.
+pub(super) const ENDED: &str = "its container has ended or was detached";
+pub(super) const UNHEALTHY: &str = "its health check fails";
+/// Characters of a value.
+const VALUE_MAX: usize = 200;
+
+/// Names and values. An empty value is unset.
+type Fields = Vec<(&'static str, String)>;
+
+trait Row {
+    const TYPE: EventType;
+    fn identity(&self) -> (&String, &Labels);
+    /// Fields that are also shown at creation and removal.
+    fn main(&self, view: &View) -> Fields;
+    fn details(&self) -> Fields;
+}
+
+/// `all` are the changes of the same revision.
+pub(super) fn event(view: &View, revision: Revision, change: &Change, all: &[Change]) -> Event {
+    let mut event = match change {
+        Change::Cluster(row) => {
+            let action = view
+                .cluster
+                .as_ref()
+                .map_or(EventAction::Created, |_| EventAction::Changed);
+            let changes = compare(view.cluster.as_ref().map(of_cluster), Some(of_cluster(row)));
+            Event {
+                changes,
+                ..Event::new(0, EventType::Cluster, action, row.id)
+            }
+        }
+        Change::Node(row) => of_row(view, &view.nodes, row.id, Some(row)),
+        Change::NodeGone(id) => of_row(view, &view.nodes, *id, None),
+        Change::Network(row) => of_row(view, &view.networks, row.id, Some(row)),
+        Change::NetworkGone(id) => of_row(view, &view.networks, *id, None),
+        Change::Endpoint(row) => of_row(view, &view.endpoints, row.id, Some(row)),
+        Change::EndpointGone(id) => of_row(view, &view.endpoints, *id, None),
+        Change::Service(row) => of_row(view, &view.services, row.id, Some(row)),
+        Change::ServiceGone(id) => of_row(view, &view.services, *id, None),
+    };
+    event.revision = revision;
+    let has = |field| event.changes.iter().any(|it| it.field == field);
+    event.reason = match change {
+        Change::Node(row) if row.status == NodeStatus::Down && has("status") => {
+            Some("the managers have lost contact with its agent")
+        }
+        Change::Endpoint(row) if row.backend == BackendState::Unhealthy && has("backend") => {
+            Some(UNHEALTHY)
+        }
+        Change::EndpointGone(_)
+            if endpoint(view, change)
+                .is_some_and(|row| all.contains(&Change::NodeGone(row.node))) =>
+        {
+            Some("its node was removed")
+        }
+        Change::EndpointGone(_) => Some(ENDED),
+        _ => None,
+    }
+    .map(str::to_owned);
+    if let Some(row) = endpoint(view, change) {
+        event.node = name(&view.nodes, row.node);
+        let created = |id| {
+            all.iter().find_map(|change| match change {
+                Change::Service(service) if service.id == id => Some(service.name.clone()),
+                _ => None,
+            })
+        };
+        event.service = row
+            .service
+            .and_then(|id| name(&view.services, id).or_else(|| created(id)));
+    } else if event.object_type == EventType::Node {
+        event.node = event.name.clone();
+    }
+    event
+}
+
+/// Returns the last state of a changed endpoint.
+pub(super) fn endpoint<'a>(view: &'a View, change: &'a Change) -> Option<&'a Arc<Endpoint>> {
+    match change {
+        Change::Endpoint(row) => Some(row),
+        Change::EndpointGone(id) => view.endpoints.get(id),
+        _ => None,
+    }
+}
+
+fn of_row<K: Ord + ToString, R: Row>(
+    view: &View,
+    rows: &BTreeMap<K, Arc<R>>,
+    id: K,
+    new: Option<&Arc<R>>,
+) -> Event {
+    let old = rows.get(&id);
+    let mut changes = compare(old.map(|row| row.main(view)), new.map(|row| row.main(view)));
+    let action =
+        match (old, new) {
+            (_, None) => EventAction::Removed,
+            (None, _) => EventAction::Created,
+            (Some(old), Some(new)) => {
+                changes.extend(compare(Some(old.details()), Some(new.details())));
+                let (old, new) = (old.identity().1, new.identity().1);
+                let keys = old
+                    .keys()
+                    .chain(new.keys().filter(|key| !old.contains_key(*key)));
+                changes.extend(keys.filter_map(|key| {
+                    difference(&format!("label {key}"), old.get(key), new.get(key))
+                }));
+                EventAction::Changed
+            }
+        };
+    Event {
+        name: new.or(old).map(|row| row.identity().0.clone()),
+        changes,
+        ..Event::new(0, R::TYPE, action, id)
+    }
+}
+
+pub(super) fn compare(old: Option<Fields>, new: Option<Fields>) -> Vec<FieldChange> {
+    let fields = new
+        .as_ref()
+        .or(old.as_ref())
+        .into_iter()
+        .flatten()
+        .enumerate();
+    let changes = fields.filter_map(|(index, (field, _))| {
+        let [old, new] = [&old, &new]
+            .map(|fields| Some(&fields.as_ref()?.get(index)?.1).filter(|it| !it.is_empty()));
+        difference(field, old, new)
+    });
+    changes.collect()
+}
+
+fn difference(field: &str, old: Option<&String>, new: Option<&String>) -> Option<FieldChange> {
+    let short = |text: &String| {
+        text.char_indices()
+            .nth(VALUE_MAX)
+            .map_or_else(|| text.clone(), |(end, _)| format!("{}…", &text[..end]))
+    };
+    (old != new).then(|| FieldChange {
+        field: field.to_owned(),
+        old: old.map(short),
+        new: new.map(short),
+    })
+}
+
+fn list(items: impl IntoIterator<Item: ToString>) -> String {
+    items
+        .into_iter()
+        .map(|item| item.to_string())
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+fn name<K: Ord, R: Row>(rows: &BTreeMap<K, Arc<R>>, id: K) -> Option<String> {
+    rows.get(&id).map(|row| row.identity().0.clone())
+}
+
+fn port(port: &PublishedPort) -> String {
+    let mut text = format!("{}:{}/{}", port.published, port.target, port.protocol);
+    text.extend(port.ip.map(|ip| format!(",ip={ip}")));
+    text.extend((port.mode != PublishMode::Ingress).then(|| format!(",mode={}", port.mode)));
+    text.extend((port.source != SourceMode::Preserve).then(|| format!(",source={}", port.source)));
+    text.extend(
+        port.allow_from
+            .iter()
+            .map(|range| format!(",allow-from={range}")),
+    );
+    text
+}
+
+pub(super) fn of_task(task: &Task) -> Fields {
+    vec![
+        ("state", task.state.clone()),
+        ("desired", task.desired.clone()),
+        ("node", list(&task.node)),
+    ]
+}
+
+fn of_cluster(row: &Cluster) -> Fields {
+    vec![
+        ("protocol", row.protocol.to_string()),
+        ("ca", CaDigest::of(&row.ca_cert).to_string()),
+        ("unlock_key_revision", list(row.autolock)),
+    ]
+}
+
+impl Row for Node {
+    const TYPE: EventType = EventType::Node;
+
+    fn identity(&self) -> (&String, &Labels) {
+        (&self.name, &self.labels)
+    }
+
+    fn main(&self, _: &View) -> Fields {
+        vec![
+            ("role", self.role.to_string()),
+            ("addr", self.addr.to_string()),
+            ("version", self.version.clone()),
+        ]
+    }
+
+    fn details(&self) -> Fields {
+        vec![
+            ("name", self.name.clone()),
+            ("status", self.status.to_string()),
+            ("availability", self.availability.to_string()),
+            ("data_path_addr", self.data_path_addr.to_string()),
+            ("underlay_mtu", self.underlay_mtu.to_string()),
+            ("addresses", list(&self.addresses)),
+            (
+                "certificate_not_after",
+                list(
+                    self.certificate.iter().map(|it| {
+                        Event::time_of(it.not_after_s.cast_signed().saturating_mul(1000))
+                    }),
+                ),
+            ),
+        ]
+    }
+}
+
+impl Row for Network {
+    const TYPE: EventType = EventType::Network;
+
+    fn identity(&self) -> (&String, &Labels) {
+        (&self.name, &self.labels)
+    }
+
+    fn main(&self, _: &View) -> Fields {
+        vec![
+            ("driver", self.driver.to_string()),
+            ("subnets", list(self.subnets.iter().map(|it| it.cidr))),
+        ]
+    }
+
+    fn details(&self) -> Fields {
+        vec![
+            ("encrypted", self.settings.encrypted.to_string()),
+            ("multicast", self.settings.multicast.to_string()),
+            ("attachable", self.settings.attachable.to_string()),
+            ("flows", self.settings.flows.to_string()),
+            ("mtu", list(self.mtu)),
+            (
+                "routes",
+                list(
+                    self.routes
+                        .iter()
+                        .map(|it| format!("{}={}", it.destination, it.via)),
+                ),
+            ),
+            ("aux_addresses", list(self.aux_addresses.values())),
+        ]
+    }
+}
+
+impl Row for Endpoint {
+    const TYPE: EventType = EventType::Endpoint;
+
+    fn identity(&self) -> (&String, &Labels) {
+        (&self.name, &self.labels)
+    }
+
+    fn main(&self, view: &View) -> Fields {
+        vec![
+            ("network", list(name(&view.networks, self.network))),
+            ("addresses", list(self.addresses())),
+            (
+                "service",
+                list(self.service.and_then(|id| name(&view.services, id))),
+            ),
+        ]
+    }
+
+    fn details(&self) -> Fields {
+        vec![
+            ("name", self.name.clone()),
+            ("aliases", list(&self.aliases)),
+            ("backend", list(self.service.map(|_| self.backend))),
+            ("weight", self.weight.to_string()),
+        ]
+    }
+}
+
+impl Row for Service {
+    const TYPE: EventType = EventType::Service;
+
+    fn identity(&self) -> (&String, &Labels) {
+        (&self.name, &self.labels)
+    }
+
+    fn main(&self, view: &View) -> Fields {
+        vec![
+            (
+                "networks",
+                list(
+                    self.networks
+                        .iter()
+                        .filter_map(|on| name(&view.networks, on.network)),
+                ),
+            ),
+            ("ports", list(self.ports.iter().map(port))),
+        ]
+    }
+
+    fn details(&self) -> Fields {
+        let health = self.health.iter().map(|check| {
+            let probe = match &check.probe {
+                Probe::Tcp { port } => format!("tcp:{port}"),
+                Probe::Http { port, .. } => format!("http:{port}"),
+                Probe::Exec { .. } => "exec".to_owned(),
+            };
+            format!(
+                "{probe} every {} ms, timeout {} ms, {} retries",
+                check.interval_ms, check.timeout_ms, check.retries
+            )
+        });
+        vec![
+            ("mode", self.mode.to_string()),
+            ("scheduler", self.scheduler.to_string()),
+            (
+                "affinity_timeout_s",
+                list(self.affinity.map(|it| it.timeout_s)),
+            ),
+            ("drain_timeout_ms", self.drain_timeout_ms.to_string()),
+            ("idle_timeout_s", list(self.idle_timeout_s)),
+            ("health", list(health)),
+        ]
+    }
+}

@@ -1,0 +1,91 @@
+//! Reads the sets of one namespace.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use weft_netns::nft::{Expr, MapData};
+use weft_netns::{Family, NamespaceIdentity, Netns};
+use weft_overlay::names::FLOWS_TABLE;
+
+use super::rules::{self, FlowKey, Tally};
+use crate::place::{Place, TemporaryTable};
+
+/// Time after which an idle element is deleted. With the kernel's timeouts, a new counter could not be told from
+/// its predecessor.
+const IDLE: Duration = Duration::from_secs(600);
+/// Deletions per set and reading; they fit the smallest send buffer.
+const DELETIONS_MAX: usize = 1000;
+
+/// Value of each element, and the time of its last change.
+type Readings = BTreeMap<Vec<u8>, (u64, Instant)>;
+
+pub(super) struct FlowCounters {
+    pub(super) netns: NamespaceIdentity,
+    /// Packets that found their set full.
+    pub(super) uncounted: u64,
+    table: TemporaryTable,
+    sets: BTreeMap<String, Readings>,
+}
+
+impl FlowCounters {
+    pub(super) fn create(netns: &Netns, place: Place, servers: &[SocketAddr]) -> Result<Self> {
+        Ok(Self {
+            netns: netns.identity(),
+            uncounted: 0,
+            table: TemporaryTable::create(
+                netns,
+                place,
+                FLOWS_TABLE,
+                &rules::content(place, servers),
+            )?,
+            sets: BTreeMap::new(),
+        })
+    }
+
+    /// Returns the connections and bytes since the last call.
+    pub(super) fn read(&mut self, now: Instant) -> Result<Vec<(FlowKey, Tally, u64)>> {
+        let table = self.table.table();
+        let rules = table.socket().rules(FLOWS_TABLE)?;
+        ensure!(
+            !rules.is_empty(),
+            "another program has removed table {FLOWS_TABLE}"
+        );
+        let overflows = rules.iter().map(|rule| match rule.exprs.last() {
+            Some(Expr::Counter(counter)) => counter.packets,
+            _ => 0,
+        });
+        self.uncounted = overflows.sum();
+        let mut news = Vec::new();
+        for (tally, set) in Family::ALL
+            .into_iter()
+            .flat_map(|family| Tally::ALL.map(|it| (it, it.set(family))))
+        {
+            let readings = self.sets.entry(set.clone()).or_default();
+            for element in table.socket().map_elements(FLOWS_TABLE, &set)? {
+                let (MapData::Counter(counter), Some(key)) =
+                    (element.data, FlowKey::decode(&element.key))
+                else {
+                    continue;
+                };
+                let value = if tally == Tally::Opened {
+                    counter.packets
+                } else {
+                    counter.bytes
+                };
+                let last = readings.entry(element.key).or_insert((0, now));
+                if value > last.0 {
+                    news.push((key, tally, value - last.0));
+                    *last = (value, now);
+                }
+            }
+            let idle = readings.extract_if(.., |_, (_, changed)| now - *changed > IDLE);
+            let idle: Vec<_> = idle.take(DELETIONS_MAX).map(|(key, _)| key).collect();
+            let mut batch = table.batch();
+            batch.delete_elements(FLOWS_TABLE, &set, &idle);
+            table.commit(batch)?;
+        }
+        Ok(news)
+    }
+}

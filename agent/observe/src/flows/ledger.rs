@@ -1,0 +1,271 @@
+//! An hour of named flows, in minutes.
+
+#![deny(clippy::disallowed_methods, reason = "a pure module")]
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use weft_api::types::{Flow, FlowPeer, PeerKind};
+use weft_model::{NetworkId, NodeId, Protocol};
+
+use super::rules::Tally;
+use super::{FLOWS_MAX, FlowQuery, INTERVAL};
+
+pub(super) const RETENTION: Duration = Duration::from_secs(3600);
+const BUCKET: Duration = Duration::from_secs(60);
+/// Flows of one node; each takes up to 3 kB.
+pub(super) const ROWS_MAX: usize = 20_000;
+
+/// A flow, with the server's node if that is another one.
+pub(super) type SharedFlow = (Option<NodeId>, Flow);
+
+/// The owner of an address.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Party {
+    pub(super) peer: FlowPeer,
+    pub(super) service: Option<String>,
+    pub(super) node: Option<NodeId>,
+    pub(super) networks: Vec<NetworkId>,
+}
+
+impl Party {
+    pub(super) fn new(kind: PeerKind, name: String) -> Self {
+        Self {
+            peer: FlowPeer { kind, name },
+            service: None,
+            node: None,
+            networks: Vec::new(),
+        }
+    }
+
+    fn is(&self, wanted: Option<&String>) -> bool {
+        let mut names = self.service.iter().chain([&self.peer.name]);
+        wanted.is_none_or(|wanted| names.any(|name| name.eq_ignore_ascii_case(wanted)))
+    }
+
+    fn shown(&self, by_endpoint: bool) -> FlowPeer {
+        let service = self.service.clone().filter(|_| !by_endpoint);
+        service.map_or_else(
+            || self.peer.clone(),
+            |name| FlowPeer {
+                kind: PeerKind::Service,
+                name,
+            },
+        )
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct FlowId {
+    pub(super) from: Arc<Party>,
+    pub(super) to: Arc<Party>,
+    pub(super) network: Option<(NetworkId, String)>,
+    pub(super) protocol: Protocol,
+    pub(super) port: u16,
+}
+
+impl FlowId {
+    /// External traffic belongs to all networks of its container, and to any network if that is unknown.
+    pub(super) fn is_of(&self, test: impl Fn(&NetworkId) -> bool) -> bool {
+        match &self.network {
+            Some((id, _)) => test(id),
+            None if self.from.networks.is_empty() && self.to.networks.is_empty() => true,
+            None => self.from.networks.iter().chain(&self.to.networks).any(test),
+        }
+    }
+}
+
+struct Totals {
+    /// Start of each minute with traffic, and its amounts by [`Tally`].
+    minutes: VecDeque<(Instant, [u64; 3])>,
+    last: Instant,
+    /// Bytes since the last update of the rate.
+    recent: u64,
+    rate: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    rows: BTreeMap<FlowId, Totals>,
+    rated: Option<Instant>,
+    /// When a flow last found no room.
+    pub(super) overflowed: Option<Instant>,
+}
+
+impl Ledger {
+    pub(super) fn add(&mut self, id: FlowId, tally: Tally, amount: u64, now: Instant) {
+        if self.rows.len() >= ROWS_MAX && !self.rows.contains_key(&id) {
+            self.overflowed = Some(now);
+            return;
+        }
+        let row = self.rows.entry(id).or_insert(Totals {
+            minutes: VecDeque::new(),
+            last: now,
+            recent: 0,
+            rate: 0,
+        });
+        let current = row.minutes.pop_back_if(|(start, _)| now - *start < BUCKET);
+        let (start, mut amounts) = current.unwrap_or((now, [0; 3]));
+        amounts[tally as usize] += amount;
+        row.minutes.push_back((start, amounts));
+        row.last = now;
+        if tally != Tally::Opened {
+            row.recent += amount;
+        }
+    }
+
+    /// Updates the rates, and forgets old minutes and the networks that are no longer recorded.
+    pub(super) fn advance(&mut self, is_recorded: impl Fn(&NetworkId) -> bool, now: Instant) {
+        let elapsed = now - *self.rated.get_or_insert(now);
+        self.rows.retain(|id, row| {
+            if elapsed >= INTERVAL {
+                row.rate = (std::mem::take(&mut row.recent) as f64 / elapsed.as_secs_f64()) as u64;
+            }
+            while row
+                .minutes
+                .pop_front_if(|(start, _)| now - *start >= RETENTION + BUCKET)
+                .is_some()
+            {}
+            !row.minutes.is_empty() && id.is_of(&is_recorded)
+        });
+        if elapsed >= INTERVAL {
+            self.rated = Some(now);
+        }
+        self.overflowed.take_if(|at| now - *at > RETENTION);
+    }
+
+    pub(super) fn select(
+        &self,
+        query: &FlowQuery,
+        this: Option<NodeId>,
+        now: Instant,
+    ) -> impl Iterator<Item = SharedFlow> {
+        let request = &query.request;
+        let since = request
+            .since_s
+            .map_or(RETENTION, Duration::from_secs)
+            .min(RETENTION);
+        let rows = self.rows.iter().filter(move |(id, row)| {
+            now - row.last <= since
+                && id.is_of(|network| query.network.is_none_or(|wanted| wanted == *network))
+                && id.from.is(request.from.as_ref())
+                && id.to.is(request.to.as_ref())
+        });
+        rows.map(move |(id, row)| {
+            let minutes = row
+                .minutes
+                .iter()
+                .filter(|(start, _)| now - *start < since + BUCKET);
+            let [connections, sent_bytes, returned_bytes] = Tally::ALL.map(|tally| {
+                minutes
+                    .clone()
+                    .map(|(_, amounts)| amounts[tally as usize])
+                    .sum()
+            });
+            // Broadcasts have no server, so the client's node counts them.
+            let counted_by = id.to.node.or(id.from.node);
+            let flow = Flow {
+                from: id.from.shown(request.by_endpoint),
+                to: id.to.shown(request.by_endpoint),
+                network: id.network.as_ref().map(|(_, name)| name.clone()),
+                protocol: id.protocol,
+                port: id.port,
+                connections,
+                sent_bytes,
+                returned_bytes,
+                bytes_per_s: row.rate,
+                idle_s: (now - row.last).as_secs(),
+            };
+            (counted_by.filter(|_| counted_by != this), flow)
+        })
+    }
+}
+
+/// Sums flows with equal ends, and keeps the largest. Returns a warning about the others.
+pub(super) fn merge(flows: impl Iterator<Item = SharedFlow>) -> (Vec<SharedFlow>, Option<String>) {
+    let mut sums = BTreeMap::new();
+    for (node, flow) in flows {
+        let key = (
+            node,
+            flow.from.clone(),
+            flow.to.clone(),
+            flow.network.clone(),
+            flow.protocol,
+            flow.port,
+        );
+        let add = |(_, sum): &mut SharedFlow| {
+            sum.connections = sum.connections.saturating_add(flow.connections);
+            sum.sent_bytes = sum.sent_bytes.saturating_add(flow.sent_bytes);
+            sum.returned_bytes = sum.returned_bytes.saturating_add(flow.returned_bytes);
+            sum.bytes_per_s = sum.bytes_per_s.saturating_add(flow.bytes_per_s);
+            sum.idle_s = sum.idle_s.min(flow.idle_s);
+        };
+        sums.entry(key).and_modify(add).or_insert((node, flow));
+    }
+    let mut flows: Vec<_> = sums.into_values().collect();
+    flows.sort_by_key(|(_, flow)| Reverse(flow.sent_bytes.saturating_add(flow.returned_bytes)));
+    let omitted = flows.len().saturating_sub(FLOWS_MAX);
+    flows.truncate(FLOWS_MAX);
+    let warning = || {
+        format!(
+            "the {omitted} smallest flows are omitted; select some with --network, --from or --to"
+        )
+    };
+    (flows, (omitted > 0).then(warning))
+}
+
+#[cfg(test)]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the tests need an instant to count from"
+)]
+mod tests {
+    use super::*;
+
+    fn id(port: u16) -> FlowId {
+        let [from, to] =
+            ["a", "b"].map(|name| Arc::new(Party::new(PeerKind::Container, name.to_owned())));
+        FlowId {
+            from,
+            to,
+            network: Some((NetworkId::MIN, "web".to_owned())),
+            protocol: Protocol::Tcp,
+            port,
+        }
+    }
+
+    #[test]
+    fn old_minutes_expire() {
+        let (mut ledger, mut now) = (Ledger::default(), Instant::now());
+        for _ in 0..100 {
+            now += BUCKET;
+            ledger.add(id(80), Tally::Sent, 600, now);
+            ledger.advance(|_| true, now);
+        }
+        for (since_s, minutes) in [(None, 61), (Some(300), 6)] {
+            let mut query = FlowQuery::default();
+            query.request.since_s = since_s;
+            let found = ledger
+                .select(&query, None, now)
+                .map(|(_, it)| (it.sent_bytes, it.bytes_per_s));
+            assert_eq!(found.collect::<Vec<_>>(), [(minutes * 600, 10)]);
+        }
+        ledger.advance(|_| true, now + RETENTION + BUCKET);
+        assert!(ledger.rows.is_empty());
+    }
+
+    #[test]
+    fn excess_flows_are_reported() {
+        let (mut ledger, now) = (Ledger::default(), Instant::now());
+        for port in 0..=ROWS_MAX as u16 {
+            assert_eq!(ledger.overflowed, None);
+            ledger.add(id(port), Tally::Sent, port.into(), now);
+        }
+        assert_eq!(ledger.overflowed, Some(now));
+        let (flows, warning) = merge(ledger.select(&FlowQuery::default(), None, now));
+        assert_eq!((flows.len(), flows[0].1.port), (FLOWS_MAX, 19_999));
+        assert!(warning.is_some_and(|text| text.contains("15000 smallest")));
+    }
+}

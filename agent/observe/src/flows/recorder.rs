@@ -1,0 +1,264 @@
+//! Records a node's flows on the networks that have a watcher or `--flows`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use weft_base::mutex::lock;
+use weft_model::{NetworkId, Revision};
+
+use super::counters::FlowCounters;
+use super::directory::Directory;
+use super::ledger::{self, Ledger, RETENTION, ROWS_MAX, SharedFlow};
+use super::rules::SET_SIZE;
+use super::{FlowQuery, INTERVAL};
+use crate::Observer;
+use crate::place::Place;
+
+/// Shortest pause between samples that follow changes of containers.
+const PAUSE: Duration = Duration::from_millis(50);
+/// The pause is at least this many times as long as a sample, which bounds the processor time.
+const PAUSE_FACTOR: u32 = 20;
+
+#[derive(Default)]
+pub(crate) struct Recording {
+    /// The network of each watcher; `None` for all.
+    watchers: Mutex<Vec<Option<NetworkId>>>,
+    watchers_changed: Notify,
+    recorder: Mutex<Recorder>,
+}
+
+/// One node's report.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct NodeFlows {
+    pub(super) recorded_ms: u64,
+    pub(super) longest_ms: u64,
+    pub(super) warnings: Vec<String>,
+    pub(super) flows: Vec<SharedFlow>,
+}
+
+impl Observer {
+    /// Maintains the recording until `kernel` closes. It must change whenever this node has applied a revision.
+    pub async fn record<T>(self, mut kernel: watch::Receiver<T>) {
+        let observer = self.clone();
+        let _ = spawn_blocking(move || observer.state.places.sweep(observer.plugin())).await;
+        let mut is_on = false;
+        loop {
+            if is_on || !self.recorded_networks().is_empty() {
+                let (observer, start) = (self.clone(), Instant::now());
+                let sampling = spawn_blocking(move || {
+                    lock(&observer.state.recording.recorder).sample(&observer)
+                });
+                is_on = sampling.await.unwrap_or(true);
+                sleep((start.elapsed() * PAUSE_FACTOR).clamp(PAUSE, INTERVAL)).await;
+            }
+            tokio::select! {
+                changed = kernel.changed() => if changed.is_err() { return },
+                () = self.state.recording.watchers_changed.notified() => is_on = true,
+                () = sleep(INTERVAL), if is_on => {}
+            }
+        }
+    }
+
+    fn recorded_networks(&self) -> BTreeSet<NetworkId> {
+        let watchers = lock(&self.state.recording.watchers).clone();
+        let is_watched = |id| watchers.contains(&None) || watchers.contains(&Some(id));
+        self.plugin().with_view(|view| {
+            let rows = view
+                .networks
+                .values()
+                .filter(|row| row.settings.flows || is_watched(row.id));
+            rows.map(|row| row.id).collect()
+        })
+    }
+}
+
+/// Keeps the recording on. All calls block.
+pub(crate) struct Watcher {
+    observer: Observer,
+    network: Option<NetworkId>,
+    since: Instant,
+}
+
+impl Watcher {
+    pub(crate) fn new(observer: &Observer, network: Option<NetworkId>) -> Self {
+        lock(&observer.state.recording.watchers).push(network);
+        observer.state.recording.watchers_changed.notify_one();
+        Self {
+            observer: observer.clone(),
+            network,
+            since: Instant::now(),
+        }
+    }
+
+    pub(crate) fn read(&self, query: &FlowQuery) -> NodeFlows {
+        let mut recorder = lock(&self.observer.state.recording.recorder);
+        recorder.sample(&self.observer);
+        let now = Instant::now();
+        let (flows, omitted) = ledger::merge(recorder.ledger.select(
+            query,
+            self.observer.plugin().local_node(),
+            now,
+        ));
+        let ingress = self.observer.plugin().with_view(|view| {
+            view.networks
+                .values()
+                .find(|row| row.ingress)
+                .map(|row| row.id)
+        });
+        let selected = recorder
+            .started
+            .iter()
+            .filter(|(id, _)| self.network.map_or(Some(**id) != ingress, |it| it == **id));
+        // A newer network has been recorded since its creation.
+        let starts = selected.map(|(_, start)| self.since.min(*start));
+        let age = |start: Option<Instant>| {
+            (now - start.unwrap_or(self.since))
+                .min(RETENTION)
+                .as_millis() as u64
+        };
+        NodeFlows {
+            recorded_ms: age(starts.clone().max()),
+            longest_ms: age(starts.min()),
+            warnings: recorder.warnings().into_iter().chain(omitted).collect(),
+            flows,
+        }
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        let recording = &self.observer.state.recording;
+        let mut watchers = lock(&recording.watchers);
+        if let Some(index) = watchers.iter().position(|it| *it == self.network) {
+            watchers.swap_remove(index);
+        }
+        drop(watchers);
+        lock(&recording.recorder).sample(&self.observer);
+    }
+}
+
+#[derive(Default)]
+struct Recorder {
+    /// Start of each network's recording.
+    started: BTreeMap<NetworkId, Instant>,
+    counters: BTreeMap<Place, FlowCounters>,
+    directory: Directory,
+    /// Revision and time of the directory.
+    named: Option<(Revision, Instant)>,
+    ledger: Ledger,
+    /// The last failure. Traffic is missing even after a repair.
+    error: Option<(String, Instant)>,
+}
+
+impl Recorder {
+    /// Reads the counters and reconciles the tables. Returns whether any network is recorded.
+    fn sample(&mut self, observer: &Observer) -> bool {
+        let (wanted, now) = (observer.recorded_networks(), Instant::now());
+        let Some(this) = observer
+            .plugin()
+            .local_node()
+            .filter(|_| !wanted.is_empty())
+        else {
+            *self = Self::default();
+            return false;
+        };
+        self.started = wanted
+            .iter()
+            .map(|id| (*id, self.started.get(id).copied().unwrap_or(now)))
+            .collect();
+        let mut news = BTreeMap::new();
+        self.counters.retain(|place, counters| {
+            let read = counters.read(now).map(|found| news.insert(*place, found));
+            read.map_err(|error| self.error = Some((format!("{error:#}"), now)))
+                .is_ok()
+        });
+        let places: BTreeSet<Place> = observer.plugin().with_index(|view, index| {
+            if self
+                .named
+                .is_none_or(|(revision, at)| revision != view.revision || now - at > 10 * INTERVAL)
+            {
+                self.directory.update(view, index, this, now);
+                self.named = Some((view.revision, now));
+            }
+            // The host counts the traffic of the ingress network.
+            let bridged = wanted
+                .iter()
+                .filter(|id| view.networks.get(id).is_some_and(|row| !row.ingress));
+            bridged
+                .copied()
+                .map(Place::Sandbox)
+                .chain([Place::Host])
+                .collect()
+        });
+        self.counters.retain(|place, _| places.contains(place));
+        for place in places {
+            if let Err(error) = self.reconcile(observer, place) {
+                self.error = Some((format!("{error:#}"), now));
+            }
+        }
+        self.directory.read_gateways(
+            news.get(&Place::Host)
+                .into_iter()
+                .flatten()
+                .map(|(key, ..)| *key),
+            now,
+        );
+        let is_recorded = |id: &NetworkId| wanted.contains(id);
+        for (place, found) in news {
+            for (key, tally, amount) in found {
+                if let Some(id) = self
+                    .directory
+                    .identify(place, key)
+                    .filter(|id| id.is_of(is_recorded))
+                {
+                    self.ledger.add(id, tally, amount, now);
+                }
+            }
+        }
+        self.ledger.advance(is_recorded, now);
+        self.error.take_if(|(_, at)| now - *at > RETENTION);
+        true
+    }
+
+    fn reconcile(&mut self, observer: &Observer, place: Place) -> Result<()> {
+        let Some(netns) = observer.state.places.open(observer.plugin(), place)? else {
+            self.counters.remove(&place);
+            return Ok(());
+        };
+        if self
+            .counters
+            .get(&place)
+            .is_none_or(|it| it.netns != netns.identity())
+        {
+            self.counters.insert(
+                place,
+                FlowCounters::create(&netns, place, &self.directory.servers(place))?,
+            );
+        }
+        Ok(())
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let uncounted: u64 = self.counters.values().map(|it| it.uncounted).sum();
+        let all = [
+            self.error
+                .as_ref()
+                .map(|(error, _)| format!("some traffic was not recorded: {error}")),
+            (uncounted > 0).then(|| {
+                format!(
+                    "{uncounted} packets were not counted: a network has more than {SET_SIZE} flows"
+                )
+            }),
+            self.ledger
+                .overflowed
+                .map(|_| format!("some flows are missing: a node keeps {ROWS_MAX}")),
+        ];
+        all.into_iter().flatten().collect()
+    }
+}

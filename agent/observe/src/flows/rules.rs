@@ -1,0 +1,315 @@
+//! Rules that count packets in sets whose key is client, server, protocol and the server's port.
+//!
+//! Bridges have no connection tracking, which would cost more than the counting. They learn which end is the server;
+//! a packet of a known flow then takes one or two lookups. The host counts egress and published ports at the
+//! containers' gateways, where it tracks connections anyway.
+
+#![deny(clippy::disallowed_methods, reason = "a pure module")]
+
+use std::net::{IpAddr, SocketAddr};
+
+use weft_model::Protocol;
+use weft_netns::nft::condition::{TCP, UDP, has_none, is_device, is_tcp, is_udp, status};
+use weft_netns::nft::{
+    Chain, CompareOp, Counter, CtDirection, CtKey, Expr, Hook, KeyType, Map, MapData, MapTarget,
+    MetaKey, PayloadBase, Register, Rule, TableContent, priority,
+};
+use weft_netns::{Family, from_octets, octets};
+use weft_overlay::names::{DOCKER_GATEWAY, FLOWS_TABLE, HOST_END};
+
+use crate::place::Place;
+use crate::trace::{ACK, FLAGS, SYN};
+
+const R: Register = Register::R1;
+/// Elements of each set. The kernel preallocates by the lower 16 bits, so an empty set of this size stays small.
+pub(super) const SET_SIZE: u32 = 1 << 16;
+/// Time for which an idle server remains known.
+const SERVER_TIMEOUT_MS: u64 = 3_600_000;
+/// Linux chooses clients' ports from here on.
+const EPHEMERAL: u16 = 32_768;
+
+/// A set with counters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tally {
+    Opened,
+    Sent,
+    Returned,
+}
+
+impl Tally {
+    pub(super) const ALL: [Self; 3] = [Self::Opened, Self::Sent, Self::Returned];
+
+    pub(super) fn set(self, family: Family) -> String {
+        format!("{self:?}-{family}").to_lowercase()
+    }
+}
+
+/// An element's key. Clients of published ports have the unspecified address.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FlowKey {
+    pub(super) client: IpAddr,
+    pub(super) server: IpAddr,
+    pub(super) protocol: Protocol,
+    pub(super) port: u16,
+}
+
+impl FlowKey {
+    pub(super) fn decode(key: &[u8]) -> Option<Self> {
+        let (addresses, &[protocol, _, _, _, high, low, _, _]) = key.split_last_chunk()?;
+        let (client, server) = addresses.split_at(addresses.len() / 2);
+        Some(Self {
+            client: from_octets(client)?,
+            server: from_octets(server)?,
+            protocol: if protocol == UDP {
+                Protocol::Udp
+            } else {
+                Protocol::Tcp
+            },
+            port: u16::from_be_bytes([high, low]),
+        })
+    }
+}
+
+/// `servers` are listening TCP sockets; they orient connections that are older than the table.
+pub(super) fn content(place: Place, servers: &[SocketAddr]) -> TableContent {
+    let mut content = TableContent::default();
+    let hooks: &[_] = if place.is_bridge() {
+        // After all filters.
+        &[("bridged", Hook::FORWARD, 1000)]
+    } else {
+        // Both see the addresses that the container sees.
+        &[
+            ("leaving", Hook::PREROUTING, priority::MANGLE),
+            ("entering", Hook::POSTROUTING, priority::SOURCE_NAT + 100),
+        ]
+    };
+    let chains = hooks
+        .iter()
+        .map(|(name, hook, order)| Chain::new(FLOWS_TABLE, *name).at("filter", *hook, *order));
+    content.chains.extend(chains);
+    for family in Family::ALL {
+        let mut layout = FlowRules {
+            content: &mut content,
+            place,
+            family,
+        };
+        layout.sets();
+        if place.is_bridge() {
+            layout.bridge(servers);
+        } else {
+            layout.host();
+        }
+    }
+    content
+}
+
+/// Builds the part of one IP version.
+struct FlowRules<'a> {
+    content: &'a mut TableContent,
+    place: Place,
+    family: Family,
+}
+
+impl FlowRules<'_> {
+    fn sets(&mut self) {
+        let address = KeyType::address(self.family);
+        let target = MapTarget::Dynamic {
+            size: SET_SIZE,
+            counted: true,
+        };
+        let key = [address, address, KeyType::PROTOCOL, KeyType::PORT];
+        self.content
+            .maps
+            .extend(Tally::ALL.map(|it| Map::new(FLOWS_TABLE, &it.set(self.family), &key, target)));
+    }
+
+    fn bridge(&mut self, listeners: &[SocketAddr]) {
+        let (family, servers) = (self.family, self.name("servers"));
+        let key = [KeyType::address(family), KeyType::PROTOCOL, KeyType::PORT];
+        let target = MapTarget::Dynamic {
+            size: SET_SIZE,
+            counted: false,
+        };
+        self.content
+            .maps
+            .push(Map::new(FLOWS_TABLE, &servers, &key, target));
+        let known = listeners
+            .iter()
+            .filter(|it| Family::of(it.ip()) == family)
+            .take(SET_SIZE as usize / 2);
+        let known = known.map(|it| {
+            [
+                &octets(it.ip())[..],
+                &[TCP, 0, 0, 0],
+                &it.port().to_be_bytes(),
+                &[0, 0],
+            ]
+            .concat()
+        });
+        self.content.elements.insert(
+            servers.clone(),
+            known.map(|key| (key, MapData::Other)).collect(),
+        );
+
+        let [orient, request, reply] = ["orient", "request", "reply"].map(|name| self.chain(name));
+        self.dispatch("bridged", &[], &orient);
+        let syn = [
+            R.payload(PayloadBase::TRANSPORT, FLAGS, 1),
+            R.masked(&[SYN | ACK]),
+            R.is(&[SYN]),
+        ];
+        self.rule(
+            &orient,
+            &[
+                &is_tcp(),
+                &syn,
+                &self.count(Tally::Opened, true),
+                &[Expr::goto(&request)],
+            ],
+        );
+        let directions = [(Tally::Sent, &request), (Tally::Returned, &reply)];
+        for (tally, _) in directions {
+            // The lookup counts.
+            self.rule(
+                &orient,
+                &[
+                    &self.key(tally, true),
+                    &[R.is_in(&tally.set(family)), Expr::ACCEPT],
+                ],
+            );
+        }
+        for (tally, chain) in directions {
+            self.rule(
+                &orient,
+                &[
+                    &self.server(tally, 0),
+                    &[R.is_in(&servers), Expr::goto(chain)],
+                ],
+            );
+            let learn = Expr::Insert {
+                set: servers.clone(),
+                register: R,
+                timeout_ms: Some(SERVER_TIMEOUT_MS),
+            };
+            self.rule(chain, &[&self.server(tally, 0), &[learn]]);
+            self.rule(chain, &[&self.count(tally, true), &[Expr::ACCEPT]]);
+            self.rule(chain, &[&[Expr::Counter(Counter::default())]]);
+        }
+        // The sender of an unknown flow is its client, unless only the receiver has a client's port.
+        let is_high = R.compare(CompareOp::GE, &EPHEMERAL.to_be_bytes());
+        self.rule(
+            &orient,
+            &[&[R.source_port(), is_high.clone(), Expr::goto(&request)]],
+        );
+        self.rule(
+            &orient,
+            &[&[R.destination_port(), is_high, Expr::goto(&reply)]],
+        );
+        self.rule(&orient, &[&[Expr::goto(&request)]]);
+    }
+
+    fn host(&mut self) {
+        for (hook, device, leaves) in [
+            ("leaving", MetaKey::INPUT_NAME, true),
+            ("entering", MetaKey::OUTPUT_NAME, false),
+        ] {
+            let chain = self.chain(hook);
+            for gateway in [HOST_END, DOCKER_GATEWAY] {
+                self.dispatch(hook, &is_device(device, gateway), &chain);
+            }
+            self.rule(
+                &chain,
+                &[
+                    &is_tcp(),
+                    &has_none(CtKey::STATUS, status::CONFIRMED),
+                    &self.count(Tally::Opened, leaves),
+                ],
+            );
+            for (direction, tally, has_client) in [
+                (CtDirection::ORIGINAL, Tally::Sent, leaves),
+                (CtDirection::REPLY, Tally::Returned, !leaves),
+            ] {
+                let direction = [R.ct(CtKey::DIRECTION), R.is(&[direction.0])];
+                self.rule(
+                    &chain,
+                    &[&direction, &self.count(tally, has_client), &[Expr::ACCEPT]],
+                );
+                self.rule(&chain, &[&direction, &[Expr::Counter(Counter::default())]]);
+            }
+        }
+    }
+
+    fn dispatch(&mut self, from: &str, condition: &[Expr], to: &str) {
+        for protocol in [is_tcp(), is_udp()] {
+            // Later fragments have no port.
+            let has_port = [R.destination_port(), R.is_not(&[0, 0]), Expr::goto(to)];
+            self.rule(
+                from,
+                &[
+                    condition,
+                    &self.place.has_family(self.family),
+                    &protocol,
+                    &has_port,
+                ],
+            );
+        }
+    }
+
+    /// Does not match if the set is full.
+    fn count(&self, tally: Tally, has_client: bool) -> Vec<Expr> {
+        let mut exprs = self.key(tally, has_client);
+        exprs.push(Expr::Insert {
+            set: tally.set(self.family),
+            register: R,
+            timeout_ms: None,
+        });
+        exprs
+    }
+
+    fn key(&self, tally: Tally, has_client: bool) -> Vec<Expr> {
+        let len = self.family.address_len();
+        let mut exprs = vec![match tally {
+            Tally::Returned => R.destination_address(self.family),
+            Tally::Opened | Tally::Sent => R.source_address(self.family),
+        }];
+        exprs.extend((!has_client).then(|| R.masked(&vec![0; len as usize])));
+        exprs.extend(self.server(tally, len / 4));
+        exprs
+    }
+
+    /// Loads the server's address, protocol and port, from a register slot on.
+    fn server(&self, tally: Tally, slot: u32) -> [Expr; 3] {
+        let after = slot + self.family.address_len() / 4;
+        let [address, protocol, port] = [slot, after, after + 1].map(Register::slot);
+        let protocol = protocol.meta(MetaKey::L4PROTO);
+        match tally {
+            Tally::Returned => [
+                address.source_address(self.family),
+                protocol,
+                port.source_port(),
+            ],
+            Tally::Opened | Tally::Sent => [
+                address.destination_address(self.family),
+                protocol,
+                port.destination_port(),
+            ],
+        }
+    }
+
+    fn name(&self, name: &str) -> String {
+        format!("{name}-{}", self.family).to_lowercase()
+    }
+
+    fn chain(&mut self, name: &str) -> String {
+        self.content
+            .chains
+            .push(Chain::new(FLOWS_TABLE, self.name(name)));
+        self.name(name)
+    }
+
+    fn rule(&mut self, chain: &str, parts: &[&[Expr]]) {
+        self.content
+            .rules
+            .push(Rule::new(FLOWS_TABLE, chain, parts.concat()));
+    }
+}

@@ -1,0 +1,130 @@
+//! Traces, flows and captures.
+//!
+//! The agent that receives a request opens a [`Session`] on each node concerned, including its own. A session owns
+//! the rules, sockets and processes of the request, so they end with the client's connection.
+
+pub mod capture;
+mod containers;
+mod flows;
+mod peer;
+mod place;
+mod session;
+mod trace;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::Semaphore;
+use weft_api::ApiFuture;
+use weft_api::plugin::PluginBackend;
+use weft_api::types::ApiError;
+use weft_host::config::Config;
+use weft_model::{NodeId, Role, View};
+
+pub use self::session::Session;
+
+/// Concurrent traces on one node.
+const TRACES: usize = 16;
+/// Concurrent captures on one node.
+const CAPTURES: usize = 4;
+
+/// A [`PluginBackend`] with access to other nodes.
+pub trait ObserveBackend: PluginBackend {
+    /// Returns this node and the complete view, also on a worker.
+    fn full_view(&self) -> ApiFuture<'_, (NodeId, View)>;
+    /// Opens a [`Session`] on another node.
+    fn connect(&self, node: NodeId) -> BoxFuture<'_, anyhow::Result<Box<dyn Channel>>>;
+    /// Scales a timeout to the cluster's timing.
+    fn scaled(&self, timeout: Duration) -> Duration;
+}
+
+/// Carries requests to a [`Session`], which ends when the channel is dropped.
+pub trait Channel: Send + Sync {
+    /// Returns the response to a request. Not cancel safe.
+    fn exchange(&mut self, request: Vec<u8>) -> BoxFuture<'_, anyhow::Result<Vec<u8>>>;
+}
+
+/// State that the sessions of one node share.
+pub struct ObserverState {
+    places: place::Places,
+    recording: flows::Recording,
+    traces: Arc<Semaphore>,
+    captures: Arc<Semaphore>,
+    /// Captures that this node receives, each with its own limit on the rate.
+    relays: Arc<Semaphore>,
+}
+
+impl ObserverState {
+    /// Changes nothing in the kernel.
+    pub fn new(config: &Config) -> Self {
+        Self {
+            places: place::Places::new(config),
+            recording: flows::Recording::default(),
+            traces: Arc::new(Semaphore::new(TRACES)),
+            captures: Arc::new(Semaphore::new(CAPTURES)),
+            relays: Arc::new(Semaphore::new(CAPTURES)),
+        }
+    }
+}
+
+/// Answers requests for traces, flows and captures.
+#[derive(Clone)]
+pub struct Observer {
+    backend: Arc<dyn ObserveBackend>,
+    state: Arc<ObserverState>,
+}
+
+impl Observer {
+    /// Creates a handle.
+    pub fn new(backend: Arc<dyn ObserveBackend>, state: Arc<ObserverState>) -> Self {
+        Self { backend, state }
+    }
+
+    fn plugin(&self) -> &(dyn PluginBackend + 'static) {
+        &*self.backend
+    }
+
+    async fn scope(&self) -> Result<Scope, ApiError> {
+        let (this, view) = self.backend.full_view().await?;
+        Ok(Scope { this, view })
+    }
+}
+
+/// The cluster as the requesting node sees it.
+struct Scope {
+    this: NodeId,
+    view: View,
+}
+
+impl Scope {
+    /// Whether this node may observe another. The control plane enforces the same rule on that node.
+    fn includes(&self, node: NodeId) -> bool {
+        let own = self.view.nodes.get(&self.this);
+        node == self.this || own.is_some_and(|own| own.role == Role::Manager)
+    }
+
+    fn restriction(&self) -> String {
+        format!(
+            "a worker observes only its own endpoints; {}",
+            self.view.ask_a_manager()
+        )
+    }
+
+    fn name(&self, node: NodeId) -> String {
+        let row = self.view.nodes.get(&node);
+        row.map_or_else(|| node.to_string(), |row| row.name.clone())
+    }
+}
+
+/// Converts a duration of a request.
+fn duration(field: &str, millis: u64) -> Result<Duration, ApiError> {
+    let duration = Duration::from_millis(millis);
+    if duration.is_zero() || duration > weft_api::MAX_WAIT {
+        let given = weft_base::duration::text(duration);
+        return Err(ApiError::invalid(format!(
+            "{field} {given} is out of range; use 1ms to 1h"
+        )));
+    }
+    Ok(duration)
+}

@@ -1,0 +1,216 @@
+//! The namespaces of a node, and temporary tables in them.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+use tracing::debug;
+use weft_api::plugin::PluginBackend;
+use weft_host::config::Config;
+use weft_host::files::GATEWAY_HUB;
+use weft_model::{Attachment, EndpointId, NetworkId};
+use weft_netns::nft::{
+    Expr, MetaKey, NftSocket, OwnedFamily, OwnedTable, Register, TableContent, condition,
+};
+use weft_netns::{EntryState, Family, Netns};
+use weft_overlay::names::is_observing_table;
+
+/// A network namespace of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Place {
+    Host,
+    Gateway,
+    Sandbox(NetworkId),
+    Container(EndpointId),
+}
+
+impl Place {
+    pub(crate) fn is_bridge(self) -> bool {
+        matches!(self, Self::Gateway | Self::Sandbox(_))
+    }
+
+    /// Matches the packets of one IP version.
+    pub(crate) fn has_family(self, family: Family) -> [Expr; 2] {
+        if self.is_bridge() {
+            [
+                Register::R1.meta(MetaKey::PROTOCOL),
+                Register::R1.is(&ether_type(family).to_be_bytes()),
+            ]
+        } else {
+            condition::is_family(family)
+        }
+    }
+
+    fn table_family(self) -> OwnedFamily {
+        if self.is_bridge() {
+            OwnedFamily::Bridge
+        } else {
+            OwnedFamily::Inet
+        }
+    }
+}
+
+pub(crate) fn ether_type(family: Family) -> u16 {
+    match family {
+        Family::V4 => etherparse::EtherType::IPV4.0,
+        Family::V6 => etherparse::EtherType::IPV6.0,
+    }
+}
+
+/// Offsets in an IP header without options (RFC 791 section 3.1, RFC 8200 section 3).
+pub(crate) struct IpLayout {
+    pub(crate) ttl: u32,
+    pub(crate) protocol: u32,
+    pub(crate) source: u32,
+    pub(crate) destination: u32,
+    pub(crate) len: u32,
+}
+
+impl IpLayout {
+    pub(crate) fn of(family: Family) -> Self {
+        let [ttl, protocol, source, destination, len] = match family {
+            Family::V4 => [8, 9, 12, 16, 20],
+            Family::V6 => [7, 6, 8, 24, 40],
+        };
+        Self {
+            ttl,
+            protocol,
+            source,
+            destination,
+            len,
+        }
+    }
+}
+
+/// Opens namespaces.
+pub(crate) struct Places {
+    sandboxes: PathBuf,
+    gateway: PathBuf,
+}
+
+impl Places {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            sandboxes: config.netns_dir(),
+            gateway: config.run_dir.join(GATEWAY_HUB),
+        }
+    }
+
+    /// Returns `None` for a bridge that this node does not have.
+    pub(crate) fn open(
+        &self,
+        backend: &(dyn PluginBackend + 'static),
+        place: Place,
+    ) -> Result<Option<Netns>> {
+        let path = match place {
+            Place::Host => return Ok(Some(Netns::current()?)),
+            Place::Container(id) => return open_container(&attachment(backend, id)?).map(Some),
+            Place::Gateway => self.gateway.clone(),
+            Place::Sandbox(id) => self.sandboxes.join(id.to_string()),
+        };
+        if weft_netns::entry_state(&path)? != EntryState::Namespace {
+            return Ok(None);
+        }
+        Ok(Some(Netns::open(&path)?))
+    }
+
+    /// Removes the tables of a former agent. Only kernels before 5.12 keep them.
+    pub(crate) fn sweep(&self, backend: &(dyn PluginBackend + 'static)) {
+        let sweep = |place: Place| -> Result<bool> {
+            let netns = self.open(backend, place)?.context("no such namespace")?;
+            let mut socket = NftSocket::open_in(&netns)?;
+            socket.set_family(place.table_family());
+            let mut tables = socket.tables()?;
+            tables.retain(|table| table.owner.is_none() && is_observing_table(&table.name));
+            for table in &tables {
+                OwnedTable::open_in(&netns, &table.name)?
+                    .of(place.table_family())
+                    .discard()?;
+            }
+            Ok(!tables.is_empty())
+        };
+        // Every trace and recording has a table on the host.
+        if !sweep(Place::Host).unwrap_or_default() {
+            return;
+        }
+        let this = backend.local_node();
+        let places: Vec<Place> = backend.with_index(|view, index| {
+            let rows = this.into_iter().flat_map(|node| index.endpoints_on(node));
+            let sandboxes = view.networks.keys().copied().map(Place::Sandbox);
+            rows.map(|row| Place::Container(row.id))
+                .chain(sandboxes)
+                .collect()
+        });
+        for place in places.into_iter().chain([Place::Gateway]) {
+            if let Err(error) = sweep(place) {
+                debug!(?place, %error, "cannot look for former tables");
+            }
+        }
+    }
+}
+
+/// Returns the namespace of one of this node's endpoints.
+pub(crate) fn attachment(
+    backend: &(dyn PluginBackend + 'static),
+    id: EndpointId,
+) -> Result<Attachment> {
+    let row = backend.row(id)?;
+    ensure!(
+        Some(row.node) == backend.local_node(),
+        "endpoint {} is on another node",
+        row.name
+    );
+    Ok(row.attachment.clone())
+}
+
+pub(crate) fn open_container(attachment: &Attachment) -> Result<Netns> {
+    let netns = Netns::open(Path::new(&attachment.path))?;
+    let found = netns.identity();
+    ensure!(
+        (found.device, found.inode) == (attachment.device, attachment.inode),
+        "the container has ended"
+    );
+    Ok(netns)
+}
+
+/// Returns the addresses of the calling thread's namespace, with their interfaces.
+pub(crate) fn addresses() -> nix::Result<Vec<(IpAddr, String)>> {
+    let found = nix::ifaddrs::getifaddrs()?.filter_map(|entry| {
+        let address = entry.address?;
+        let v4 = address.as_sockaddr_in().map(|it| it.ip().into());
+        let v6 = address.as_sockaddr_in6().map(|it| it.ip().into());
+        Some((v4.or(v6)?, entry.interface_name))
+    });
+    Ok(found.collect())
+}
+
+/// A table that ends with this value or with the process. Dropping it blocks for a transaction.
+pub(crate) struct TemporaryTable(Option<OwnedTable>);
+
+impl TemporaryTable {
+    pub(crate) fn create(
+        netns: &Netns,
+        place: Place,
+        name: &str,
+        content: &TableContent,
+    ) -> Result<Self> {
+        let mut table = OwnedTable::open_in(netns, name)?
+            .of(place.table_family())
+            .temporary();
+        table.reconcile(content)?;
+        Ok(Self(Some(table)))
+    }
+
+    pub(crate) fn table(&mut self) -> &mut OwnedTable {
+        self.0.as_mut().expect("only `drop` takes the table")
+    }
+}
+
+impl Drop for TemporaryTable {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.0.take().map(OwnedTable::discard) {
+            debug!(%error, "cannot remove a temporary table");
+        }
+    }
+}

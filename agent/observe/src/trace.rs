@@ -1,0 +1,229 @@
+//! Follows one packet across hosts with nftrace.
+//!
+//! [`plan`] explains the path and selects namespaces. Each node installs [`rules`] there and turns the kernel's
+//! messages into [`visit`]s. [`path`] orders the visits, and [`verdict`] finds the cause.
+
+mod armed;
+mod origin;
+mod path;
+mod plan;
+mod probe;
+mod resolve;
+mod rules;
+mod verdict;
+mod visit;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+use weft_api::types::{
+    ApiError, ErrorCode, Trace, TraceOutcome, TraceRequest, TraceVerdict, Warning,
+};
+
+pub(crate) use self::armed::ArmedTrace;
+use self::armed::{ClientPacket, Collected};
+use self::origin::Origin;
+use self::plan::{Stop, TracePlan};
+pub(crate) use self::rules::{ACK, FLAGS, ProbeSpec, SYN};
+use self::verdict::Evidence;
+use crate::peer::Peer;
+use crate::session::SessionRequest;
+use crate::{Observer, Scope};
+
+/// Time for a node to join a trace. With [`ANSWER_TIMEOUT`], a dead node delays the result by less than 3 s.
+const ARM_TIMEOUT: Duration = Duration::from_millis(1700);
+/// Time for the probe's round trip. A server repeats its answer after a second.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
+/// Time limit of the further requests to a node that has joined.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
+
+impl Observer {
+    /// Explains a path and follows one packet along it.
+    ///
+    /// # Errors
+    /// If the request is invalid, or the probe cannot be sent. A broken path is no error.
+    pub async fn trace(&self, request: TraceRequest) -> Result<Trace, ApiError> {
+        let wait = request
+            .wait_ms
+            .map(|ms| crate::duration("wait", ms))
+            .transpose()?;
+        let mut scope = self.scope().await?;
+        let mut planned = TracePlan::new(&scope, &request, None);
+        // Another node may have created the destination just before.
+        if matches!(planned, Err(Stop::Verdict(_)))
+            && timeout(ANSWER_TIMEOUT, self.backend.catch_up()).await == Ok(true)
+        {
+            scope = self.scope().await?;
+            planned = TracePlan::new(&scope, &request, None);
+        }
+        if let Err(Stop::External(name)) = &planned {
+            planned = TracePlan::new(&scope, &request, Some(&look_up(name).await));
+        }
+        let plan = match planned {
+            Ok(plan) => plan,
+            Err(Stop::Refused(error)) => return Err(error),
+            Err(Stop::Verdict(verdict)) => {
+                return Ok(Trace {
+                    verdict: *verdict,
+                    ..Trace::default()
+                });
+            }
+            Err(Stop::External(name)) => {
+                return Err(ApiError::failed(format!("cannot resolve {name}")));
+            }
+        };
+        let mut trace = if request.dry_run {
+            let verdict = TraceVerdict {
+                outcome: TraceOutcome::Explained,
+                message: "the cluster's state permits this path; no probe was sent".to_owned(),
+                ..TraceVerdict::default()
+            };
+            Trace {
+                verdict,
+                ..Trace::default()
+            }
+        } else {
+            self.follow(&scope, &plan, wait.unwrap_or_default()).await?
+        };
+        trace.explanation = plan.explanation;
+        Ok(trace)
+    }
+
+    async fn follow(
+        &self,
+        scope: &Scope,
+        plan: &TracePlan,
+        wait: Duration,
+    ) -> Result<Trace, ApiError> {
+        let mut warnings = Vec::new();
+        let mut peers = self.arm(scope, plan, &mut warnings).await;
+        let mut evidence = Evidence::new(scope, plan);
+        let limit = self.backend.scaled(ANSWER_TIMEOUT);
+        let mut sequence = None;
+        match plan.origin {
+            Origin::Inside(node, place) => {
+                let source = peers
+                    .iter_mut()
+                    .find(|peer| peer.node == node && !peer.is_silent);
+                if let Some(source) = source {
+                    let sent = source
+                        .ask(
+                            &SessionRequest::Send(place, plan.target, limit),
+                            STEP_TIMEOUT,
+                        )
+                        .await;
+                    evidence.sent = sent.map_err(|error| {
+                        let first = warnings.iter().find(|it| it.node == error.node);
+                        ApiError::failed(format!(
+                            "cannot send the probe: {}",
+                            first.unwrap_or(&error)
+                        ))
+                    })?;
+                }
+            }
+            Origin::Client(client) => {
+                let packet = await_client(&mut peers, Instant::now() + wait, &mut warnings).await;
+                sequence = packet
+                    .ok_or_else(|| absent(client, plan, &warnings))?
+                    .sequence;
+                sleep(limit).await;
+            }
+        }
+        let request = &SessionRequest::Collect(sequence);
+        let open = peers.iter_mut().filter(|peer| peer.is_open());
+        let collecting = open
+            .map(|peer| async move { (peer.ask::<Collected>(request, STEP_TIMEOUT).await, peer) });
+        for (collected, peer) in join_all(collecting).await {
+            match collected {
+                Ok(collected) => {
+                    let lost = "the kernel has discarded trace messages; hops may be missing";
+                    warnings.extend(collected.overflowed.then(|| peer.warning(lost.to_owned())));
+                    evidence.visits.insert(peer.node, collected.visits);
+                }
+                Err(warning) => warnings.push(warning),
+            }
+        }
+        evidence.silent = peers
+            .iter()
+            .filter(|peer| peer.is_silent)
+            .map(|peer| peer.node)
+            .collect();
+        Ok(Trace {
+            warnings,
+            ..evidence.conclude()
+        })
+    }
+
+    async fn arm(&self, scope: &Scope, plan: &TracePlan, warnings: &mut Vec<Warning>) -> Vec<Peer> {
+        let spec = &plan.spec(&scope.view, fastrand::u32(..));
+        if !plan.places.keys().all(|node| scope.includes(*node)) {
+            warnings.push(Warning {
+                node: None,
+                message: scope.restriction(),
+            });
+        }
+        let permitted = plan
+            .places
+            .iter()
+            .filter(|(node, _)| scope.includes(**node));
+        let arming = permitted.map(|(node, places)| async move {
+            let mut peer = Peer::new(self, scope, *node);
+            let request = SessionRequest::Arm(spec.clone(), places.clone());
+            (peer.ask::<Vec<String>>(&request, ARM_TIMEOUT).await, peer)
+        });
+        let mut peers = Vec::new();
+        for (armed, peer) in join_all(arming).await {
+            match armed {
+                Ok(messages) => {
+                    warnings.extend(messages.into_iter().map(|text| peer.warning(text)))
+                }
+                Err(warning) => warnings.push(warning),
+            }
+            peers.push(peer);
+        }
+        peers
+    }
+}
+
+async fn await_client(
+    peers: &mut [Peer],
+    deadline: Instant,
+    warnings: &mut Vec<Warning>,
+) -> Option<ClientPacket> {
+    let mut packet = None;
+    while packet.is_none() && Instant::now() < deadline && peers.iter().any(Peer::is_open) {
+        let open = peers.iter_mut().filter(|peer| peer.is_open());
+        for seen in join_all(open.map(|peer| peer.ask(&SessionRequest::Await, STEP_TIMEOUT))).await
+        {
+            match seen {
+                Ok(seen) => packet = packet.or(seen),
+                Err(warning) => warnings.push(warning),
+            }
+        }
+    }
+    packet
+}
+
+fn absent(client: IpAddr, plan: &TracePlan, warnings: &[Warning]) -> ApiError {
+    let mut message = format!(
+        "no connection from {client} to port {} arrived in time; check the firewalls in front of the hosts, and \
+         give the client's address as the hosts see it",
+        plan.target.port()
+    );
+    message.extend(warnings.iter().map(|warning| format!("; {warning}")));
+    ApiError::new(ErrorCode::TimedOut, message)
+}
+
+/// Resolves an external name as this host does.
+async fn look_up(name: &str) -> Vec<IpAddr> {
+    let found = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((name, 0))).await;
+    found
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.ip())
+        .collect()
+}

@@ -1,0 +1,77 @@
+//! Serves the page of `weft ui`.
+//!
+//! The agent's socket means root on all hosts, so this is no proxy: it has a fixed list of reads, and traces.
+
+mod feed;
+mod guard;
+mod routes;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::middleware;
+use futures_util::future::BoxFuture;
+use ring::rand::{SystemRandom, generate};
+use tokio::net::TcpListener;
+use weft_api::client::Client;
+use weft_base::http::server::{Clients, Server};
+use weft_host::finding::Finding;
+
+/// Returns the findings of `weft doctor`.
+pub type Examine = Arc<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
+
+/// A listening socket with a new token.
+pub struct Page {
+    listener: TcpListener,
+    address: SocketAddr,
+    token: Arc<str>,
+}
+
+impl Page {
+    /// Opens the socket.
+    ///
+    /// # Errors
+    /// If the address is unavailable.
+    pub async fn bind(address: SocketAddr) -> io::Result<Self> {
+        let random =
+            generate(&SystemRandom::new()).map_err(|_| io::Error::other("no random numbers"))?;
+        let token = format!("{:032x}", u128::from_ne_bytes(random.expose())).into();
+        let listener = TcpListener::bind(address).await?;
+        Ok(Self {
+            address: listener.local_addr()?,
+            listener,
+            token,
+        })
+    }
+
+    /// Returns the socket's address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the link. Browsers send no fragment, so the token stays out of logs and referrers.
+    pub fn url(&self) -> String {
+        format!("http://{}/#token={}", self.address, self.token)
+    }
+
+    /// Serves requests until it is dropped.
+    pub async fn serve(self, client: Client, examine: Examine) {
+        let router = routes::router(client, examine)
+            .layer(middleware::from_fn_with_state(self.token, guard::admit));
+        let server = Server {
+            name: "web page",
+            connections: 128,
+            header_timeout: Some(Duration::from_secs(10)),
+            clients: Clients::Anyone(weft_api::REQUEST_TIMEOUT),
+        };
+        server
+            .serve(
+                |cx| self.listener.poll_accept(cx),
+                router,
+                std::future::pending(),
+            )
+            .await;
+    }
+}

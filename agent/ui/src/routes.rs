@@ -1,0 +1,142 @@
+//! The page's files and data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use futures_util::{StreamExt, stream};
+use serde::Serialize;
+use weft_api::client::Client;
+use weft_api::exit::CliError;
+use weft_api::types::{
+    ApiError, Event, FlowReport, FlowsRequest, HistoryQuery, Kind, Probe, TraceRequest,
+};
+use weft_host::finding::Finding;
+
+use crate::Examine;
+use crate::feed::Feed;
+
+/// Name, media type and content.
+const ASSETS: &[(&str, &str, &str)] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
+const EVENTS: usize = 500;
+/// Pause between examinations, which send test packets to all nodes.
+const EXAMINATION_PAUSE: Duration = Duration::from_secs(10);
+
+struct PageData {
+    client: Client,
+    examine: Examine,
+    findings: Feed<Vec<Finding>>,
+    flows: Feed<FlowReport>,
+    events: Feed<Event>,
+}
+
+type Data = State<Arc<PageData>>;
+
+pub(crate) fn router(client: Client, examine: Examine) -> Router {
+    let mut router = Router::new()
+        .route(
+            "/api/status",
+            get(async |data: Data| respond(data.client.status().await)),
+        )
+        .route(
+            "/api/nodes",
+            get(async |data: Data| respond(data.client.nodes().await)),
+        )
+        .route(
+            "/api/networks",
+            get(async |data: Data| respond(data.client.networks().await)),
+        )
+        .route("/api/services", get(services))
+        .route("/api/endpoints", get(endpoints))
+        .route("/api/findings", get(findings))
+        .route("/api/flows", get(flows))
+        .route("/api/events", get(events))
+        .route("/api/trace", post(trace));
+    for &(name, kind, content) in ASSETS {
+        let path = format!("/{}", name.trim_end_matches("index.html"));
+        router = router.route(&path, get(([(header::CONTENT_TYPE, kind)], content)));
+    }
+    router.with_state(Arc::new(PageData {
+        client,
+        examine,
+        findings: Feed::new(1),
+        flows: Feed::new(1),
+        events: Feed::new(EVENTS),
+    }))
+}
+
+/// Leaves out the commands and queries of health checks, which may contain secrets.
+async fn services(data: Data) -> Response {
+    let mut services = data.client.services().await;
+    for check in services
+        .iter_mut()
+        .flatten()
+        .filter_map(|it| it.health.as_mut())
+    {
+        match &mut check.probe {
+            Probe::Exec { command } => command.clear(),
+            Probe::Http { path, .. } => path.truncate(path.find('?').unwrap_or(path.len())),
+            Probe::Tcp { .. } => {}
+        }
+    }
+    respond(services)
+}
+
+/// Leaves out the commands of containers, which may contain secrets.
+async fn endpoints(data: Data) -> Response {
+    let mut endpoints = data.client.endpoints().await;
+    for endpoint in endpoints.iter_mut().flatten() {
+        if let Kind::Run { command, .. } = &mut endpoint.kind {
+            command.clear();
+        }
+    }
+    respond(endpoints)
+}
+
+async fn findings(data: Data) -> Response {
+    let rounds = stream::unfold(
+        (data.examine.clone(), Duration::ZERO),
+        |(examine, pause)| async move {
+            tokio::time::sleep(pause).await;
+            Some((Ok(examine().await), (examine, EXAMINATION_PAUSE)))
+        },
+    );
+    respond(
+        data.findings
+            .latest(std::future::ready(Ok(rounds.boxed())))
+            .await,
+    )
+}
+
+async fn flows(data: Data) -> Response {
+    respond(
+        data.flows
+            .latest(data.client.flows(&FlowsRequest::default()))
+            .await,
+    )
+}
+
+async fn events(data: Data) -> Response {
+    respond(
+        data.events
+            .all(data.client.history(HistoryQuery::default()))
+            .await,
+    )
+}
+
+async fn trace(data: Data, Json(request): Json<TraceRequest>) -> Response {
+    respond(data.client.trace(&request).await)
+}
+
+fn respond(result: Result<impl Serialize, CliError>) -> Response {
+    let (status, error) = match result {
+        Ok(value) => return Json(value).into_response(),
+        Err(CliError::Api(error)) => (StatusCode::from_u16(error.code.http_status()).ok(), error),
+        Err(error) => (None, ApiError::failed(error.to_string())),
+    };
+    (status.unwrap_or(StatusCode::BAD_GATEWAY), Json(error)).into_response()
+}

@@ -1,0 +1,17 @@
+//! Traces, flows, captures, the history of events, the web page and the monitoring examples.
+
+mod capture;
+mod flows;
+mod history;
+mod mesh;
+mod scripts;
+mod trace;
+
+/// Test cases of this folder.
+pub(crate) const CASES: &[&[crate::Case]] = &[
+    trace::CASES,
+    scripts::CASES,
+    flows::CASES,
+    capture::CASES,
+    history::CASES,
+];
