@@ -106,6 +106,7 @@ declare namespace Api {
     name: string | null;
     time: string;
     node: string | null;
+    network: string | null;
     changes: Change[];
     reason: string | null;
   };

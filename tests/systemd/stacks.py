@@ -50,7 +50,7 @@ def observe(fresh: Fresh) -> None:
         eventually(command, lambda: manager.require(command, text))
 
     says("weft trace shop_app db:80", "reached container shop_db")
-    says("weft trace shop_proxy.1 app:80", "reached container shop_app")
+    says("weft trace shop_proxy.1 shop_app.1:80", "shop_proxy.1 reached container shop_app.1 on")
     says(f"weft trace h3 h2:{SHOP_PORT}", "reached container shop_proxy")
     says("! weft trace shop_proxy shop_db:80", "no common network")
     says("weft events --since 1h --until now --type task shop_db", "-> running")

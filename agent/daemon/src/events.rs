@@ -1,8 +1,6 @@
 mod changes;
-mod fields;
-mod history;
 mod recorder;
-mod replay;
+pub(crate) mod replay;
 mod tasks;
 mod warnings;
 
@@ -17,17 +15,15 @@ use weft_api::types::{
 };
 use weft_api::{EventStream, lookup};
 use weft_base::mutex::lock;
-use weft_host::facts::now_ms;
 use weft_model::{Change, EndpointId, NetworkId, NodeId, Revision, View};
+use weft_observe::events::{BACKLOG, History, fields, resync, stamped};
 use weft_raft::control::ControlPlane;
 
-use self::history::History;
 use crate::health_reasons::Reasons;
 use crate::translate::{self, EndpointIndex};
 
-/// Number of events that a slow listener may lag behind before it gets a resync event.
-const BACKLOG: usize = 1024;
-
+/// Reasons of removals that await their events.
+const REMOVALS: usize = 1024;
 const REPLACED: &str = "this node has received the whole state; intermediate changes are unknown";
 
 /// Broadcasts events to API clients.
@@ -119,7 +115,7 @@ impl EventBroadcaster {
     /// Notes the reason for an endpoint's removal, which is no part of the log.
     pub(super) fn expect_removal(&self, id: EndpointId, reason: String) {
         let mut removals = lock(&self.removals);
-        if removals.len() == BACKLOG {
+        if removals.len() == REMOVALS {
             removals.pop_front();
         }
         removals.push_back((id, reason));
@@ -135,6 +131,7 @@ impl EventBroadcaster {
             name: Some(row.name.clone()),
             node: Some(endpoint.node.clone()),
             service: endpoint.service.clone(),
+            network: Some(endpoint.network.clone()),
             reason: Some(notice),
             object: Some(EventObject::Endpoint(Box::new(endpoint))),
             ..Event::new(
@@ -211,21 +208,6 @@ pub(super) fn follow(
         Some((event, (listener, control)))
     });
     events.boxed()
-}
-
-fn stamped(event: Event) -> Event {
-    Event {
-        time: Some(Event::time_of(now_ms())),
-        ..event
-    }
-}
-
-/// Event for a listener that has missed events: it must read the state again.
-fn resync(revision: Revision, reason: &str) -> Event {
-    stamped(Event {
-        reason: Some(reason.to_owned()),
-        ..Event::new(revision, EventType::Cluster, EventAction::Resync, "")
-    })
 }
 
 /// Returns the new state of a changed row. Networks and services take a pass over all endpoints.

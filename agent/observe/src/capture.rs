@@ -23,9 +23,9 @@ use weft_model::{Endpoint, NodeId, View};
 
 pub use self::child::run;
 use self::child::{CaptureSource, CaptureStart, PacketBatch};
-pub(crate) use self::process::{CaptureOrder, CaptureProcess};
+use self::process::CaptureOrder;
+pub(crate) use self::process::{CaptureProcess, CaptureStep};
 use crate::peer::Peer;
-use crate::session::SessionRequest;
 use crate::{CAPTURES, Observer, Scope, containers};
 
 const DEFAULT_DURATION: Duration = Duration::from_secs(600);
@@ -56,7 +56,7 @@ impl Observer {
         let end = Instant::now() + duration;
         let starting = sources.into_iter().map(|(node, sources)| {
             let names: Vec<_> = sources.iter().map(|it| it.name.clone()).collect();
-            let order = SessionRequest::Capture(CaptureOrder {
+            let order = CaptureStep::Capture(CaptureOrder {
                 request: request.clone(),
                 duration,
                 sources,
@@ -191,7 +191,7 @@ fn sources(
     for row in rows.iter().filter(|row| scope.includes(row.node)) {
         sources.entry(row.node).or_default().push(CaptureSource {
             endpoint: row.id,
-            name: row.name.clone(),
+            name: containers::name(row).to_owned(),
             address: row.addresses().next().filter(|_| is_network),
         });
     }
@@ -236,7 +236,10 @@ fn names(
         .values()
         .filter(|row| networks.contains(&row.network))
     {
-        names.extend(row.addresses().map(|ip| (ip, row.name.clone())));
+        names.extend(
+            row.addresses()
+                .map(|ip| (ip, containers::name(row).to_owned())),
+        );
     }
     names
 }
@@ -245,29 +248,27 @@ fn names(
 fn batches(peer: Peer) -> BoxStream<'static, (CaptureItem, Duration)> {
     let items = stream::unfold(Some(peer), |peer| async {
         let mut peer = peer?;
-        Some(
-            match peer.ask(&SessionRequest::Packets, BATCH_TIMEOUT).await {
-                Ok(PacketBatch {
+        Some(match peer.ask(&CaptureStep::Packets, BATCH_TIMEOUT).await {
+            Ok(PacketBatch {
+                packets,
+                dropped,
+                is_last,
+            }) => {
+                let rate = if peer.is_local {
+                    LOCAL_RATE
+                } else {
+                    REMOTE_RATE
+                };
+                let cost = Duration::from_secs_f64(packets.get().len() as f64 / rate);
+                let item = CaptureItem::Packets {
+                    node: peer.name.clone(),
                     packets,
                     dropped,
-                    is_last,
-                }) => {
-                    let rate = if peer.is_local {
-                        LOCAL_RATE
-                    } else {
-                        REMOTE_RATE
-                    };
-                    let cost = Duration::from_secs_f64(packets.get().len() as f64 / rate);
-                    let item = CaptureItem::Packets {
-                        node: peer.name.clone(),
-                        packets,
-                        dropped,
-                    };
-                    ((item, cost), (!is_last).then_some(peer))
-                }
-                Err(warning) => ((CaptureItem::Warning(warning), Duration::ZERO), None),
-            },
-        )
+                };
+                ((item, cost), (!is_last).then_some(peer))
+            }
+            Err(warning) => ((CaptureItem::Warning(warning), Duration::ZERO), None),
+        })
     });
     items.boxed()
 }

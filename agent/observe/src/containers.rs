@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use weft_api::lookup;
 use weft_api::types::{ApiError, ErrorCode};
-use weft_model::{Endpoint, EndpointKind, NodeId, View};
+use weft_model::{Endpoint, EndpointKind, LABEL_TASK, NodeId, View};
 
 /// Identifies a container; its endpoints share the value.
 pub(crate) fn key(row: &Endpoint) -> (NodeId, u64) {
@@ -16,6 +16,21 @@ pub(crate) fn key(row: &Endpoint) -> (NodeId, u64) {
 /// Whether the endpoint belongs to an existing container.
 pub(crate) fn is_container(row: &Endpoint) -> bool {
     row.kind != EndpointKind::Host && !row.attachment.is_reserved()
+}
+
+/// Returns the name for output: `SERVICE.SLOT` for a task, as in `docker service ps`.
+pub(crate) fn name(row: &Endpoint) -> &str {
+    let task = row.labels.get(LABEL_TASK).filter(|_| row.is_of_task());
+    let slot = row
+        .aliases
+        .iter()
+        .find_map(|alias| alias.strip_suffix(task?)?.strip_suffix('.'));
+    slot.unwrap_or(&row.name)
+}
+
+/// Returns all names that select the endpoint.
+pub(crate) fn names(row: &Endpoint) -> impl Iterator<Item = &str> {
+    row.names().map(String::as_str).chain([name(row)])
 }
 
 /// Returns endpoints of the containers with a name, an alias, a task's `SERVICE.SLOT`, or an endpoint's ID.
@@ -41,14 +56,7 @@ pub(crate) fn find<'a>(view: &'a View, wanted: &str) -> Result<Vec<&'a Arc<Endpo
             )
         });
     }
-    let is_slot = |name: &str| {
-        name.rsplit_once('.')
-            .is_some_and(|(slot, _)| slot == wanted)
-    };
-    let has_alias = |row: &Endpoint| {
-        let mut aliases = row.aliases.iter();
-        aliases.any(|name| name.eq_ignore_ascii_case(wanted) || row.is_of_task() && is_slot(name))
-    };
+    let has_alias = |row: &Endpoint| names(row).any(|name| name.eq_ignore_ascii_case(wanted));
     let row = lookup::endpoint(view, wanted).map(|row| row.id);
     let found = matching(&|other| row == Ok(other.id)).or_else(|| matching(&has_alias));
     found.ok_or_else(|| {

@@ -23,7 +23,6 @@ use weft_model::{NetworkId, NodeId, View};
 use self::recorder::NodeFlows;
 pub(crate) use self::recorder::{Recording, Watcher};
 use crate::peer::Peer;
-use crate::session::SessionRequest;
 use crate::{Observer, Scope};
 
 /// Interval between readings of the kernel's sets, and between reports.
@@ -113,7 +112,7 @@ impl Gathering {
                 .entry(node)
                 .or_insert_with(|| Peer::new(&self.observer, &scope, node));
         }
-        let request = &SessionRequest::Flows(self.query.clone());
+        let request = &self.query;
         let asking = self
             .peers
             .values_mut()

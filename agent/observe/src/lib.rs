@@ -1,11 +1,13 @@
-//! Traces, flows and captures.
+//! Traces, flows, captures and the history of events.
 //!
 //! The agent that receives a request opens a [`Session`] on each node concerned, including its own. A session owns
 //! the rules, sockets and processes of the request, so they end with the client's connection.
 
 pub mod capture;
 mod containers;
+pub mod events;
 mod flows;
+mod headers;
 mod peer;
 mod place;
 mod session;
@@ -33,7 +35,7 @@ const CAPTURES: usize = 4;
 pub trait ObserveBackend: PluginBackend {
     /// Returns this node and the complete view, also on a worker.
     fn full_view(&self) -> ApiFuture<'_, (NodeId, View)>;
-    /// Opens a [`Session`] on another node.
+    /// Opens a [`Session`] on a node.
     fn connect(&self, node: NodeId) -> BoxFuture<'_, anyhow::Result<Box<dyn Channel>>>;
     /// Scales a timeout to the cluster's timing.
     fn scaled(&self, timeout: Duration) -> Duration;

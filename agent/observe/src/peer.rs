@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use weft_api::types::Warning;
 use weft_model::NodeId;
+use weft_model::protocol::TOPICS;
 
-use crate::session::SessionRequest;
-use crate::{Channel, Observer, Scope, Session};
+use crate::{Channel, Observer, Scope};
 
 /// Time limit of this node's own responses, which no network delays or loses.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,7 +44,7 @@ impl Peer {
 
     pub(crate) async fn ask<T: DeserializeOwned>(
         &mut self,
-        request: &SessionRequest,
+        request: &impl Serialize,
         limit: Duration,
     ) -> Result<T, Warning> {
         let limit = if self.is_local {
@@ -70,20 +71,31 @@ impl Peer {
         }
     }
 
-    async fn exchange(&mut self, request: &SessionRequest) -> Result<Vec<u8>> {
+    async fn exchange(&mut self, request: &impl Serialize) -> Result<Vec<u8>> {
         let channel = match self.channel.take() {
             Some(channel) => channel,
-            None if self.is_local => Box::new(Session::new(self.observer.clone())),
+
             None => {
                 ensure!(
-                    !self
-                        .observer
-                        .plugin()
-                        .with_view(|view| view.is_down(self.node)),
+                    self.is_local
+                        || !self
+                            .observer
+                            .plugin()
+                            .with_view(|view| view.is_down(self.node)),
                     "the node is down"
                 );
                 let opened = self.observer.backend.connect(self.node).await;
-                opened.inspect_err(|_| self.is_silent = false)?
+                self.is_silent = opened.is_ok();
+                let row = self
+                    .observer
+                    .plugin()
+                    .with_view(|view| view.nodes.get(&self.node).cloned());
+                opened.map_err(|error| match row.filter(|row| row.protocol < TOPICS) {
+                    Some(row) => {
+                        anyhow!("weft {} there cannot be observed; upgrade it", row.version)
+                    }
+                    None => error,
+                })?
             }
         };
         let response = self

@@ -16,6 +16,8 @@ use weft_netns::nft::{
 use weft_netns::{EntryState, Family, Netns};
 use weft_overlay::names::is_observing_table;
 
+use crate::headers::ether_type;
+
 /// A network namespace of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Place {
@@ -47,38 +49,6 @@ impl Place {
             OwnedFamily::Bridge
         } else {
             OwnedFamily::Inet
-        }
-    }
-}
-
-pub(crate) fn ether_type(family: Family) -> u16 {
-    match family {
-        Family::V4 => etherparse::EtherType::IPV4.0,
-        Family::V6 => etherparse::EtherType::IPV6.0,
-    }
-}
-
-/// Offsets in an IP header without options (RFC 791 section 3.1, RFC 8200 section 3).
-pub(crate) struct IpLayout {
-    pub(crate) ttl: u32,
-    pub(crate) protocol: u32,
-    pub(crate) source: u32,
-    pub(crate) destination: u32,
-    pub(crate) len: u32,
-}
-
-impl IpLayout {
-    pub(crate) fn of(family: Family) -> Self {
-        let [ttl, protocol, source, destination, len] = match family {
-            Family::V4 => [8, 9, 12, 16, 20],
-            Family::V6 => [7, 6, 8, 24, 40],
-        };
-        Self {
-            ttl,
-            protocol,
-            source,
-            destination,
-            len,
         }
     }
 }

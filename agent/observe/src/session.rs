@@ -1,36 +1,23 @@
 //! One node's part of a trace, a recording or a capture.
 
-use std::net::SocketAddr;
-use std::time::Duration;
-
 use anyhow::{Context, Result};
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::capture::{CaptureOrder, CaptureProcess};
+use crate::capture::{CaptureProcess, CaptureStep};
 use crate::flows::{FlowQuery, Watcher};
-use crate::place::Place;
-use crate::trace::{ArmedTrace, ProbeSpec};
+use crate::trace::{ArmedTrace, TraceStep};
 use crate::{Channel, Observer};
 
 /// A request in JSON, which lets later versions add fields. Each response is a `Result` with a message as its error.
-#[derive(Serialize, Deserialize)]
-pub(crate) enum SessionRequest {
-    /// Starts to trace a probe in these places.
-    Arm(ProbeSpec, Vec<Place>),
-    /// Sends the probe, and waits this long for its answer.
-    Send(Place, SocketAddr, Duration),
-    /// Waits briefly for a client's packet.
-    Await,
-    /// Ends the trace, and returns the passages of the packet with this sequence number.
-    Collect(Option<u32>),
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum SessionRequest {
+    Trace(TraceStep),
+    Capture(CaptureStep),
     /// Records flows until the session ends, and returns their totals.
     Flows(FlowQuery),
-    /// Starts a capture.
-    Capture(CaptureOrder),
-    /// Returns the next packets.
-    Packets,
 }
 
 /// Answers the requests of one client, and owns its kernel objects.
@@ -84,19 +71,21 @@ impl Resources {
         match serde_json::from_slice(request)
             .context("its version of weft does not support this request")?
         {
-            SessionRequest::Arm(spec, places) => {
+            SessionRequest::Trace(TraceStep::Arm(spec, places)) => {
                 let (trace, warnings) = ArmedTrace::new(observer, spec, &places)?;
                 self.trace = Some(trace);
                 success(warnings)
             }
-            SessionRequest::Send(from, to, limit) => success(
+            SessionRequest::Trace(TraceStep::Send(from, to, limit)) => success(
                 self.trace
                     .as_mut()
                     .context(UNARMED)?
                     .send(from, to, limit)?,
             ),
-            SessionRequest::Await => success(self.trace.as_mut().context(UNARMED)?.await_client()?),
-            SessionRequest::Collect(sequence) => {
+            SessionRequest::Trace(TraceStep::Await) => {
+                success(self.trace.as_mut().context(UNARMED)?.await_client()?)
+            }
+            SessionRequest::Trace(TraceStep::Collect(sequence)) => {
                 success(self.trace.take().context(UNARMED)?.collect(sequence)?)
             }
             SessionRequest::Flows(query) => {
@@ -105,12 +94,12 @@ impl Resources {
                     .get_or_insert_with(|| Watcher::new(observer, query.network));
                 success(watcher.read(&query))
             }
-            SessionRequest::Capture(order) => {
+            SessionRequest::Capture(CaptureStep::Capture(order)) => {
                 let (process, opened) = CaptureProcess::start(observer, order)?;
                 self.capture = Some(process);
                 success(opened)
             }
-            SessionRequest::Packets => success(
+            SessionRequest::Capture(CaptureStep::Packets) => success(
                 self.capture
                     .as_mut()
                     .context("no capture has been started")?

@@ -22,14 +22,12 @@ use weft_api::types::{
     ApiError, ErrorCode, Trace, TraceOutcome, TraceRequest, TraceVerdict, Warning,
 };
 
-pub(crate) use self::armed::ArmedTrace;
+pub(crate) use self::armed::{ArmedTrace, TraceStep};
 use self::armed::{ClientPacket, Collected};
 use self::origin::Origin;
 use self::plan::{Stop, TracePlan};
-pub(crate) use self::rules::{ACK, FLAGS, ProbeSpec, SYN};
 use self::verdict::Evidence;
 use crate::peer::Peer;
-use crate::session::SessionRequest;
 use crate::{Observer, Scope};
 
 /// Time for a node to join a trace. With [`ANSWER_TIMEOUT`], a dead node delays the result by less than 3 s.
@@ -110,10 +108,7 @@ impl Observer {
                     .find(|peer| peer.node == node && !peer.is_silent);
                 if let Some(source) = source {
                     let sent = source
-                        .ask(
-                            &SessionRequest::Send(place, plan.target, limit),
-                            STEP_TIMEOUT,
-                        )
+                        .ask(&TraceStep::Send(place, plan.target, limit), STEP_TIMEOUT)
                         .await;
                     evidence.sent = sent.map_err(|error| {
                         let first = warnings.iter().find(|it| it.node == error.node);
@@ -132,7 +127,7 @@ impl Observer {
                 sleep(limit).await;
             }
         }
-        let request = &SessionRequest::Collect(sequence);
+        let request = &TraceStep::Collect(sequence);
         let open = peers.iter_mut().filter(|peer| peer.is_open());
         let collecting = open
             .map(|peer| async move { (peer.ask::<Collected>(request, STEP_TIMEOUT).await, peer) });
@@ -165,14 +160,18 @@ impl Observer {
                 message: scope.restriction(),
             });
         }
+        let limit = match plan.origin {
+            Origin::Inside(..) => ARM_TIMEOUT,
+            Origin::Client(_) => STEP_TIMEOUT,
+        };
         let permitted = plan
             .places
             .iter()
             .filter(|(node, _)| scope.includes(**node));
         let arming = permitted.map(|(node, places)| async move {
             let mut peer = Peer::new(self, scope, *node);
-            let request = SessionRequest::Arm(spec.clone(), places.clone());
-            (peer.ask::<Vec<String>>(&request, ARM_TIMEOUT).await, peer)
+            let request = TraceStep::Arm(spec.clone(), places.clone());
+            (peer.ask::<Vec<String>>(&request, limit).await, peer)
         });
         let mut peers = Vec::new();
         for (armed, peer) in join_all(arming).await {
@@ -196,8 +195,7 @@ async fn await_client(
     let mut packet = None;
     while packet.is_none() && Instant::now() < deadline && peers.iter().any(Peer::is_open) {
         let open = peers.iter_mut().filter(|peer| peer.is_open());
-        for seen in join_all(open.map(|peer| peer.ask(&SessionRequest::Await, STEP_TIMEOUT))).await
-        {
+        for seen in join_all(open.map(|peer| peer.ask(&TraceStep::Await, STEP_TIMEOUT))).await {
             match seen {
                 Ok(seen) => packet = packet.or(seen),
                 Err(warning) => warnings.push(warning),

@@ -144,6 +144,7 @@ export function eventsView({ events, status }) {
       ["Name", ({ name }) => name ?? "", subject],
       ["Action", ({ action }) => action, ({ action }) => badge(action === "resync" ? "gap" : action, toneOf(action))],
       ["Host", ({ node }) => node ?? "", hostLink],
+      ["Network", ({ network }) => network ?? ""],
       ["Details", ({ reason, changes }) => [reason, ...changes.flatMap(Object.values)].join(" "), eventDetails],
     ]),
   ];

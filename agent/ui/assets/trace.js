@@ -56,7 +56,10 @@ function result() {
   const trace = current();
   if (trace?.failure) return note(trace.failure.message, "bad");
   if (!trace?.value) return h("p.muted", {}, trace ? "Tracing…" : "Follows one packet across hosts and firewalls.");
-  const { explanation, hops, warnings, verdict } = trace.value;
+  const { explanation, warnings, verdict } = trace.value;
+  // The way back matters only if the answer is lost.
+  const answered = ["reached", "refused", "loopback"].includes(verdict.outcome);
+  const hops = trace.value.hops.filter((hop) => !(hop.answer && answered));
   const tone = ["reached", "explained"].includes(verdict.outcome) ? "good" : "bad";
   const decisive = hops.findLastIndex(({ node, place }) => node === verdict.node && place === verdict.place);
   const steps = hops.map((hop, index) => {

@@ -26,6 +26,8 @@ pub struct Event {
     pub node: Option<String>,
     /// Name of the service of an endpoint or task.
     pub service: Option<String>,
+    /// Name of an endpoint's network.
+    pub network: Option<String>,
     /// Changed fields. A created object has only new values, a removed one only old ones.
     #[serde(default)]
     pub changes: Vec<FieldChange>,
@@ -51,6 +53,7 @@ impl Event {
             time: None,
             node: None,
             service: None,
+            network: None,
             changes: Vec::new(),
             reason: None,
         }

@@ -61,7 +61,13 @@ pub(super) async fn run(
 }
 
 fn page(report: &FlowReport, out: &mut dyn Write) -> io::Result<()> {
-    let time = |seconds| duration::text(Duration::from_secs(seconds));
+    let time = |seconds: u64| {
+        if seconds < 120 {
+            format!("{seconds}s")
+        } else {
+            format!("{}m", seconds / 60)
+        }
+    };
     let (shortest, longest) = (report.recorded_ms / 1000, report.longest_ms / 1000);
     let plural = if report.nodes == 1 { "" } else { "s" };
     write!(

@@ -1,4 +1,4 @@
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 
 use futures_util::StreamExt;
 use weft_api::client::Client;
@@ -63,7 +63,7 @@ pub(super) async fn events(
 
 /// Gaps concern every selection.
 fn is_selected(args: &EventsArgs, event: &Event) -> bool {
-    let mut names = [&event.name, &event.node, &event.service]
+    let mut names = [&event.name, &event.node, &event.service, &event.network]
         .into_iter()
         .flatten()
         .chain([&event.id]);
@@ -85,10 +85,9 @@ fn record(event: &Event) -> String {
         return format!("{time} gap: {details}");
     }
     let (kind, action) = words(event);
-    let mut text = format!(
-        "{time} {kind} {} {action}",
-        event.name.as_ref().unwrap_or(&event.id)
-    );
+    let mut name = event.name.as_ref().unwrap_or(&event.id).clone();
+    name.extend(event.network.iter().map(|network| format!(".{network}")));
+    let mut text = format!("{time} {kind} {name} {action}");
     text.extend(
         event
             .node
@@ -103,12 +102,14 @@ fn record(event: &Event) -> String {
     }
 }
 
-/// Formats an event, for example `4711 endpoint api.web changed: ready at 10.0.1.2 on h2`. Scripts read that
-/// beginning, so time and changes follow it.
+/// Formats an event, for example `4711 endpoint api.web changed: ready at 10.0.1.2 on h2`. Scripts read these
+/// lines, so only a terminal also gets the time and the changes.
 fn sentence(event: &Event) -> String {
     let ((kind, action), (name, state)) = (words(event), describe(event));
     let mut text = format!("{} {kind} {name} {action}{state}", event.revision);
-    if let Some(time) = &event.time {
+    if let Some(time) = &event.time
+        && std::io::stdout().is_terminal()
+    {
         let details = if event.action == EventAction::Created {
             String::new()
         } else {

@@ -24,6 +24,7 @@ use super::{
     status, underlay, wait,
 };
 use crate::events;
+use crate::events::replay::replay;
 use crate::node::kernel_state::GuardDrops;
 use crate::node::reconcile::GUARD_TABLE;
 use crate::task_report;
@@ -322,7 +323,7 @@ impl ApiBackend for Daemon {
     }
 
     fn history(&self, query: HistoryQuery) -> ApiFuture<'_, weft_api::EventStream> {
-        Box::pin(self.events.history.replay(&self.control, query))
+        Box::pin(replay(&self.events.history, &self.control, query))
     }
 
     fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace> {

@@ -10,6 +10,7 @@ use weft_raft::control::{NodeHandler, StreamTask};
 use weft_swarm::Swarm;
 
 use super::daemon::Daemon;
+use crate::events::replay::reasons;
 
 /// The components that other nodes can call.
 pub(crate) struct Callees {
@@ -74,7 +75,7 @@ impl Callees {
                 .swarm
                 .details(caller, &body)
                 .map_err(anyhow::Error::msg)?,
-            Topic::EventReasons => encode(&daemon.events.history.reasons(decode(&body)?).await?)?,
+            Topic::EventReasons => encode(&reasons(&daemon.events.history, decode(&body)?).await?)?,
             Topic::Assignments | Topic::TaskLogs | Topic::Observe => {
                 anyhow::bail!("topic {topic:?} has no call; open a stream")
             }

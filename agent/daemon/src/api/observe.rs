@@ -46,6 +46,11 @@ impl ObserveBackend for Daemon {
     }
 
     fn connect(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn Channel>>> {
+        if self.this() == Ok(node) {
+            return Box::pin(async {
+                Ok(Box::new(Session::new(self.observer())) as Box<dyn Channel>)
+            });
+        }
         let opening =
             self.control
                 .open_stream(node, Topic::Observe, Vec::new(), self.scaled(OPEN_TIMEOUT));

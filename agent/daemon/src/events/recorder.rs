@@ -7,10 +7,11 @@ use futures_util::StreamExt;
 use tokio::time::{Instant, sleep_until};
 use weft_api::types::{Event, EventAction};
 use weft_model::{Change, IpFamily, NetworkId, Revision, Role, View, WatchItem};
+use weft_observe::events::{fields, resync};
 use weft_raft::control::ControlPlane;
 
 use super::tasks::{INTERVAL, TaskEvents};
-use super::{EventBroadcaster, REPLACED, fields, resync, warnings};
+use super::{EventBroadcaster, REPLACED, warnings};
 use crate::translate;
 
 struct ChangeRecorder {

@@ -12,93 +12,94 @@ use weft_api::types::{ApiError, Event, EventAction, EventType, HistoryQuery};
 use weft_host::facts::now_ms;
 use weft_model::topic::Topic;
 use weft_model::{Revision, Role};
+use weft_observe::events::fields::{ENDED, UNHEALTHY};
+use weft_observe::events::{History, resync};
 use weft_raft::control::ControlPlane;
 
-use super::fields::{ENDED, UNHEALTHY};
-use super::history::History;
-use super::{follow, resync};
+use super::follow;
 use crate::call::call;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Nodes may receive a change together with later ones, and record it with their revision.
+const REVISION_SKEW: Revision = 1024;
 
 /// Reasons with their revisions, by the endpoint's ID and whether it was removed.
 pub(crate) type KnownReasons = BTreeMap<(String, bool), Vec<(Revision, String)>>;
 
-impl History {
-    pub(crate) async fn replay(
-        &self,
-        control: &ControlPlane,
-        query: HistoryQuery,
-    ) -> Result<EventStream, ApiError> {
-        let [since, until] =
-            [query.since_ms, query.until_ms.unwrap_or(i64::MAX)].map(Event::time_of);
-        if until < since {
-            return Err(ApiError::invalid(format!(
-                "until {until} is before since {since}; give the earlier time as since"
-            )));
-        }
-        let period = Some(since)..=Some(until);
-        let unreadable =
-            |error| ApiError::failed(format!("cannot read the history of events: {error}"));
-        let (mut events, _) = self.read().await.map_err(unreadable)?;
-        let (mut nodes, mut first) = (BTreeMap::new(), None);
-        while let Some(event) = events.next().await {
-            first.get_or_insert_with(|| Event {
-                time: event.time.clone(),
-                ..resync(event.revision, "the history begins here")
-            });
-            if period.contains(&event.time) && is_vague(&event) {
-                nodes.entry(event.node).or_insert(event.revision);
-            }
-        }
-        let reasons = ask(control, &nodes).await;
-        let (events, listener) = self.read().await.map_err(unreadable)?;
-        let events = events.map(move |mut event| {
-            let known = reasons
-                .get(&event.node)
-                .and_then(|known| known.get(&key(&event)))
-                .filter(|_| is_vague(&event));
-            // Nodes may receive a change together with later ones.
-            let nearest = known
-                .into_iter()
-                .flatten()
-                .min_by_key(|(revision, _)| revision.abs_diff(event.revision));
-            event.reason = nearest.map(|(_, reason)| reason.clone()).or(event.reason);
-            event
+/// Streams the events of a period.
+pub(crate) async fn replay(
+    history: &History,
+    control: &ControlPlane,
+    query: HistoryQuery,
+) -> Result<EventStream, ApiError> {
+    let [since, until] = [query.since_ms, query.until_ms.unwrap_or(i64::MAX)].map(Event::time_of);
+    if until < since {
+        return Err(ApiError::invalid(format!(
+            "until {until} is before since {since}; give the earlier time as since"
+        )));
+    }
+    let period = Some(since)..=Some(until);
+    let unreadable =
+        |error| ApiError::failed(format!("cannot read the history of events: {error}"));
+    let (mut events, _) = history.read().await.map_err(unreadable)?;
+    let (mut nodes, mut first) = (BTreeMap::new(), None);
+    while let Some(event) = events.next().await {
+        first.get_or_insert_with(|| Event {
+            time: event.time.clone(),
+            ..resync(event.revision, "the history begins here")
         });
-        let left = query.until_ms.unwrap_or(i64::MAX).saturating_sub(now_ms());
-        let later = follow(listener, control.clone()).take_until(tokio::time::sleep(
-            Duration::from_millis(left.try_into().unwrap_or(0)),
-        ));
-        let first = stream::iter(first.filter(|event| event.time > *period.start()));
-        Ok(first
-            .chain(
-                events
-                    .chain(later)
-                    .filter(move |event| ready(period.contains(&event.time))),
-            )
-            .boxed())
-    }
-
-    /// Returns the reasons that only this node may know, from about a revision on.
-    pub(crate) async fn reasons(&self, from: Revision) -> io::Result<KnownReasons> {
-        let (mut events, _) = self.read().await?;
-        let mut known = KnownReasons::new();
-        while let Some(event) = events.next().await {
-            let is_wanted = event.object_type == EventType::Endpoint
-                && !event.changes.is_empty()
-                && !is_vague(&event);
-            if let Some(reason) = event.reason.clone().filter(|_| {
-                is_wanted && event.revision >= from.saturating_sub(super::BACKLOG as u64)
-            }) {
-                known
-                    .entry(key(&event))
-                    .or_default()
-                    .push((event.revision, reason));
-            }
+        if period.contains(&event.time) && is_vague(&event) {
+            nodes.entry(event.node).or_insert(event.revision);
         }
-        Ok(known)
     }
+    let reasons = ask(control, &nodes).await;
+    let (events, listener) = history.read().await.map_err(unreadable)?;
+    let events = events.map(move |mut event| {
+        let known = reasons
+            .get(&event.node)
+            .and_then(|known| known.get(&key(&event)))
+            .filter(|_| is_vague(&event));
+        let nearest = known
+            .into_iter()
+            .flatten()
+            .min_by_key(|(revision, _)| revision.abs_diff(event.revision));
+        event.reason = nearest.map(|(_, reason)| reason.clone()).or(event.reason);
+        event
+    });
+    let left = query.until_ms.unwrap_or(i64::MAX).saturating_sub(now_ms());
+    let later = follow(listener, control.clone()).take_until(tokio::time::sleep(
+        Duration::from_millis(left.try_into().unwrap_or(0)),
+    ));
+    let first = stream::iter(first.filter(|event| event.time > *period.start()));
+    Ok(first
+        .chain(
+            events
+                .chain(later)
+                .filter(move |event| ready(period.contains(&event.time))),
+        )
+        .boxed())
+}
+
+/// Returns the reasons that only this node may know, from about a revision on.
+pub(crate) async fn reasons(history: &History, from: Revision) -> io::Result<KnownReasons> {
+    let (mut events, _) = history.read().await?;
+    let mut known = KnownReasons::new();
+    while let Some(event) = events.next().await {
+        let is_wanted = event.object_type == EventType::Endpoint
+            && !event.changes.is_empty()
+            && !is_vague(&event);
+        if let Some(reason) = event
+            .reason
+            .clone()
+            .filter(|_| is_wanted && event.revision >= from.saturating_sub(REVISION_SKEW))
+        {
+            known
+                .entry(key(&event))
+                .or_default()
+                .push((event.revision, reason));
+        }
+    }
+    Ok(known)
 }
 
 /// Asks nodes by name for their reasons from a revision on. The events of a silent node keep their general reasons.

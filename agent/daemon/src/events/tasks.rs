@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use weft_api::types::{Event, EventAction, EventObject, EventType, Task};
 use weft_model::{Revision, ServiceId};
+use weft_observe::events::fields::task_changes;
 use weft_raft::control::ControlPlane;
 
-use super::fields::{compare, of_task};
 use super::warnings::warning;
 use crate::task_report::{TaskReader, TaskReport};
 
@@ -53,20 +53,26 @@ fn differences(before: &TaskReport, now: &TaskReport, revision: Revision) -> Vec
         reason: task.reason.clone(),
         ..Event::new(revision, EventType::Task, action, &task.id)
     };
-    let changes =
-        |old: Option<&Task>, new: Option<&Task>| compare(old.map(of_task), new.map(of_task));
     let mut former: BTreeMap<_, _> = tasks(before).map(|task| (&task.id, task)).collect();
     let changed = tasks(now).filter_map(|task| match former.remove(&task.id) {
-        None => Some(event(EventAction::Created, task, changes(None, Some(task)))),
-        Some(old) => {
-            (old != task).then(|| event(EventAction::Changed, task, changes(Some(old), Some(task))))
-        }
+        None => Some(event(
+            EventAction::Created,
+            task,
+            task_changes(None, Some(task)),
+        )),
+        Some(old) => (old != task).then(|| {
+            event(
+                EventAction::Changed,
+                task,
+                task_changes(Some(old), Some(task)),
+            )
+        }),
     });
     let mut events: Vec<Event> = changed.collect();
     events.extend(
         former
             .values()
-            .map(|old| event(EventAction::Removed, old, changes(Some(old), None))),
+            .map(|old| event(EventAction::Removed, old, task_changes(Some(old), None))),
     );
     let (was, is) = (warnings(before), warnings(now));
     for (action, news) in [

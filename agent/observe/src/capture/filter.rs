@@ -10,7 +10,7 @@ use socket2::SockFilter;
 use weft_api::types::{CaptureProtocol, CaptureRequest};
 use weft_netns::{Family, octets};
 
-use crate::place::{IpLayout, ether_type};
+use crate::headers::{IpLayout, ether_type};
 
 /// Length of an Ethernet header.
 const LINK: u32 = 14;

@@ -17,6 +17,15 @@ use super::child::{CaptureJob, CaptureSource, CaptureStart, PacketBatch};
 use super::{SOURCES_MAX, too_many};
 use crate::{Observer, place};
 
+/// A request to a node.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum CaptureStep {
+    /// Starts a capture.
+    Capture(CaptureOrder),
+    /// Returns the next packets.
+    Packets,
+}
+
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CaptureOrder {
     pub(super) request: CaptureRequest,

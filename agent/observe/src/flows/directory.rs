@@ -53,13 +53,7 @@ impl Directory {
         }
         let mut former = std::mem::take(&mut self.local);
         for ((node, inode), rows) in all {
-            let party = Arc::new(party(view, &rows));
-            for row in &rows {
-                self.parties.extend(
-                    row.addresses()
-                        .map(|ip| ((Place::Sandbox(row.network), ip), (party.clone(), now))),
-                );
-            }
+            let party = self.add(view, &rows, now);
             if node == this && containers::is_container(rows[0]) {
                 let endpoints: Vec<_> = rows
                     .iter()
@@ -98,6 +92,18 @@ impl Directory {
             .map(|row| (row.id, row.name.clone()))
             .collect();
         self.parties.retain(|_, (_, seen)| now - *seen < LINGER);
+    }
+
+    /// Adds the endpoints of one container.
+    pub(super) fn add(&mut self, view: &View, rows: &[&Endpoint], now: Instant) -> Arc<Party> {
+        let party = Arc::new(party(view, rows));
+        for row in rows {
+            self.parties.extend(
+                row.addresses()
+                    .map(|ip| ((Place::Sandbox(row.network), ip), (party.clone(), now))),
+            );
+        }
+        party
     }
 
     /// Reads the gateway addresses of new containers, and of all if one of the host's flows has an unknown one.
@@ -209,13 +215,13 @@ fn party(view: &View, rows: &[&Endpoint]) -> Party {
         .nodes
         .get(&first.node)
         .filter(|_| first.kind == EndpointKind::Host);
-    let (kind, name) = host.map_or((PeerKind::Container, &first.name), |row| {
+    let (kind, name) = host.map_or((PeerKind::Container, containers::name(first)), |row| {
         (PeerKind::Node, &row.name)
     });
     Party {
         peer: FlowPeer {
             kind,
-            name: name.clone(),
+            name: name.to_owned(),
         },
         service: rows
             .iter()

@@ -1,16 +1,17 @@
 //! Records a node's flows on the networks that have a watcher or `--flows`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_base::mutex::lock;
-use weft_model::{NetworkId, Revision};
+use weft_model::{Change, Endpoint, EndpointId, NetworkId, Revision, WatchItem};
 
 use super::counters::FlowCounters;
 use super::directory::Directory;
@@ -30,6 +31,8 @@ pub(crate) struct Recording {
     /// The network of each watcher; `None` for all.
     watchers: Mutex<Vec<Option<NetworkId>>>,
     watchers_changed: Notify,
+    /// Endpoints that have changed since the last sample, and may be gone by the next. `None` without a recording.
+    changed: Mutex<Option<BTreeMap<EndpointId, Arc<Endpoint>>>>,
     recorder: Mutex<Recorder>,
 }
 
@@ -44,7 +47,32 @@ pub(crate) struct NodeFlows {
 
 impl Observer {
     /// Maintains the recording until `kernel` closes. It must change whenever this node has applied a revision.
-    pub async fn record<T>(self, mut kernel: watch::Receiver<T>) {
+    pub async fn record<T>(self, kernel: watch::Receiver<T>) {
+        tokio::select! {
+            () = self.keep_sampling(kernel) => {}
+            () = self.note_endpoints() => {}
+        }
+    }
+
+    async fn note_endpoints(&self) {
+        let mut items = self.plugin().watch();
+        while let Some(item) = items.next().await {
+            let mut changed = lock(&self.state.recording.changed);
+            let (WatchItem::Changes { changes, .. }, Some(changed)) = (item, changed.as_mut())
+            else {
+                continue;
+            };
+            for change in changes.iter() {
+                if let Change::Endpoint(row) = change
+                    && changed.len() < ROWS_MAX
+                {
+                    changed.insert(row.id, row.clone());
+                }
+            }
+        }
+    }
+
+    async fn keep_sampling<T>(&self, mut kernel: watch::Receiver<T>) {
         let observer = self.clone();
         let _ = spawn_blocking(move || observer.state.places.sweep(observer.plugin())).await;
         let mut is_on = false;
@@ -166,6 +194,7 @@ impl Recorder {
             .filter(|_| !wanted.is_empty())
         else {
             *self = Self::default();
+            *lock(&observer.state.recording.changed) = None;
             return false;
         };
         self.started = wanted
@@ -178,7 +207,16 @@ impl Recorder {
             read.map_err(|error| self.error = Some((format!("{error:#}"), now)))
                 .is_ok()
         });
+        let changed = lock(&observer.state.recording.changed).replace(BTreeMap::new());
         let places: BTreeSet<Place> = observer.plugin().with_index(|view, index| {
+            for row in changed
+                .iter()
+                .flat_map(BTreeMap::values)
+                .filter(|row| !view.endpoints.contains_key(&row.id))
+            {
+                self.directory.add(view, &[row], now);
+                self.named = None;
+            }
             if self
                 .named
                 .is_none_or(|(revision, at)| revision != view.revision || now - at > 10 * INTERVAL)

@@ -17,8 +17,8 @@ use weft_netns::nft::{
 use weft_netns::{Family, from_octets, octets};
 use weft_overlay::names::{DOCKER_GATEWAY, FLOWS_TABLE, HOST_END};
 
+use crate::headers::{ACK, FLAGS, SYN};
 use crate::place::Place;
-use crate::trace::{ACK, FLAGS, SYN};
 
 const R: Register = Register::R1;
 /// Elements of each set. The kernel preallocates by the lower 16 bits, so an empty set of this size stays small.

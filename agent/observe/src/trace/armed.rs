@@ -35,6 +35,19 @@ const RULES_MAX: usize = 10_000;
 const AWAIT: Duration = Duration::from_millis(250);
 const POLL_MS: u8 = 20;
 
+/// A request to a node.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum TraceStep {
+    /// Starts to trace a probe in these places.
+    Arm(ProbeSpec, Vec<Place>),
+    /// Sends the probe, and waits this long for its answer.
+    Send(Place, SocketAddr, Duration),
+    /// Waits briefly for a client's packet.
+    Await,
+    /// Ends the trace, and returns the passages of the packet with this sequence number.
+    Collect(Option<u32>),
+}
+
 pub(crate) struct ArmedTrace {
     spec: ProbeSpec,
     table: String,

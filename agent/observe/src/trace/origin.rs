@@ -58,7 +58,11 @@ pub(super) fn source(
             Place::Container(first.id),
         );
         let own = rows.filter(|row| containers::key(row) == containers::key(first));
-        return Ok((first.name.clone(), origin, own.cloned().collect()));
+        return Ok((
+            containers::name(first).to_owned(),
+            origin,
+            own.cloned().collect(),
+        ));
     }
     let node = lookup::node(view, Some(scope.this), wanted).map_err(|_| {
         ApiError::not_found(format!(

@@ -16,8 +16,8 @@ use weft_overlay::names::{TAP, VXLAN};
 use super::plan::TracePlan;
 use super::rules::PacketKind;
 use super::visit::Visit;
-use crate::Scope;
 use crate::place::Place;
+use crate::{Scope, containers};
 
 pub(super) type PathStep<'a> = (NodeId, &'a Visit);
 
@@ -113,10 +113,14 @@ impl<'a> Topology<'a> {
             .filter(|next| *next != node)
     }
 
+    /// Returns `None` for an address of several hosts, such as that of docker0.
     fn node_at(self, ip: IpAddr) -> Option<NodeId> {
-        let mut nodes = self.scope.view.nodes.values();
-        nodes
-            .find(|row| has_address(row, ip) || row.ingress.map(IpAddr::V4) == Some(ip))
+        let nodes = self.scope.view.nodes.values();
+        let mut owners =
+            nodes.filter(|row| has_address(row, ip) || row.ingress.map(IpAddr::V4) == Some(ip));
+        owners
+            .next()
+            .filter(|_| owners.next().is_none())
             .map(|row| row.id)
     }
 
@@ -146,7 +150,7 @@ impl<'a> Topology<'a> {
             ),
             Place::Container(_) => format!(
                 "container {}",
-                self.container(place).map_or("", |it| &it.name)
+                self.container(place).map_or("", containers::name)
             ),
         }
     }
@@ -166,7 +170,9 @@ impl<'a> Topology<'a> {
     }
 
     fn address(self, address: SocketAddr) -> String {
-        let container = self.endpoint_at(address.ip()).map(|row| row.name.clone());
+        let container = self
+            .endpoint_at(address.ip())
+            .map(|row| containers::name(row).to_owned());
         match container.or(self.node_at(address.ip()).map(|node| self.scope.name(node))) {
             Some(name) => format!("{name} ({address})"),
             None => address.to_string(),

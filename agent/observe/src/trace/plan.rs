@@ -286,7 +286,7 @@ impl TracePlan {
                 self.keep_ready(&scope.view, service, &mut endpoints)?,
             ),
             None => (
-                format!("container {}", endpoints[0].name),
+                format!("container {}", containers::name(endpoints[0])),
                 format!("on {}", scope.name(endpoints[0].node)),
             ),
         };

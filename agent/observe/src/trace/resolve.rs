@@ -9,6 +9,8 @@ use weft_api::lookup;
 use weft_api::types::ApiError;
 use weft_model::{Endpoint, Network, Protocol, Service, View, aliases_in};
 
+use crate::containers;
+
 /// `NAME:PORT[/PROTOCOL]`.
 #[derive(Debug, PartialEq)]
 pub(super) struct Destination<'a> {
@@ -85,8 +87,7 @@ impl<'a> Destination<'a> {
             });
         }
         let row = view.endpoints.values().filter(is_here).filter(|row| {
-            row.names().any(|name| is_meant(name))
-                || row.addresses().any(|own| Some(own) == address)
+            containers::names(row).any(is_meant) || row.addresses().any(|own| Some(own) == address)
         });
         let row = row.min_by_key(|row| view.is_down(row.node))?;
         Some(Resolved {

@@ -14,20 +14,14 @@ use weft_netns::nft::condition::{TCP, UDP, is_udp_to};
 use weft_netns::nft::{Chain, Expr, Hook, MetaKey, PayloadBase, Register, Rule, TableContent};
 use weft_netns::{Family, octets};
 
-use crate::place::{IpLayout, Place, ether_type};
+use crate::headers::{ACK, ACKNOWLEDGEMENT, FLAGS, IpLayout, RST, SEQUENCE, SYN, ether_type};
+use crate::place::Place;
 
 const R: Register = Register::R1;
 /// Lengths of the headers of UDP, VXLAN and Ethernet.
 const TUNNEL_HEADERS: u32 = 8 + 8 + 14;
 /// Length of a probe's transport header and data.
 pub(super) const PROBE_LEN: usize = 20;
-/// Offsets in a TCP header (RFC 9293 section 3.1).
-pub(super) const SEQUENCE: u32 = 4;
-pub(super) const ACKNOWLEDGEMENT: u32 = 8;
-pub(crate) const FLAGS: u32 = 13;
-pub(crate) const SYN: u8 = 0x02;
-pub(super) const RST: u8 = 0x04;
-pub(crate) const ACK: u8 = 0x10;
 
 /// Describes the packets to trace.
 #[derive(Clone, Serialize, Deserialize)]

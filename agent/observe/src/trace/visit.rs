@@ -12,8 +12,9 @@ use weft_netns::nft::condition::TCP;
 use weft_netns::nft::trace::TraceMessage;
 use weft_netns::{Family, from_octets};
 
-use super::rules::{ACKNOWLEDGEMENT, FLAGS, PacketKind, RST, SEQUENCE, Stage};
-use crate::place::{IpLayout, Place};
+use super::rules::{PacketKind, Stage};
+use crate::headers::{ACKNOWLEDGEMENT, FLAGS, IpLayout, RST, SEQUENCE};
+use crate::place::Place;
 
 /// Visits to keep per namespace. Only a wait for a client sees more than a few.
 const VISITS_MAX: usize = 4096;

@@ -42,8 +42,8 @@ fn history_survives_restarts() -> Result<()> {
         "gap: the history begins here",
         "service db created: networks web; ports 8080:80/tcp 8081:80/tcp,source=snat",
         "node h2 changed: availability active -> drain; label rack none -> 7",
-        &format!("endpoint far removed on h3: network web; addresses {far} "),
-        "endpoint patient created on h2",
+        &format!("endpoint far.web removed on h3: addresses {far} "),
+        "endpoint patient.web created on h2",
     ] {
         ensure!(text.matches(line).count() == 1, "{line}:\n{text}");
     }
@@ -71,8 +71,8 @@ fn history_survives_restarts() -> Result<()> {
         &own,
         &[
             "only its own endpoints",
-            "endpoint db1 created",
-            "endpoint safe created",
+            "endpoint db1.web created",
+            "endpoint safe.vault created",
         ],
     )?;
     ensure!(!own.contains("endpoint api"), "{own}");

@@ -9,7 +9,7 @@ use weft_api::types::TraceOutcome::{
     self, Dropped, Explained, HostDown, Loopback, Lost, NoBackend, NoCommonNetwork, NoRoute,
     Reached, Refused, ReversePath, Underlay, UnknownName,
 };
-use weft_cluster_tests::cluster::OUTSIDE;
+use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::eventually;
 use weft_lab::Cable;
 
@@ -18,14 +18,15 @@ use super::mesh::{API, Mesh, PEER, says};
 cases![
     working_paths_are_followed,
     filters_are_named,
-    other_faults_are_named
+    other_faults_are_named,
+    ipv6_underlay_is_followed
 ];
 
 const DB: &str = "weft exec db1 --";
 
 /// Traces from h1. `end` is the node and place of the verdict.
 fn expect(
-    mesh: &Mesh,
+    mesh: &Cluster,
     args: &str,
     outcome: TraceOutcome,
     end: &str,
@@ -120,14 +121,14 @@ fn working_paths_are_followed() -> Result<()> {
             .hops
             .is_empty()
     );
-    says(
-        &mesh.weft(1, "trace api db:80")?,
-        &[
-            "1 of 1 backends ready",
-            "balanced to db1",
-            "\napi reached container db1 on h2",
-        ],
-    )?;
+    let words = [
+        "1 of 1 backends ready",
+        "balanced to db1",
+        "\napi reached container db1 on h2",
+    ];
+    eventually("all hosts answer", || {
+        says(&mesh.weft(1, "trace api db:80")?, &words)
+    })?;
     outside_clients(&mesh)?;
 
     says(
@@ -332,4 +333,51 @@ fn other_faults_are_named() -> Result<()> {
         expect(&mesh, args, HostDown, "h3 host", &["host h3 is down"])?;
     }
     Ok(())
+}
+
+fn ipv6_underlay_is_followed() -> Result<()> {
+    let cluster = Cluster::unformed(2)?;
+    let on = |host, script: &str| cluster.sh(host, &["sh", "-ec", script]);
+    for host in [1, 2] {
+        on(
+            host,
+            &format!("ip address add 2001:db8::{host}/64 dev eth0 nodad"),
+        )?;
+    }
+    cluster.weft(1, "init --advertise-addr 2001:db8::1")?;
+    let token = cluster.weft(1, "token worker -q")?;
+    cluster.weft(
+        2,
+        &format!(
+            "join --token {} --advertise-addr 2001:db8::2 [2001:db8::1]:2377",
+            token.trim()
+        ),
+    )?;
+    cluster.weft(1, "network create web --ipv6 --flows")?;
+    cluster.container(1, "web", "api")?;
+    cluster.weft(
+        2,
+        "run --detach --name db --network web --publish 8080:80 -- busybox httpd -f -h /proc",
+    )?;
+    eventually("the port answers", || {
+        on(1, "busybox wget -qO- http://[2001:db8::1]:8080/version")
+    })?;
+    for args in [
+        "api db:80",
+        "api db:80 -6",
+        "h1 h1:8080",
+        "api [2001:db8::2]:8080",
+    ] {
+        expect(&cluster, args, Reached, "h2 container db", &[])?;
+    }
+    says(
+        &cluster.weft(1, "flows --duration 1ms --from api --to h2")?,
+        &["8080/tcp"],
+    )?;
+    on(2, "ip6tables-nft -A INPUT -p udp --dport 4789 -j DROP")?;
+    let words = [
+        "table ip6 filter, chain INPUT, rule 1",
+        "allow 4789/udp from 2001:db8::1",
+    ];
+    expect(&cluster, "api db:80", Dropped, "h2 tunnel", &words).map(drop)
 }

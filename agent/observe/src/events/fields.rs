@@ -11,9 +11,10 @@ use weft_model::{
     PublishMode, PublishedPort, Revision, Service, SourceMode, View,
 };
 
-/// Reasons for which the endpoint's node may know details.
-pub(super) const ENDED: &str = "its container has ended or was detached";
-pub(super) const UNHEALTHY: &str = "its health check fails";
+/// General reason of a removal. The endpoint's node may know details.
+pub const ENDED: &str = "its container has ended or was detached";
+/// General reason of an unhealthy backend, likewise.
+pub const UNHEALTHY: &str = "its health check fails";
 /// Characters of a value.
 const VALUE_MAX: usize = 200;
 
@@ -28,8 +29,8 @@ trait Row {
     fn details(&self) -> Fields;
 }
 
-/// `all` are the changes of the same revision.
-pub(super) fn event(view: &View, revision: Revision, change: &Change, all: &[Change]) -> Event {
+/// Describes a change of `view`. `all` are the changes of the same revision.
+pub fn event(view: &View, revision: Revision, change: &Change, all: &[Change]) -> Event {
     let mut event = match change {
         Change::Cluster(row) => {
             let action = view
@@ -72,6 +73,7 @@ pub(super) fn event(view: &View, revision: Revision, change: &Change, all: &[Cha
     .map(str::to_owned);
     if let Some(row) = endpoint(view, change) {
         event.node = name(&view.nodes, row.node);
+        event.network = name(&view.networks, row.network);
         let created = |id| {
             all.iter().find_map(|change| match change {
                 Change::Service(service) if service.id == id => Some(service.name.clone()),
@@ -88,7 +90,7 @@ pub(super) fn event(view: &View, revision: Revision, change: &Change, all: &[Cha
 }
 
 /// Returns the last state of a changed endpoint.
-pub(super) fn endpoint<'a>(view: &'a View, change: &'a Change) -> Option<&'a Arc<Endpoint>> {
+pub fn endpoint<'a>(view: &'a View, change: &'a Change) -> Option<&'a Arc<Endpoint>> {
     match change {
         Change::Endpoint(row) => Some(row),
         Change::EndpointGone(id) => view.endpoints.get(id),
@@ -127,7 +129,7 @@ fn of_row<K: Ord + ToString, R: Row>(
     }
 }
 
-pub(super) fn compare(old: Option<Fields>, new: Option<Fields>) -> Vec<FieldChange> {
+fn compare(old: Option<Fields>, new: Option<Fields>) -> Vec<FieldChange> {
     let fields = new
         .as_ref()
         .or(old.as_ref())
@@ -180,7 +182,12 @@ fn port(port: &PublishedPort) -> String {
     text
 }
 
-pub(super) fn of_task(task: &Task) -> Fields {
+/// Compares two states of a task.
+pub fn task_changes(old: Option<&Task>, new: Option<&Task>) -> Vec<FieldChange> {
+    compare(old.map(of_task), new.map(of_task))
+}
+
+fn of_task(task: &Task) -> Fields {
     vec![
         ("state", task.state.clone()),
         ("desired", task.desired.clone()),
@@ -274,7 +281,6 @@ impl Row for Endpoint {
 
     fn main(&self, view: &View) -> Fields {
         vec![
-            ("network", list(name(&view.networks, self.network))),
             ("addresses", list(self.addresses())),
             (
                 "service",
@@ -286,7 +292,11 @@ impl Row for Endpoint {
     fn details(&self) -> Fields {
         vec![
             ("name", self.name.clone()),
-            ("aliases", list(&self.aliases)),
+            // Every task gains its container's ID as an alias.
+            (
+                "aliases",
+                list(self.aliases.iter().filter(|_| !self.is_of_task())),
+            ),
             ("backend", list(self.service.map(|_| self.backend))),
             ("weight", self.weight.to_string()),
         ]

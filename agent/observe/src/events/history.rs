@@ -34,15 +34,17 @@ enum HistoryRequest {
     Read(oneshot::Sender<io::Result<Position>>),
 }
 
+/// Handle of the task that writes the files.
 #[derive(Clone, Debug)]
-pub(crate) struct History {
+pub struct History {
     queue: mpsc::Sender<HistoryRequest>,
     /// Events that no file has, since the last mark of a gap.
     lost: Arc<AtomicU64>,
 }
 
 impl History {
-    pub(super) fn start(dir: &Path) -> Self {
+    /// Starts the task for a data directory.
+    pub fn start(dir: &Path) -> Self {
         let (queue, mut requests) = mpsc::channel(QUEUE);
         let history = Self {
             queue,
@@ -68,12 +70,13 @@ impl History {
         history
     }
 
-    pub(super) fn add(&self, event: Event) {
+    /// Records an event with the current time.
+    pub fn add(&self, event: Event) {
         self.add_with(|| Some(event));
     }
 
     /// Calls `event` only if the queue has room.
-    pub(super) fn add_with(&self, event: impl FnOnce() -> Option<Event>) {
+    pub fn add_with(&self, event: impl FnOnce() -> Option<Event>) {
         let Ok(room) = self.queue.try_reserve() else {
             self.lost.fetch_add(1, Ordering::Relaxed);
             return;
@@ -87,7 +90,7 @@ impl History {
     }
 
     /// Returns all recorded events, and a listener for the following ones.
-    pub(super) async fn read(&self) -> io::Result<(EventStream, broadcast::Receiver<Arc<Event>>)> {
+    pub async fn read(&self) -> io::Result<(EventStream, broadcast::Receiver<Arc<Event>>)> {
         let (sender, position) = oneshot::channel();
         // A failure drops the sender.
         let _ = self.queue.send(HistoryRequest::Read(sender)).await;
