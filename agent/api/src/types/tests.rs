@@ -40,7 +40,8 @@ fn network_has_documented_fields() {
                 {"cidr": "10.0.1.0/24", "gateway": "10.0.1.1", "ip_range": null, "used": 1, "free": 252}
             ],
             "routes": [{"destination": "172.16.0.0/12", "via": "10.0.1.9"}],
-            "aux_addresses": {}, "mtu": 1450, "encrypted": false, "internal": false, "multicast": false, "attachable": true, "flows": false,
+            "aux_addresses": {}, "mtu": 1450, "encrypted": false, "internal": false, "multicast": false, "attachable": true,
+            "flows": false,
             "ingress": false, "allow_overlap": false, "labels": {}, "error": null,
             "warnings": ["MTU 1450 does not fit"], "revision": 8,
         }),

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_base::mutex::lock;
-use weft_model::{Change, Endpoint, EndpointId, NetworkId, Revision, WatchItem};
+use weft_model::{Change, Endpoint, EndpointId, NetworkId, NodeId, Revision, WatchItem};
 
 use super::counters::FlowCounters;
 use super::directory::Directory;
@@ -207,33 +207,7 @@ impl Recorder {
             read.map_err(|error| self.error = Some((format!("{error:#}"), now)))
                 .is_ok()
         });
-        let changed = lock(&observer.state.recording.changed).replace(BTreeMap::new());
-        let places: BTreeSet<Place> = observer.plugin().with_index(|view, index| {
-            for row in changed
-                .iter()
-                .flat_map(BTreeMap::values)
-                .filter(|row| !view.endpoints.contains_key(&row.id))
-            {
-                self.directory.add(view, &[row], now);
-                self.named = None;
-            }
-            if self
-                .named
-                .is_none_or(|(revision, at)| revision != view.revision || now - at > 10 * INTERVAL)
-            {
-                self.directory.update(view, index, this, now);
-                self.named = Some((view.revision, now));
-            }
-            // The host counts the traffic of the ingress network.
-            let bridged = wanted
-                .iter()
-                .filter(|id| view.networks.get(id).is_some_and(|row| !row.ingress));
-            bridged
-                .copied()
-                .map(Place::Sandbox)
-                .chain([Place::Host])
-                .collect()
-        });
+        let places = self.read_view(observer, this, now);
         self.counters.retain(|place, _| places.contains(place));
         for place in places {
             if let Err(error) = self.reconcile(observer, place) {
@@ -262,6 +236,38 @@ impl Recorder {
         self.ledger.advance(is_recorded, now);
         self.error.take_if(|(_, at)| now - *at > RETENTION);
         true
+    }
+
+    /// Updates the names, and returns the places to record.
+    fn read_view(&mut self, observer: &Observer, this: NodeId, now: Instant) -> BTreeSet<Place> {
+        let changed = lock(&observer.state.recording.changed).replace(BTreeMap::new());
+        observer.plugin().with_index(|view, index| {
+            for row in changed
+                .iter()
+                .flat_map(BTreeMap::values)
+                .filter(|row| !view.endpoints.contains_key(&row.id))
+            {
+                self.directory.add(view, &[row], now);
+                self.named = None;
+            }
+            if self
+                .named
+                .is_none_or(|(revision, at)| revision != view.revision || now - at > 10 * INTERVAL)
+            {
+                self.directory.update(view, index, this, now);
+                self.named = Some((view.revision, now));
+            }
+            // The host counts the traffic of the ingress network.
+            let bridged = self
+                .started
+                .keys()
+                .filter(|id| view.networks.get(id).is_some_and(|row| !row.ingress));
+            bridged
+                .copied()
+                .map(Place::Sandbox)
+                .chain([Place::Host])
+                .collect()
+        })
     }
 
     fn reconcile(&mut self, observer: &Observer, place: Place) -> Result<()> {

@@ -95,7 +95,8 @@ pub(super) fn content(place: Place, servers: &[SocketAddr]) -> TableContent {
         };
         layout.sets();
         if place.is_bridge() {
-            layout.bridge(servers);
+            layout.servers(servers);
+            layout.bridge();
         } else {
             layout.host();
         }
@@ -123,7 +124,7 @@ impl FlowRules<'_> {
             .extend(Tally::ALL.map(|it| Map::new(FLOWS_TABLE, &it.set(self.family), &key, target)));
     }
 
-    fn bridge(&mut self, listeners: &[SocketAddr]) {
+    fn servers(&mut self, listeners: &[SocketAddr]) {
         let (family, servers) = (self.family, self.name("servers"));
         let key = [KeyType::address(family), KeyType::PROTOCOL, KeyType::PORT];
         let target = MapTarget::Dynamic {
@@ -146,11 +147,13 @@ impl FlowRules<'_> {
             ]
             .concat()
         });
-        self.content.elements.insert(
-            servers.clone(),
-            known.map(|key| (key, MapData::Other)).collect(),
-        );
+        self.content
+            .elements
+            .insert(servers, known.map(|key| (key, MapData::Other)).collect());
+    }
 
+    fn bridge(&mut self) {
+        let (family, servers) = (self.family, self.name("servers"));
         let [orient, request, reply] = ["orient", "request", "reply"].map(|name| self.chain(name));
         self.dispatch("bridged", &[], &orient);
         let syn = [

@@ -26,8 +26,12 @@ fn tshark_shows_container_names() -> Result<()> {
         says(&mesh.on(1, "cat /run/err")?, &["captured, 0 dropped\n"])
     };
     capture("safe --port 514 -c 4 -w -")?;
-    let fields = "-e frame.interface_name -e frame.packet_flags_direction -e ip.src_host -e ipv6.dst_host -e frame.len";
-    let read = mesh.on(1, &format!("tshark -r - -N n -Y 'frame contains \"secret\"' -T fields -E separator=, {fields} </run/out"))?;
+    let fields = "-T fields -E separator=, \
+                  -e frame.interface_name -e frame.packet_flags_direction -e ip.src_host -e ipv6.dst_host -e frame.len";
+    let read = mesh.on(
+        1,
+        &format!("tshark -r - -N n -Y 'frame contains \"secret\"' {fields} </run/out"),
+    )?;
     let wanted = [
         "safe@h2,0x00000001,api,,63",
         "safe@h2,0x00000002,safe,,52",
@@ -37,7 +41,8 @@ fn tshark_shows_container_names() -> Result<()> {
     ensure!(read.lines().eq(wanted), "{read}");
 
     capture("--network web --protocol udp -c 4 -s 50 -w /run/web.pcapng")?;
-    let read = "stat -c %a /run/web.pcapng; tshark -r /run/web.pcapng -T fields -e frame.interface_name -e frame.cap_len -e frame.len";
+    let read = "stat -c %a /run/web.pcapng; \
+                tshark -r /run/web.pcapng -T fields -e frame.interface_name -e frame.cap_len -e frame.len";
     says(
         &mesh.on(1, read)?,
         &["600", "api@h1\t50\t62", "db1@h2\t50\t62"],

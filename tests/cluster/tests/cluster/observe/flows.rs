@@ -96,6 +96,10 @@ fn known_load_is_counted_exactly() -> Result<()> {
             "{flow}: {found:?} instead of {wanted:?}"
         );
     }
+    partial_reports(&mesh)
+}
+
+fn partial_reports(mesh: &Mesh) -> Result<()> {
     for (host, options) in [
         (1, "--network vault"),
         (1, "--from db"),
@@ -103,7 +107,7 @@ fn known_load_is_counted_exactly() -> Result<()> {
         (3, ""),
     ] {
         ensure!(
-            totals(&mesh, host, options, "api db 80").is_err(),
+            totals(mesh, host, options, "api db 80").is_err(),
             "h{host} {options}"
         );
     }
@@ -115,7 +119,7 @@ fn known_load_is_counted_exactly() -> Result<()> {
     mesh.host(2)?.kill_agent()?;
     mesh.until_says(1, "cat /run/out", "warning: h2: ")?;
     ensure!(
-        totals(&mesh, 1, "", "api db 80")?[0] == 200,
+        totals(mesh, 1, "", "api db 80")?[0] == 200,
         "the client's host has the flow too"
     );
     Ok(())

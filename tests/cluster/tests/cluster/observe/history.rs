@@ -52,7 +52,10 @@ fn history_survives_restarts() -> Result<()> {
             .on(1, "cat /var/lib/weft/events")?
             .contains("swordfish")
     );
+    selections(&mesh)
+}
 
+fn selections(mesh: &Mesh) -> Result<()> {
     let last: Event = serde_json::from_str(&mesh.on(
         1,
         &format!("{PAST} --type network --format json | tail -n 1"),

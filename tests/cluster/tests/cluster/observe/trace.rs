@@ -130,7 +130,10 @@ fn working_paths_are_followed() -> Result<()> {
         says(&mesh.weft(1, "trace api db:80")?, &words)
     })?;
     outside_clients(&mesh)?;
+    refusals(&mesh)
+}
 
+fn refusals(mesh: &Mesh) -> Result<()> {
     says(
         &mesh.weft(3, "trace far db:80")?,
         &["far reached", "only its own endpoints"],
@@ -173,7 +176,8 @@ fn outside_clients(mesh: &Mesh) -> Result<()> {
         mesh.on(OUTSIDE, &format!("{PEER} tcp 198.18.0.3 {port} 3"))?;
         let (status, text) = (waiting.wait()?.status, mesh.on(1, "cat /run/out")?);
         ensure!(status == 0, "{text}");
-        let path = "h3 host, h3 network ingress, h3 tunnel, h2 tunnel, h2 network ingress, h2 host, h2 gateway, h2 container db1";
+        let path = "h3 host, h3 network ingress, h3 tunnel, \
+                    h2 tunnel, h2 network ingress, h2 host, h2 gateway, h2 container db1";
         has_path(&serde_json::from_str(&text)?, path)?;
     }
     wait("h3:8080")?.stop(Signal::SIGTERM)?;
@@ -234,7 +238,11 @@ fn filters_are_named() -> Result<()> {
         mesh.on(2, &format!("{DB} {program} -P INPUT ACCEPT"))?;
     }
     // A filter on the device precedes the host's hooks, like one in the network.
-    mesh.on(2, "nft 'table netdev cloud { chain in { type filter hook ingress device eth0 priority 0; udp dport { 4789, 4500 } drop; }; }'")?;
+    mesh.on(
+        2,
+        "nft 'table netdev cloud { chain in { type filter hook ingress device eth0 priority 0; \
+         udp dport { 4789, 4500 } drop; }; }'",
+    )?;
     expect(
         &mesh,
         "api db:80",
@@ -314,12 +322,15 @@ fn other_faults_are_named() -> Result<()> {
         "h2 container inner",
         &["--internal"],
     )?;
+    broken_paths(&mesh)
+}
 
+fn broken_paths(mesh: &Mesh) -> Result<()> {
     let strict = "for f in /proc/sys/net/ipv4/conf/*/rp_filter; do echo 1 >$f; done";
     let route = format!("ip route add {} dev wfgw", mesh.address(1, "api.web")?);
     mesh.on(2, &format!("{DB} sh -ec '{strict}; {route}'"))?;
     expect(
-        &mesh,
+        mesh,
         "api db:80",
         ReversePath,
         "h2 container db1",
@@ -327,10 +338,10 @@ fn other_faults_are_named() -> Result<()> {
     )?;
 
     mesh.host(3)?.set_cable(Cable::Silent)?;
-    expect(&mesh, "api far:80", HostDown, "h3 host", &[])?;
+    expect(mesh, "api far:80", HostDown, "h3 host", &[])?;
     mesh.until_says(1, "weft node inspect h3", "\"down\"")?;
     for args in ["api far:80", "far api:80", "api h3:8080"] {
-        expect(&mesh, args, HostDown, "h3 host", &["host h3 is down"])?;
+        expect(mesh, args, HostDown, "h3 host", &["host h3 is down"])?;
     }
     Ok(())
 }

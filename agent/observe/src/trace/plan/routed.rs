@@ -1,0 +1,150 @@
+//! Paths through hosts: routes, egress and published ports.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use weft_api::lookup;
+use weft_api::types::TraceOutcome;
+use weft_model::{Network, NodeId, PublishMode, SourceMode, View, has_address};
+
+use super::{Stop, TracePlan};
+use crate::containers;
+use crate::place::Place;
+use crate::trace::origin::Origin;
+
+impl TracePlan {
+    /// Adds the path to an address that no endpoint of the source's networks has.
+    pub(super) fn add_routed(
+        &mut self,
+        view: &View,
+        node: NodeId,
+        networks: &[&Arc<Network>],
+    ) -> Result<(), Stop> {
+        let ip = self.target.ip();
+        for network in networks {
+            if network.subnet_of(ip).is_some_and(|it| it.gateway != ip)
+                && !network.driver.is_shared()
+                && !network.ingress
+            {
+                let cause = format!(
+                    "no container or service on network {} has this address",
+                    network.name
+                );
+                return Err(self.stop(
+                    TraceOutcome::UnknownName,
+                    &cause,
+                    "use a name; addresses change with containers".to_owned(),
+                ));
+            }
+            self.add_network(view, node, network.id);
+            for route in network
+                .routes
+                .iter()
+                .filter(|it| it.destination.contains(&ip))
+            {
+                let mut rows = view
+                    .endpoints
+                    .values()
+                    .filter(|row| row.network == network.id);
+                if let Some(router) = rows.find(|row| row.addresses().any(|own| own == route.via)) {
+                    self.add_server(view, router, Some(network.id));
+                }
+            }
+        }
+        let is_own = ip.is_loopback() && matches!(self.origin, Origin::Inside(_, Place::Host));
+        let hosts = view
+            .nodes
+            .values()
+            .filter(|row| has_address(row, ip) || is_own && row.id == node);
+        // Several hosts may have an address, such as that of docker0.
+        if let Some(host) = hosts.min_by_key(|row| row.id != node) {
+            self.explanation
+                .push(format!("{ip} is an address of node {}.", host.name));
+            self.add_published(view, &[host.id], Some(ip))?;
+        } else if !ip.is_loopback() {
+            self.explanation.push(format!(
+                "{ip} is no address of a node, service or container."
+            ));
+        }
+        Ok(())
+    }
+
+    /// Adds the path from entry nodes to the backends of their port. Returns whether the port is published.
+    pub(super) fn add_published(
+        &mut self,
+        view: &View,
+        entries: &[NodeId],
+        ip: Option<IpAddr>,
+    ) -> Result<bool, Stop> {
+        let wanted = (self.target.port(), self.protocol);
+        for node in entries {
+            self.add(*node, Place::Host);
+        }
+        self.add_host_ports(view, entries);
+        let mut ports = view
+            .services
+            .values()
+            .flat_map(|it| it.ports.iter().map(move |port| (it, port)));
+        let found = ports.find(|(_, port)| {
+            (port.published, port.protocol) == wanted
+                && port
+                    .ip
+                    .zip(ip)
+                    .is_none_or(|(a, b)| a == b || a.is_unspecified())
+        });
+        let Some((service, port)) = found else {
+            return Ok(self.published.is_some());
+        };
+        self.published = Some((port.target, port.source));
+        let mut seen = BTreeSet::new();
+        let mut rows: Vec<_> = lookup::members(view, service.id)
+            .filter(|row| seen.insert(containers::key(row)))
+            .collect();
+        let (name, ready) = (&service.name, self.keep_ready(view, service, &mut rows)?);
+        if port.mode == PublishMode::Host && !rows.iter().any(|row| entries.contains(&row.node)) {
+            let cause = format!(
+                "service {name} publishes this port with mode=host and has no ready backend on that node"
+            );
+            return Err(self.stop(
+                TraceOutcome::NoBackend,
+                &cause,
+                "connect to a node with a backend, or use mode=ingress".to_owned(),
+            ));
+        }
+        self.explanation.push(format!(
+            "Port {} leads to port {} of service {name}: {ready}.",
+            port.published, port.target
+        ));
+        if port.source == SourceMode::ProxyV2 {
+            self.explanation.push(
+                "With source=proxy-v2 the host answers; the trace does not include the backend."
+                    .to_owned(),
+            );
+        }
+        for row in rows {
+            self.add_server(view, row, None);
+        }
+        for ingress in view.networks.values().filter(|network| network.ingress) {
+            for node in Vec::from_iter(self.places.keys().copied()) {
+                self.add_network(view, node, ingress.id);
+            }
+        }
+        Ok(true)
+    }
+
+    fn add_host_ports(&mut self, view: &View, entries: &[NodeId]) {
+        let wanted = (self.target.port(), self.protocol);
+        for row in view
+            .endpoints
+            .values()
+            .filter(|row| entries.contains(&row.node))
+        {
+            let mut ports = row.host_ports().flat_map(|range| range.each());
+            if let Some(port) = ports.find(|port| (port.published, port.protocol) == wanted) {
+                self.published = Some((port.target, port.source));
+                self.add_server(view, row, None);
+            }
+        }
+    }
+}
