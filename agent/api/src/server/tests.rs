@@ -75,6 +75,14 @@ fn operations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         ("DELETE", "/v1/services/front", None),
         ("POST", "/v1/wait", Some(json!({"revision": 1}))),
         ("GET", "/v1/events", None),
+        ("GET", "/v1/history", None),
+        (
+            "POST",
+            "/v1/trace",
+            Some(json!({"source": "api", "destination": "db:80"})),
+        ),
+        ("POST", "/v1/flows", Some(json!({}))),
+        ("POST", "/v1/capture", Some(json!({"endpoint": "api"}))),
         ("GET", "/v1/applied", None),
     ]
 }

@@ -213,7 +213,8 @@ fn event_has_documented_fields() {
         &some_events()[1],
         json!({
             "revision": 10, "type": "network", "action": "removed", "id": "bbbbbbbbbbbbbbbb",
-            "name": "web", "object": null,
+            "name": "web", "object": null, "time": null, "node": null, "service": null, "network": null,
+            "changes": [], "reason": null,
         }),
     );
 }

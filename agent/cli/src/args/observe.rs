@@ -173,7 +173,7 @@ pub struct EventsArgs {
 /// `weft ui`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct UiArgs {
-    /// Loopback address and port; port 0 selects a free one
+    /// Loopback address; port 0 takes any
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:2380", value_parser = loopback)]
     pub listen: SocketAddr,
     /// Output format.

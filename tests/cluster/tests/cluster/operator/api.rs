@@ -68,6 +68,10 @@ const ROUTES: &[&str] = &[
     "POST /v1/unlock-key/rotate",
     "POST /v1/wait",
     "GET /v1/events",
+    "GET /v1/history",
+    "POST /v1/trace",
+    "POST /v1/flows",
+    "POST /v1/capture",
     "GET /v1/applied",
 ];
 
