@@ -125,6 +125,15 @@ fn damaged_copy(cluster: &Cluster, how: &str, says: &str) -> Result<()> {
     let managers = cluster.json(1, "status")?["managers"].clone();
     ensure!(managers["reachable"] == 0, "{how}: {managers}");
     cluster.host(1)?.stop_agent()?;
+    // A running agent appends to its history of events.
+    cluster.sh(
+        1,
+        &[
+            "truncate",
+            "--reference=/run/good/events",
+            "/var/lib/weft/events",
+        ],
+    )?;
     let after = sums(cluster)?;
     ensure!(before == after, "{how}: {before} became {after}");
     ensure!(
