@@ -35,7 +35,12 @@ fn spec(data: &[u8], context: &Context) {
     // Managers store this form, and clients send it back.
     let (canonical, same) = (spec.to_json(), Ok((spec.clone(), Vec::new())));
     assert_eq!(decode::decode(&canonical), same);
-    assert_eq!(validate::parse(&canonical), same);
+    let mut again = validate::parse(&canonical);
+    if let Ok((_, warnings)) = &mut again {
+        // Ignored aliases stay in the spec, so their warning repeats.
+        warnings.retain(|text| !text.starts_with("TaskTemplate.Networks.Aliases"));
+    }
+    assert_eq!(again, same);
     if let Ok(expanded) = container::expand(spec.container(), context) {
         let paths = HostPaths {
             files: "/files".as_ref(),
