@@ -444,9 +444,13 @@ fn only_tunnels_are_untracked() {
 fn esp_of_members_is_untracked() {
     let (pair, mut guard, _) = Pair::guarded();
     guard.reconcile(&encrypted()).unwrap();
-    let rules = "table inet other { chain c { type filter hook input priority 0; ct state untracked counter; }; \
-                 chain d { type filter hook output priority 0; ct state untracked counter; }; }";
-    run(&pair.node, "nft", &[rules]);
+    // The kernel does not track IPv6's neighbour discovery and multicast reports either.
+    let count = format!("udp dport {ESP} ct state untracked counter");
+    let rules = format!(
+        "table inet other {{ chain c {{ type filter hook input priority 0; {count}; }}; \
+         chain d {{ type filter hook output priority 0; {count}; }}; }}"
+    );
+    run(&pair.node, "nft", &[&rules]);
     let own = pair.listener(ESP);
     let exchange = |peer| {
         let socket = pair.peer.udp((peer, ESP));
