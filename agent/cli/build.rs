@@ -10,8 +10,8 @@ const VARIABLE: &str = "WEFT_COMMIT";
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed={VARIABLE}");
-    // A test build would be repeated after each commit.
-    let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    // A test build would be repeated after each commit. `PROFILE` is `release` for the profile `quick` too.
+    let is_release = env::var("OPT_LEVEL").is_ok_and(|level| level == "3");
     let given = env::var(VARIABLE).ok();
     let commit = given.or_else(|| is_release.then(head).flatten());
     println!("cargo::rustc-env={VARIABLE}={}", commit.unwrap_or_default());

@@ -8,14 +8,13 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use weft_lab::ServeSpec;
 
-/// Runs the program that this process was started as, unless it is the test itself: `weft`, the probe that
+/// Runs the program that this process was started as, unless it is the test itself: the probe that
 /// inspects a host from the inside, or the program that enters a host.
 ///
 /// Must be the first call in `main`, before any thread starts.
 pub fn act_by_name() -> Option<ExitCode> {
     let exe = env::current_exe().ok()?;
     match exe.file_name()?.to_str()? {
-        "weft" => Some(weft_agent::main()),
         "probe" | "ping" => Some(main()),
         "enter" => Some(enter()),
         _ => None,

@@ -1,4 +1,4 @@
-//! Selects the program under test, and links a test binary as `weft`, as the probe or as `ping`.
+//! Selects the program under test, and links a test binary as the probe or as `ping`.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -30,8 +30,7 @@ pub(crate) fn on_host(lab: &str, host: &str) -> Result<Command> {
 }
 
 /// Returns the program under test: the file in `WEFT_PROGRAM`, else a build that is brought up to date first.
-/// Unoptimised agents would need several times the processor time. A test binary that cargo has not started acts as
-/// `weft` itself.
+/// Unoptimised agents would need several times the processor time.
 pub fn weft_exe() -> Result<PathBuf> {
     static PROGRAM: LazyLock<Result<PathBuf>> =
         LazyLock::new(
@@ -39,7 +38,9 @@ pub fn weft_exe() -> Result<PathBuf> {
                 (Some(file), _) => fs::canonicalize(Path::new(WORKSPACE).join(&file))
                     .with_context(|| format!("WEFT_PROGRAM={}", file.display())),
                 (None, Some(cargo)) => build(&cargo),
-                (None, None) => known_as("weft"),
+                (None, None) => Err(anyhow!(
+                    "no program to test; set WEFT_PROGRAM, or start the tests with cargo"
+                )),
             },
         );
     PROGRAM
