@@ -191,3 +191,19 @@ fn protocol_11_backup_is_read_completely() {
     assert_eq!(rows, [7, 2, 4]);
     assert!(backup.write().unwrap() == file, "it is written differently");
 }
+
+#[test]
+fn protocol_12_backup_is_read_completely() {
+    let file = include_bytes!("../../../testdata/protocol-12/cluster.backup");
+    let backup = backup::Backup::read(file).unwrap();
+    let (view, workloads) = (backup.state.view(), backup.state.workloads());
+    let rows = [
+        view.networks.len(),
+        view.services.len(),
+        view.endpoints.len(),
+        workloads.services.len(),
+        workloads.files.len(),
+    ];
+    assert_eq!(rows, [9, 6, 4, 4, 2]);
+    assert!(backup.write().unwrap() == file, "it is written differently");
+}

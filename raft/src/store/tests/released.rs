@@ -8,18 +8,34 @@ use weft_model::state::State;
 
 use super::*;
 
-/// Ids and networks of the samples' clusters.
-const PROTOCOL_8: (&str, &[&str]) = (
+/// Id, networks and number of services of a sample's cluster.
+type Sample = (&'static str, &'static [&'static str], usize);
+
+const PROTOCOL_8: Sample = (
     "zh5jlbrjwohshpxo",
     &["app", "ingress", "local", "mc", "priv", "secret"],
+    2,
 );
-const PROTOCOL_11: (&str, &[&str]) = (
+const PROTOCOL_11: Sample = (
     "2opcqcs4uy4klvgh",
     &["app", "ingress", "local", "mc", "priv", "routed", "secret"],
+    2,
+);
+const PROTOCOL_12: Sample = (
+    "sjmfeslgugqzqyfm",
+    &[
+        "app", "ingress", "local", "mc", "priv", "quick", "routed", "secret", "shop_net",
+    ],
+    6,
 );
 
 /// Opens a manager's files and applies all entries.
-async fn check((cluster, made): (&str, &[&str]), node: &str, database: &[u8], key: &[u8]) {
+async fn check(
+    (cluster, made, services): Sample,
+    node: &str,
+    database: &[u8],
+    key: &[u8],
+) -> State {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join(Store::FILE), database).unwrap();
     std::fs::write(dir.path().join(Sealer::FILE), key).unwrap();
@@ -50,7 +66,7 @@ async fn check((cluster, made): (&str, &[&str]), node: &str, database: &[u8], ke
     let networks = view.networks.values().map(|network| network.name.as_str());
     let networks: BTreeSet<_> = networks.collect();
     assert_eq!(Vec::from_iter(networks), made);
-    assert_eq!(view.services.len(), 2);
+    assert_eq!(view.services.len(), services);
     let managers = view.nodes.values();
     let managers = managers.filter(|node| node.role == Role::Manager);
     let managers: BTreeSet<_> = managers.map(|node| (node.raft_id, node.addr)).collect();
@@ -59,6 +75,7 @@ async fn check((cluster, made): (&str, &[&str]), node: &str, database: &[u8], ke
     assert!(members.voter_ids().eq(managers.iter().map(|(id, _)| *id)));
     assert!(log.read_vote().await.unwrap().is_some());
     store.close().await;
+    state
 }
 
 macro_rules! sample {
@@ -93,4 +110,16 @@ async fn protocol_11_log_opens_completely() {
         sample!("protocol-11/log/seal.key"),
     );
     check(PROTOCOL_11, "kte5rk6iiz3jahd3", files.0, files.1).await;
+}
+
+#[tokio::test]
+async fn protocol_12_log_opens_completely() {
+    let files = (
+        sample!("protocol-12/log/raft.redb"),
+        sample!("protocol-12/log/seal.key"),
+    );
+    let state = check(PROTOCOL_12, "wgxvbry4jizzs4vb", files.0, files.1).await;
+    let all = state.workloads();
+    assert_eq!((all.services.len(), all.files.len()), (4, 2));
+    assert!(!all.tasks.is_empty());
 }
