@@ -7,7 +7,7 @@ use weft_api::ApiFuture;
 use weft_api::plugin::PluginBackend;
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
-use weft_model::{Endpoint, NodeId};
+use weft_model::{Endpoint, NodeId, SwarmNames};
 
 /// Frames of a stream between nodes. An error breaks the stream.
 pub type Frames = BoxStream<'static, Result<Vec<u8>, String>>;
@@ -22,6 +22,8 @@ pub trait SwarmBackend: PluginBackend {
     fn is_leader(&self) -> bool;
     /// Commits a command, and waits until this node has it. Returns warnings about new published ports.
     fn submit(&self, command: WorkloadCommand) -> ApiFuture<'_, Vec<String>>;
+    /// Records the names in the Swarm that this host manages.
+    fn report_swarm(&self, node: NodeId, names: Arc<SwarmNames>) -> ApiFuture<'_, ()>;
     /// Takes an endpoint out of its service, and waits for its connections.
     fn drain<'a>(&'a self, row: &'a Endpoint) -> ApiFuture<'a, ()>;
     /// Calls another node.

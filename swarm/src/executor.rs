@@ -10,6 +10,7 @@ mod files;
 mod link;
 mod sweep;
 mod worker;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -42,10 +43,11 @@ struct Executor {
 
 /// Never returns.
 pub(crate) async fn run(shared: Arc<Shared>, has_tasks: Box<dyn Fn(bool) + Send + Sync>) {
+    let assignment = watch::Sender::default();
     let executor = Executor {
-        docker: Arc::new(Docker::new(shared.clone())),
+        docker: Arc::new(Docker::new(shared.clone(), assignment.subscribe())),
         shared,
-        assignment: watch::Sender::default(),
+        assignment,
         engine: watch::Sender::default(),
         statuses: Statuses::default(),
         workers: Mutex::default(),

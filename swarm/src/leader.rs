@@ -9,6 +9,7 @@ use weft_api::plugin::is_refusal;
 use weft_api::types::ApiError;
 use weft_base::mutex::lock;
 use weft_model::ServiceId;
+use weft_model::protocol::VOLUME_RECORDS;
 use weft_model::workload::{UpdatePhase, WorkloadCommand, WorkloadPlan, Workloads};
 use weft_tasks::plan::{Decisions, Input, plan};
 use weft_tasks::short_line;
@@ -38,7 +39,9 @@ pub(crate) async fn lead(shared: Arc<Shared>) {
 }
 
 async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
-    let has_work = |all: &Arc<Workloads>| !all.services.is_empty() || !all.tasks.is_empty();
+    let has_work = |all: &Arc<Workloads>| {
+        !all.services.is_empty() || !all.tasks.is_empty() || !all.volumes.is_empty()
+    };
     let Some(workloads) = shared
         .backend
         .workloads()
@@ -72,7 +75,9 @@ async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
 }
 
 fn decide(shared: &Shared, workloads: &Workloads, seed: u64) -> Decisions {
-    let nodes = shared.plugin().with_view(|view| view.nodes.clone());
+    let (nodes, stores_records) = shared
+        .plugin()
+        .with_view(|view| (view.nodes.clone(), view.is_at(VOLUME_RECORDS)));
     let mut down = lock(&shared.down).clone();
     down.retain(|id, _| {
         nodes
@@ -86,6 +91,7 @@ fn decide(shared: &Shared, workloads: &Workloads, seed: u64) -> Decisions {
         down: &down,
         now_ms: now_ms(),
         seed,
+        stores_records,
     })
 }
 
@@ -108,5 +114,6 @@ fn pause(workloads: &Workloads, id: ServiceId, refusal: &ApiError) -> Option<Wor
     Some(WorkloadCommand::Plan {
         base: workloads.planned,
         plans: vec![plan],
+        volumes: Vec::new(),
     })
 }

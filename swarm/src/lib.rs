@@ -9,6 +9,7 @@
 
 mod api;
 mod backend;
+mod beside;
 mod executor;
 mod feed;
 mod leader;
@@ -51,6 +52,7 @@ impl Swarm {
     ) -> BoxFuture<'static, ()> {
         let mut parts = vec![
             liveness::follow(self.0.clone()).boxed(),
+            beside::report(self.0.clone()).boxed(),
             leader::lead(self.0.clone()).boxed(),
             executor::run(self.0.clone(), has_tasks).boxed(),
         ];
@@ -65,6 +67,12 @@ impl Swarm {
     /// Answers another node's call of [`Topic::TaskDetails`].
     pub fn details(&self, caller: NodeId, body: &[u8]) -> Result<Vec<u8>, String> {
         feed::details(&self.0, caller, body)
+    }
+
+    /// Answers another node's call of [`Topic::AnonymousVolumes`].
+    pub async fn anonymous_volumes(&self) -> Result<Vec<u8>, String> {
+        let found = weft_migrate::anonymous_volumes(&self.0.engine).await;
+        feed::encode(&found.map_err(|error| error.to_string())?)
     }
 
     /// Returns the stream that another node requests.

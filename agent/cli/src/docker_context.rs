@@ -18,3 +18,12 @@ pub(crate) fn explain(host: &str, socket: &Path, out: &mut dyn Write) -> io::Res
          run 'systemctl restart weft'. The group's members get root access to every host of the cluster."
     )
 }
+
+/// Prints the command for services that have returned to Swarm.
+pub(crate) fn explain_return(out: &mut dyn Write) -> io::Result<()> {
+    writeln!(
+        out,
+        "\nDeploy them only to Swarm from now on, also in pipelines. If 'docker' points at weft, run:\n\n    \
+         docker context use default"
+    )
+}

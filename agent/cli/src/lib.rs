@@ -9,6 +9,7 @@ mod help;
 mod install;
 mod migrate;
 mod secret;
+mod signals;
 mod table;
 mod usage;
 mod verbs;

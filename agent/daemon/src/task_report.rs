@@ -8,6 +8,7 @@ use weft_base::mutex;
 use weft_model::workload::Desired;
 use weft_model::{Node, NodeId, ServiceId};
 use weft_raft::control::ControlPlane;
+use weft_tasks::beside;
 use weft_tasks::summary::{self, Summary};
 use weft_tasks::version::Versions;
 
@@ -33,6 +34,18 @@ impl TaskReader {
         let all = summary::all(&workloads, &versions).into_iter();
         let all = all.map(|(id, one)| (id, (one.spec.name.clone(), describe(&one, &nodes))));
         Some(all.collect())
+    }
+
+    /// Returns warnings about services that run in both Swarm and weft, or in neither. Call it after [`Self::read`].
+    pub(crate) fn of_swarm(&self, control: &ControlPlane) -> Vec<TaskWarning> {
+        let (workloads, nodes) = (
+            control.workloads().unwrap_or_default(),
+            control.with_view(|view| view.nodes.clone()),
+        );
+        let found = beside::problems(&workloads, &mutex::lock(&self.0), &nodes).into_iter();
+        found
+            .map(|(service, message)| TaskWarning { service, message })
+            .collect()
     }
 }
 
@@ -70,9 +83,10 @@ fn describe(summary: &Summary<'_>, nodes: &BTreeMap<NodeId, Arc<Node>>) -> Workl
     }
 }
 
-/// Sums up all workloads; `None` without any.
-pub(crate) fn status(report: TaskReport) -> Option<TasksStatus> {
-    let mut status = (!report.is_empty()).then(TasksStatus::default)?;
+/// Sums up all workloads; `None` without any, and without further `warnings`.
+pub(crate) fn status(report: TaskReport, warnings: Vec<TaskWarning>) -> Option<TasksStatus> {
+    let mut status = (!report.is_empty() || !warnings.is_empty()).then(TasksStatus::default)?;
+    status.warnings = warnings;
     for (service, workload) in report.into_values().collect::<BTreeMap<_, _>>() {
         status.running += workload.running;
         status.desired += workload.desired;
@@ -95,7 +109,7 @@ mod tests {
 
     #[test]
     fn status_sums_services_and_limits_warnings() {
-        assert_eq!(status(TaskReport::new()), None);
+        assert_eq!(status(TaskReport::new(), Vec::new()), None);
         let report = [("web", 100), ("db", 1)].map(|(name, pending)| {
             let workload = Workload {
                 running: 1,
@@ -105,7 +119,7 @@ mod tests {
             };
             (ServiceId::new([pending; _]), (name.to_owned(), workload))
         });
-        let status = status(report.into()).unwrap();
+        let status = status(report.into(), Vec::new()).unwrap();
         assert_eq!((status.running, status.desired), (2, 103));
         assert_eq!(status.warnings.len(), 5);
         assert!(status.warnings[4].message.contains("97 further"));

@@ -70,8 +70,15 @@ pub(super) fn offers(view: &View, this: NodeId, wanted: Option<&BTreeSet<String>
         .collect()
 }
 
-/// Compares the networks with Docker's. `known` are the names of all weft networks, offered or not.
-pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network]) -> Plan {
+/// Compares the networks with Docker's. `known` are the names of all weft networks, offered or not. `swarms` are
+/// those of Swarm's networks: a worker has them only while a task uses them, and cannot start the task if the name is
+/// taken.
+pub(super) fn plan(
+    offers: &[Offer],
+    known: &BTreeSet<String>,
+    swarms: &BTreeSet<String>,
+    docker: &[Network],
+) -> Plan {
     let mut plan = Plan::default();
     let is_for_tasks = |one: &Network| one.options.get(MANAGED).is_some_and(|it| it == FOR_TASKS);
     for network in docker {
@@ -81,7 +88,8 @@ pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network
         let offer = offers
             .iter()
             .find(|offer| offer.name.eq_ignore_ascii_case(target));
-        let fits = offer.is_some_and(|offer| offer.internal == network.internal);
+        let fits = offer.is_some_and(|offer| offer.internal == network.internal)
+            && !swarms.contains(&network.name);
         let managed = network.options.contains_key(MANAGED) && !is_for_tasks(network);
         if !contains(known, target) || (managed && !fits) {
             plan.remove.push(network.clone());
@@ -93,6 +101,7 @@ pub(super) fn plan(offers: &[Offer], known: &BTreeSet<String>, docker: &[Network
         });
         match docker.iter().find(|one| one.name == offer.name) {
             _ if reachable => {}
+            None if swarms.contains(&offer.name) => _ = plan.shadowed.insert(offer.name.clone()),
             None => plan.create.push(offer.clone()),
             Some(other) if other.driver == "overlay" => {
                 _ = plan.shadowed.insert(offer.name.clone())
@@ -153,7 +162,7 @@ mod tests {
 
     fn planned(offers: &[Offer], known: &[&str], docker: &[Network]) -> Plan {
         let known = known.iter().map(|name| (*name).to_owned()).collect();
-        plan(offers, &known, docker)
+        plan(offers, &known, &BTreeSet::new(), docker)
     }
 
     #[test]
@@ -202,6 +211,25 @@ mod tests {
             &[foreign, ours("weft-app", "app", false)],
         );
         assert_eq!(solved, Plan::default());
+    }
+
+    #[test]
+    fn names_of_swarm_are_left_and_released() {
+        let offers = [offer("app"), offer("own")];
+        let known = ["app", "own"].map(str::to_owned).into();
+        let swarms = ["app".to_owned()].into();
+        let fresh = plan(&offers, &known, &swarms, &[]);
+        assert_eq!(
+            (fresh.create, fresh.shadowed),
+            (vec![offer("own")], swarms.clone())
+        );
+        let taken = [ours("app", "app", true), ours("own", "own", true)];
+        assert_eq!(plan(&offers, &known, &swarms, &taken).remove, taken[..1]);
+        // An operator has created this one.
+        assert_eq!(
+            plan(&offers, &known, &swarms, &[ours("app", "app", false)]).remove,
+            []
+        );
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 use weft_api::plugin::DockerReport;
 use weft_base::ages::Ages;
-use weft_engine::objects::Network;
+use weft_engine::objects::{Listed, Network};
 use weft_engine::{EngineError, Events, TIMEOUT};
 use weft_model::{Change, EndpointId, EndpointKind, Revision, WatchItem};
 
@@ -22,6 +22,7 @@ use crate::driver::Driver;
 use crate::follow::Followers;
 use crate::networks::{DRIVER, Offer, offers, plan, weft_network};
 use crate::reservations::Reservations;
+use crate::task::is_task;
 
 /// Interval between attempts to connect to Docker.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +37,10 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Time after which an endpoint that Docker does not have is removed. Docker registers an endpoint some
 /// milliseconds after it got its addresses.
 const ABSENCE: Duration = Duration::from_secs(5);
+
+/// Problem of a network whose name weft cannot release yet.
+const HELD: &str = "Swarm has a network of this name, and cannot start tasks on it here while containers use weft's; \
+    remove those containers, or replace them with 'docker service update --force'";
 
 /// Task that follows Docker and the cluster. See the module documentation.
 pub(super) struct Synchroniser {
@@ -196,7 +201,8 @@ impl Synchroniser {
             let known = view.networks.values().map(|row| row.name.clone());
             (view.revision, offered.unwrap_or_default(), known.collect())
         });
-        let mut plan = plan(&offered, &known, docker);
+        let swarms = self.swarm_networks().await?;
+        let mut plan = plan(&offered, &known, &swarms, docker);
         for offer in plan.create {
             if self.driver.is_creating(&offer.name) {
                 self.again_in(RETRY);
@@ -204,12 +210,28 @@ impl Synchroniser {
                 plan.conflicts.insert(offer.name, why);
             }
         }
-        self.publish(Some(revision), plan.conflicts, plan.shadowed);
         self.kept = false;
         for network in plan.remove {
-            self.kept |= !self.remove(&network).await?;
+            let is_kept = !self.remove(&network).await?;
+            self.kept |= is_kept;
+            if is_kept && swarms.contains(&network.name) {
+                plan.conflicts.insert(network.name, HELD.to_owned());
+            }
         }
+        self.publish(Some(revision), plan.conflicts, plan.shadowed);
         Ok(())
+    }
+
+    /// Returns the names of Swarm's networks, if this host is in a Swarm.
+    async fn swarm_networks(&self) -> Result<BTreeSet<String>, EngineError> {
+        let names: BTreeSet<String> = self.driver.daemon.with_view(|view| {
+            let reported = view.nodes.values().flat_map(|node| &node.swarm.networks);
+            reported.cloned().collect()
+        });
+        if names.is_empty() || self.driver.engine.swarm().await?.is_member() {
+            return Ok(names);
+        }
+        Ok(BTreeSet::new())
     }
 
     /// Returns why Docker refuses the network, if it does.
@@ -227,11 +249,13 @@ impl Synchroniser {
         }
     }
 
-    /// Removes a network unless containers use it. A stopped container could not start without it.
+    /// Removes a network unless containers use it. A stopped container could not start without it, but a task never starts
+    /// twice.
     async fn remove(&self, network: &Network) -> Result<bool, EngineError> {
         let engine = &self.driver.engine;
         let users = engine.containers("network", &network.id, TIMEOUT).await?;
-        if !users.is_empty() {
+        let has_ended = |it: &Listed| it.state == "exited" && is_task(it.name(), &it.labels);
+        if !users.iter().all(has_ended) {
             debug!(
                 network = network.name,
                 "containers still use a removed network"
@@ -325,7 +349,7 @@ fn concerns_networks(item: &WatchItem) -> bool {
     match item {
         WatchItem::Snapshot(_) => true,
         WatchItem::Changes { changes, .. } => changes.iter().any(|change| {
-            // The node's role determines which networks accept its containers.
+            // The node's role determines which networks accept its containers, and nodes report Swarm's names.
             matches!(
                 change,
                 Change::Network(_) | Change::NetworkGone(_) | Change::Node(_)

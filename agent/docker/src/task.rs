@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use tokio::sync::Mutex;
 use weft_api::name::{to_name, with_suffix};
+use weft_api::plugin::PluginBackend;
 use weft_api::types::AttachRequest;
 use weft_engine::{Engine, EngineError, OWNER, TIMEOUT};
 use weft_model::{IdError, LABEL_TASK, Labels, Network, NetworkId, ServiceId, TaskId, View};
@@ -66,13 +67,18 @@ impl TaskOption {
 }
 
 /// Returns the name of a Docker network that connects tasks to a weft network. It creates one if the plugin offers none,
-/// as on a worker if the network is not attachable, or beside a Swarm's network of the same name.
-pub async fn task_network(engine: &Engine, row: &Network) -> Result<String, EngineError> {
+/// as on a worker if the network is not attachable, and beside a Swarm, which may need the name at any time.
+pub async fn task_network(
+    daemon: &dyn PluginBackend,
+    engine: &Engine,
+    row: &Network,
+) -> Result<String, EngineError> {
     // Old versions of Docker would create the network twice.
     static TURN: Mutex<()> = Mutex::const_new(());
     let _turn = TURN.lock().await;
     let (own, internal) = (format!("weft-{}", row.id), row.settings.internal);
-    for name in [&row.name, &own] {
+    let has_swarm = daemon.with_view(|view| view.nodes.values().any(|node| !node.swarm.is_empty()));
+    for name in [&row.name, &own].into_iter().skip(usize::from(has_swarm)) {
         match engine.network(name, TIMEOUT).await {
             Ok(found) if weft_network(&found) == Some(&row.name) && found.internal == internal => {
                 return Ok(found.name);
@@ -91,12 +97,17 @@ pub async fn task_network(engine: &Engine, row: &Network) -> Result<String, Engi
     engine.create_network(&request).await.map(|()| own)
 }
 
-/// Returns the task of a container that the agent with this run directory has created. Labels alone are no proof,
-/// because `docker commit` copies them into images.
+/// Whether a container is a task of weft or Swarm. Labels alone are no proof, because `docker commit` copies them into
+/// images.
+pub fn is_task(name: &str, labels: &Labels) -> bool {
+    let id = name.rsplit_once('.').map(|(_, id)| id);
+    id.is_some() && labels.get(TASK_ID).map(String::as_str) == id
+}
+
+/// Returns the task of a container that the agent with this run directory has created.
 pub fn task_of(run_dir: &Path, name: &str, labels: &Labels) -> Option<TaskId> {
-    let (_, id) = name.rsplit_once('.')?;
-    let is_own = labels.get(TASK_ID)? == id && *labels.get(OWNER)? == run_dir.display().to_string();
-    id.parse().ok().filter(|_| is_own)
+    let is_own = is_task(name, labels) && *labels.get(OWNER)? == run_dir.display().to_string();
+    labels.get(TASK_ID)?.parse().ok().filter(|_| is_own)
 }
 
 #[cfg(test)]

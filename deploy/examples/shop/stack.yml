@@ -34,10 +34,6 @@ services:
         gid: "33"
         mode: 0400
     volumes: ["files:/var/www/html"]
-    deploy:
-      labels:
-        # If the host is lost, wait for it instead of starting elsewhere with an empty volume.
-        weft.reschedule: never
 
   db:
     image: mariadb:11
@@ -60,8 +56,6 @@ services:
     volumes: ["data:/var/lib/mysql"]
     stop_grace_period: 1m
     deploy:
-      labels:
-        weft.reschedule: never
       resources:
         reservations:
           memory: 256M

@@ -30,8 +30,9 @@ pub const OLDEST_VERSION: u16 = 7;
 /// Newest version that this agent reads and writes. 8: managers that are locked at start. 9: the
 /// permissions of workers, and host ports that services may not take. 10: networks that are not attachable.
 /// 11: changes of endpoints other than their weight, and endpoints of Docker. 12: names with `_`, dots and upper
-/// case, replicas on workers, and positions that identify their history.
-pub const NEWEST_VERSION: u16 = 12;
+/// case, replicas on workers, and positions that identify their history. 13: records of volumes, and the names in a
+/// Swarm on the same hosts.
+pub const NEWEST_VERSION: u16 = 13;
 
 /// Version limit set by [`speak_at_most`].
 static NEWEST: AtomicU16 = AtomicU16::new(NEWEST_VERSION);

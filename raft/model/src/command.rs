@@ -14,14 +14,16 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, OLDEST_VERSION, since};
-use crate::protocol::{ADDRESS_RANGES, HISTORIES, HOST_PORTS, REPLICAS, TASKS, WRITTEN_NAMES};
+use crate::protocol::{
+    ADDRESS_RANGES, HISTORIES, HOST_PORTS, REPLICAS, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
+};
 use crate::rows::name::{is_alias, is_name, is_plain};
 use crate::rows::{
     Affinity, Attachment, Availability, BackendState, CaDigest, Cluster, Driver, Endpoint,
     EndpointId, EndpointKind, EndpointMode, HealthCheck, Hold, Labels, Listener, MacAddr, Network,
     NetworkId, NetworkSettings, NetworkSettingsChange, Node, NodeCertificate, NodeId, NodeStatus,
     Notice, PublishedPort, Revision, Role, Route, Scheduler, Service, ServiceId, ServiceNetwork,
-    Vni,
+    SwarmNames, Vni,
 };
 
 /// Idempotent command. If `request` was applied before, the state machine returns the first outcome and
@@ -194,7 +196,8 @@ impl Command {
         let forced = |ports: &[PublishedPort]| ports.iter().any(|port| port.force);
         let needs_host_ports = match self {
             Self::SetUnlockKey(_) => return 8,
-            Self::Workload(_) => return TASKS,
+            Self::Workload(command) => return command.protocol(),
+            Self::UpdateNode { change, .. } if change.swarm.is_some() => return SWARM_REPORTS,
             Self::UpdateNode { change, .. } if change.availability == Some(Availability::Pause) => {
                 return TASKS;
             }
@@ -381,6 +384,12 @@ pub struct NodeChange {
         deserialize_with = "since::read::<9, _, _>"
     )]
     pub name: Option<String>,
+    /// See [`Node::swarm`].
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub swarm: Option<Arc<SwarmNames>>,
 }
 
 /// Network to create.

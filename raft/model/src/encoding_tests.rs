@@ -105,6 +105,7 @@ fn commands() -> Vec<Command> {
                 surroundings: None,
                 interfaces: None,
                 name: None,
+                swarm: None,
             }),
         },
         Command::RemoveNode { id: node_id(2) },
@@ -456,7 +457,7 @@ fn unsupported_version_is_rejected() {
     let error = decode::<u32>(&bytes).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "message of protocol 1 refused: this agent supports protocols 7 to 12; install the version \
+        "message of protocol 1 refused: this agent supports protocols 7 to 13; install the version \
          of weft that the other hosts use"
     );
 }

@@ -27,3 +27,9 @@ pub const TOPICS: u16 = 12;
 
 /// Protocol version from which the cluster runs tasks, and nodes can be paused.
 pub const TASKS: u16 = 12;
+
+/// Protocol version from which the cluster stores where volumes were used.
+pub const VOLUME_RECORDS: u16 = 13;
+
+/// Protocol version from which nodes report the names in a Swarm that they manage, and the volumes of its tasks.
+pub const SWARM_REPORTS: u16 = 13;

@@ -31,6 +31,7 @@ pub fn node(number: u8, mtu: u32) -> Node {
         protocol: 0,
         listeners: Vec::new(),
         demoted: 0,
+        swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
     }

@@ -293,6 +293,7 @@ mod tests {
                 WorkloadCommand::Plan {
                     base: 0,
                     plans: Vec::new(),
+                    volumes: Vec::new(),
                 },
                 false,
             ),

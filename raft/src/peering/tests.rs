@@ -227,6 +227,7 @@ fn row(id: NodeId, addr: SocketAddr) -> Node {
         protocol: 0,
         listeners: Vec::new(),
         demoted: 0,
+        swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
     }

@@ -27,7 +27,7 @@ use weft_base::http::{self, Lines, segment};
 use weft_model::Labels;
 
 use self::activation::Listener;
-use self::objects::{Connection, Container, Event, Image, Info, Listed, Network};
+use self::objects::{Connection, Container, Event, Image, Info, Listed, Membership, Network};
 
 /// Timeout for questions during a call to the plugin.
 pub const DURING_CALL: Duration = Duration::from_millis(500);
@@ -135,6 +135,11 @@ impl Engine {
     pub async fn containers_dir(&self) -> Result<PathBuf, EngineError> {
         let info: Info = self.get("/info", TIMEOUT).await?;
         Ok(info.root.join("containers"))
+    }
+
+    /// Returns the engine's part in a Swarm.
+    pub async fn swarm(&self) -> Result<Membership, EngineError> {
+        Ok(self.get::<Info>("/info", TIMEOUT).await?.swarm)
     }
 
     /// Connects a container to a network.

@@ -52,6 +52,43 @@ pub struct Listed {
     pub host_config: HostConfig,
     #[serde(default, deserialize_with = "or_default")]
     pub network_settings: NetworkSettings,
+    #[serde(default, deserialize_with = "or_default")]
+    pub mounts: Vec<MountPoint>,
+}
+
+/// Storage that a container mounts.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct MountPoint {
+    /// Only volumes have one.
+    #[serde(default)]
+    pub name: String,
+    /// Path on the host. It may be empty.
+    #[serde(default)]
+    pub source: PathBuf,
+    pub destination: String,
+    #[serde(rename = "RW")]
+    pub is_writable: bool,
+}
+
+/// The answer of `/volumes`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Volumes {
+    #[serde(deserialize_with = "or_default")]
+    pub volumes: Vec<Volume>,
+    /// Drivers that have not answered.
+    #[serde(default, deserialize_with = "or_default")]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Volume {
+    pub name: String,
+    pub driver: String,
+    #[serde(default, deserialize_with = "or_default")]
+    pub options: Labels,
 }
 
 /// An image when inspected.
@@ -65,8 +102,23 @@ pub struct Image {
 /// Information about the engine.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Info {
-    #[serde(rename = "DockerRootDir")]
+    #[serde(rename = "DockerRootDir", default)]
     pub root: PathBuf,
+    #[serde(rename = "Swarm", default)]
+    pub swarm: Membership,
+}
+
+/// The engine's part in a Swarm.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Membership {
+    #[serde(rename = "NodeID")]
+    pub node: String,
+    /// `inactive`, `pending`, `active`, `error` or `locked`.
+    #[serde(rename = "LocalNodeState")]
+    pub state: String,
+    #[serde(rename = "ControlAvailable")]
+    pub is_manager: bool,
 }
 
 /// A container when inspected.
@@ -84,6 +136,8 @@ pub struct Container {
     pub state: ContainerState,
     pub host_config: HostConfig,
     pub network_settings: NetworkSettings,
+    #[serde(deserialize_with = "or_default")]
+    pub mounts: Vec<MountPoint>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -194,6 +248,28 @@ impl Network {
     /// Whether a key of [`NetworkSettings::networks`] means this network.
     pub fn is_called(&self, key: &str) -> bool {
         self.name == key || (key.len() >= SHORT_ID && self.id.starts_with(key))
+    }
+}
+
+impl Membership {
+    pub fn is_member(&self) -> bool {
+        !matches!(self.state.as_str(), "" | "inactive")
+    }
+}
+
+impl Listed {
+    /// Returns its name without the slash.
+    pub fn name(&self) -> &str {
+        // Further names are links of other containers.
+        let names = self.names.iter().map(|name| name.trim_start_matches('/'));
+        names
+            .min_by_key(|name| name.contains('/'))
+            .unwrap_or_default()
+    }
+
+    /// Whether it has processes.
+    pub fn is_started(&self) -> bool {
+        !matches!(self.state.as_str(), "created" | "exited" | "dead")
     }
 }
 

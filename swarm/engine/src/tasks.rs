@@ -59,9 +59,13 @@ impl Engine {
         Ok(())
     }
 
-    /// Creates an image without files.
-    pub async fn create_empty_image(&self, name: &str) -> Result<(), EngineError> {
-        let head = Request::post(format!("/images/create?fromSrc=-&repo={}", segment(name)));
+    /// Creates an image without files. `label` is `KEY=VALUE`.
+    pub async fn create_empty_image(&self, name: &str, label: &str) -> Result<(), EngineError> {
+        let head = Request::post(format!(
+            "/images/create?fromSrc=-&repo={}&changes={}",
+            segment(name),
+            segment(&format!("LABEL {label}"))
+        ));
         // Two blocks of zeros end a tar archive.
         let imported = timeout(TIMEOUT, async {
             read(self.send(head, vec![0; 1024]).await?).await

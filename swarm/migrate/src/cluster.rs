@@ -1,23 +1,29 @@
-//! The objects of a cluster, as Docker's API lists them. They stay JSON, so that an update keeps unknown fields.
+//! The objects of a cluster, as Docker's API lists them. Those with specs stay JSON, so that an update keeps unknown
+//! fields.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+
+use crate::objects::{Node, NodeState, Task, TaskState};
+use crate::survey::AnonymousVolumes;
 
 const STACK: &str = "com.docker.stack.namespace";
 
 #[derive(Clone, Default)]
 pub(crate) struct Cluster {
     /// ID of the node that has answered.
-    pub(crate) this: Value,
-    pub(crate) nodes: Vec<Value>,
+    pub(crate) this: String,
+    pub(crate) nodes: Vec<Node>,
     pub(crate) services: Vec<Value>,
-    pub(crate) tasks: Vec<Value>,
+    pub(crate) tasks: Vec<Task>,
     /// Swarm's tasks for the containers of `docker run`.
-    pub(crate) attachments: Vec<Value>,
+    pub(crate) attachments: Vec<Task>,
     pub(crate) networks: Vec<Value>,
     pub(crate) configs: Vec<Value>,
     pub(crate) secrets: Vec<Value>,
+    /// Of the tasks on the hosts that have answered.
+    pub(crate) anonymous: AnonymousVolumes,
 }
 
 pub(crate) fn items(list: &Value) -> &[Value] {
@@ -38,11 +44,7 @@ fn spec(object: &Value) -> &Value {
 }
 
 pub(crate) fn name(object: &Value) -> &str {
-    text(
-        object["Description"]
-            .get("Hostname")
-            .unwrap_or(&spec(object)["Name"]),
-    )
+    text(&spec(object)["Name"])
 }
 
 pub(crate) fn stack(object: &Value) -> Option<&str> {
@@ -56,10 +58,6 @@ pub(crate) fn by_id<'a>(all: &'a [Value], wanted: &str) -> Option<&'a Value> {
 pub(crate) fn namesake<'a>(all: &'a [Value], object: &Value) -> Option<&'a Value> {
     all.iter()
         .find(|one| name(one).eq_ignore_ascii_case(name(object)))
-}
-
-pub(crate) fn state(object: &Value) -> &str {
-    text(&object["Status"]["State"])
 }
 
 pub(crate) fn is_job(service: &Value) -> bool {
@@ -84,63 +82,88 @@ pub(crate) fn connections(spec: &Value) -> &[Value] {
     )
 }
 
-pub(crate) fn is_on(object: &Value, network: &Value) -> bool {
-    connections(&object["Spec"])
+pub(crate) fn is_on(spec: &Value, network: &Value) -> bool {
+    connections(spec)
         .iter()
         .any(|one| one["Target"] == id(network))
 }
 
-pub(crate) fn tasks_of<'a>(
-    tasks: &'a [Value],
-    service: &'a Value,
-) -> impl Iterator<Item = &'a Value> {
-    tasks.iter().filter(|task| task["ServiceID"] == id(service))
+pub(crate) fn tasks_of<'a>(tasks: &'a [Task], service: &Value) -> impl Iterator<Item = &'a Task> {
+    tasks.iter().filter(|task| task.service == id(service))
 }
 
-pub(crate) fn is_serving(task: &Value) -> bool {
-    state(task) == "running" && task["DesiredState"] == "running"
+/// Returns the last tasks of the slots that the restart policy leaves empty.
+pub(crate) fn ended_slots<'a>(tasks: &'a [Task], service: &Value) -> Vec<&'a Task> {
+    let mut all: Vec<&Task> = tasks_of(tasks, service).collect();
+    all.sort_by_key(|task| (task.is_wanted(), &task.created_at));
+    // A global service has one slot on each node.
+    let key = |task: &'a Task| {
+        (
+            task.slot,
+            task.node.as_ref().filter(|_| task.slot.is_none()),
+        )
+    };
+    let last: BTreeMap<_, _> = all.into_iter().map(|task| (key(task), task)).collect();
+    let has_ended = |task: &&Task| {
+        task.has_exited() && !task.is_wanted() && task.desired_state != TaskState::Remove
+    };
+    last.into_values().filter(has_ended).collect()
+}
+
+/// Whether a service has run, and starts no further task.
+pub(crate) fn has_ended(tasks: &[Task], service: &Value) -> bool {
+    !tasks_of(tasks, service).any(Task::is_wanted) && !ended_slots(tasks, service).is_empty()
 }
 
 /// Returns the latest error of a service's tasks.
-pub(crate) fn failure<'a>(tasks: &'a [Value], service: &'a Value) -> &'a str {
+pub(crate) fn failure<'a>(tasks: &'a [Task], service: &Value) -> &'a str {
     let errors = tasks_of(tasks, service)
-        .filter_map(|task| Some((text(&task["CreatedAt"]), task["Status"]["Err"].as_str()?)));
+        .filter_map(|task| Some((&task.created_at, task.status.err.as_deref()?)));
     errors
         .max()
         .map_or("no task has reported an error", |(_, error)| error)
 }
 
 impl Cluster {
+    pub(crate) fn node(&self, id: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    pub(crate) fn node_of(&self, task: &Task) -> Option<&Node> {
+        self.node(task.node.as_ref()?)
+    }
+
     /// A host that has joined Swarm again also has an outdated node, which is down.
-    pub(crate) fn ready_nodes(&self) -> impl Iterator<Item = &Value> {
-        self.nodes.iter().filter(|node| state(node) == "ready")
+    pub(crate) fn ready_nodes(&self) -> impl Iterator<Item = &Node> {
+        let nodes = self.nodes.iter();
+        nodes.filter(|node| node.status.state == NodeState::Ready)
     }
 
     /// Returns the ready node on the same host as a node of the other system.
-    pub(crate) fn counterpart(&self, node: &Value) -> Option<&Value> {
-        let only = |key: fn(&Value) -> &str| {
+    pub(crate) fn counterpart(&self, node: &Node) -> Option<&Node> {
+        let only = |key: fn(&Node) -> &str| {
             let mut found = self
                 .ready_nodes()
                 .filter(|own| key(own).eq_ignore_ascii_case(key(node)));
             found.next().filter(|_| found.next().is_none())
         };
-        only(|node| text(&node["Status"]["Addr"])).or_else(|| only(name))
+        only(|node| &node.status.addr).or_else(|| only(Node::name))
     }
 
     /// Returns the ID of the node on which each slot runs, or ran last.
     pub(crate) fn homes(&self, service: &Value) -> BTreeMap<u64, String> {
-        let mut started: Vec<&Value> = tasks_of(&self.tasks, service)
-            .filter(|task| {
-                task["DesiredState"] != "remove"
-                    && matches!(
-                        state(task),
-                        "starting" | "running" | "complete" | "failed" | "shutdown"
-                    )
-                    && !text(&task["Status"]["ContainerStatus"]["ContainerID"]).is_empty()
-            })
+        let mut started: Vec<&Task> = tasks_of(&self.tasks, service)
+            .filter(|task| task.desired_state != TaskState::Remove && task.has_started())
             .collect();
-        started.sort_by_key(|task| (is_serving(task), text(&task["CreatedAt"])));
-        let home = |task: &&Value| Some((task["Slot"].as_u64()?, text(&task["NodeID"]).to_owned()));
+        started.sort_by_key(|task| (task.is_serving(), &task.created_at));
+        let home = |task: &&Task| Some((task.slot?, task.node.clone()?));
         started.iter().filter_map(home).collect()
+    }
+
+    /// Returns the secrets whose names a service's spec has.
+    pub(crate) fn secrets_of(&self, spec: &Value) -> impl Iterator<Item = &Value> {
+        let used = items(&container(spec)["Secrets"]);
+        let all = self.secrets.iter();
+        all.filter(move |secret| used.iter().any(|one| one["SecretName"] == name(secret)))
     }
 }

@@ -3,32 +3,38 @@
 //! Swarm keeps its services. Their containers stop in one system before they start in the other.
 
 mod cluster;
+mod objects;
 mod parking;
 mod plan;
 mod secrets;
+mod survey;
 mod system;
 #[cfg(test)]
 mod tests;
 mod translate;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use weft_base::terminal;
 
-use crate::cluster::{
-    Cluster, by_id, container, failure, id, is_serving, name, namesake, state, tasks_of, text,
-};
+use crate::cluster::{Cluster, id, name, namesake};
+use crate::objects::Node;
 use crate::parking::{Record, has_volume, pin};
-use crate::plan::Plan;
+use crate::plan::{Plan, data_version};
 use crate::system::System;
+use crate::waiting::{await_start, namesakes, park};
 
-/// Time for tasks to start, and to stop after their grace period.
-const PATIENCE: Duration = Duration::from_mins(5);
+pub use crate::survey::{AnonymousVolumes, anonymous_volumes, names};
+
+/// Time for a restart of Docker or the agent, or for an election, once services are stopped.
+const OUTAGE: Duration = Duration::from_mins(1);
 
 /// Options of a migration.
 #[derive(Clone, Debug, Default)]
@@ -43,14 +49,20 @@ pub struct Request {
     pub force: bool,
 }
 
-/// Performs a request through the Docker sockets of both systems, and reports each step.
-pub async fn run(request: &Request, swarm: &Path, weft: &Path, out: &mut dyn Write) -> Result<()> {
-    let mut this = Migration {
-        swarm: System::new("Swarm", swarm),
-        weft: System::new("weft", weft),
-        out,
-    };
-    let (swarm, weft) = this.read().await?;
+/// Performs a request through the Docker sockets of both systems, and reports each step. Returns whether services have
+/// moved.
+///
+/// `is_interrupted` ends it only before it stops services. Afterwards they must start in one of the systems.
+pub async fn run(
+    request: &Request,
+    (swarm, weft): (&Path, &Path),
+    is_interrupted: &AtomicBool,
+    out: &mut dyn Write,
+) -> Result<bool> {
+    let mut this = Migration::new(swarm, weft, out);
+    let (mut swarm, mut weft) = this.read().await?;
+    weft.anonymous = this.weft.anonymous_volumes(&weft).await;
+    swarm.anonymous.clone_from(&weft.anonymous);
     let plan = if request.back {
         Plan::to_swarm
     } else {
@@ -59,15 +71,56 @@ pub async fn run(request: &Request, swarm: &Path, weft: &Path, out: &mut dyn Wri
     let plan = plan(&request.names, &swarm, &weft);
     this.present(&plan, request)?;
     if request.dry_run {
-        return Ok(());
+        return Ok(false);
     }
+    if !request.back {
+        this.copy(&plan, &swarm, &weft)
+            .await
+            .map_err(|error| anyhow!("{error:#}; no service was stopped"))?;
+    }
+    ensure!(
+        !is_interrupted.load(Ordering::Relaxed),
+        "interrupted; no service was stopped"
+    );
+    if plan.services.is_empty() {
+        return Ok(false);
+    }
+    this.swarm.patience.set(OUTAGE);
+    this.weft.patience.set(OUTAGE);
     if request.back {
-        return this.move_back(&plan.services).await;
+        let moved = this.move_back(&plan.services).await;
+        moved.map_err(|error| anyhow!("{error:#}; repeat the command to continue"))?;
+    } else {
+        this.take_over(&plan.services, &weft).await?;
     }
-    this.copy(&plan, &swarm, &weft)
-        .await
-        .map_err(|error| anyhow!("{error:#}; no service was stopped"))?;
-    this.take_over(&plan.services).await
+    Ok(true)
+}
+
+/// Prints the plan of moving all services, as it will be once weft runs on some hosts. `hosts` has the ID of
+/// each in Swarm, and its [`anonymous_volumes`].
+pub async fn preview(
+    (swarm, weft): (&Path, &Path),
+    hosts: &[(String, AnonymousVolumes)],
+    out: &mut dyn Write,
+) -> Result<()> {
+    let mut this = Migration::new(swarm, weft, out);
+    let mut swarm = this.read_swarm().await?;
+    // This host may not run weft yet.
+    let mut weft = this.weft.read().await.unwrap_or_default();
+    for (id, anonymous) in hosts {
+        swarm.anonymous.extend(anonymous.clone());
+        let future = swarm
+            .node(id)
+            .filter(|node| weft.counterpart(node).is_none());
+        weft.nodes.extend(future.cloned().map(|mut node| {
+            node.status.message = None;
+            node
+        }));
+    }
+    swarm
+        .anonymous
+        .extend(this.weft.anonymous_volumes(&weft).await);
+    this.present(&Plan::to_weft(&[], &swarm, &weft), &Request::default())
 }
 
 struct Migration<'a> {
@@ -76,16 +129,28 @@ struct Migration<'a> {
     out: &'a mut dyn Write,
 }
 
-impl Migration<'_> {
+impl<'a> Migration<'a> {
+    fn new(swarm: &Path, weft: &Path, out: &'a mut dyn Write) -> Self {
+        Self {
+            swarm: System::new("Swarm", swarm),
+            weft: System::new("weft", weft),
+            out,
+        }
+    }
+
     fn say(&mut self, line: &str) {
         // A closed terminal must not leave services stopped.
         let _ = writeln!(self.out, "{}", terminal::line(line));
     }
 
-    async fn read(&self) -> Result<(Cluster, Cluster)> {
+    async fn read_swarm(&self) -> Result<Cluster> {
         let mut swarm = self.swarm.read().await?;
-        swarm.services.retain(|one| name(one) != secrets::READER);
-        Ok((swarm, self.weft.read().await?))
+        swarm.services.retain(|one| !secrets::is_reader(one));
+        Ok(swarm)
+    }
+
+    async fn read(&self) -> Result<(Cluster, Cluster)> {
+        Ok((self.read_swarm().await?, self.weft.read().await?))
     }
 
     fn present(&mut self, plan: &Plan<'_>, request: &Request) -> Result<()> {
@@ -115,7 +180,8 @@ impl Migration<'_> {
         );
         ensure!(
             plan.risks.is_empty() || request.force,
-            "nothing was moved; solve the problems above, or accept them with 'weft migrate --force' and the same names"
+            "nothing was moved; solve the problems above, or accept them with 'weft migrate {}--force' and the same names",
+            if request.back { "--back " } else { "" }
         );
         if plan.services.is_empty() {
             self.say("No service is left to move.");
@@ -126,8 +192,9 @@ impl Migration<'_> {
     async fn copy(&mut self, plan: &Plan<'_>, swarm: &Cluster, weft: &Cluster) -> Result<()> {
         for node in swarm.ready_nodes() {
             if let Some(own) = weft.counterpart(node) {
+                let change = |own: &Node| json!(translate::node(node, own, weft));
                 self.weft
-                    .update("node", own, |own| translate::node(node, own, weft))
+                    .update("node", (&own.id, own.name()), change)
                     .await?;
             }
         }
@@ -154,16 +221,14 @@ impl Migration<'_> {
         for config in &plan.configs {
             self.weft.create("config", &config["Spec"]).await?;
         }
-        for secret in secrets::read(&self.swarm, text(&swarm.this), &plan.secrets).await? {
+        for secret in secrets::read(&self.swarm, &swarm.this, &plan.secrets).await? {
             self.weft.create("secret", &secret).await?;
         }
         Ok(())
     }
 
-    async fn take_over(&mut self, services: &[&Value]) -> Result<()> {
-        if services.is_empty() {
-            return Ok(());
-        }
+    /// `before` is weft before the move.
+    async fn take_over(&mut self, services: &[&Value], before: &Cluster) -> Result<()> {
         let unfinished = |error| {
             anyhow!(
                 "{error:#}; run 'weft migrate' with the same names to continue, or add --back to return"
@@ -171,18 +236,24 @@ impl Migration<'_> {
         };
         self.say("Stopping the services in Swarm.");
         park(&self.swarm, services).await.map_err(unfinished)?;
-        let (swarm, weft) = self.read().await.map_err(unfinished)?;
-        self.say("Starting them in weft.");
+        let swarm = self.read_swarm().await.map_err(unfinished)?;
         let parked = namesakes(&swarm, services);
+        let weft = match self.weft.read().await {
+            Ok(weft) => weft,
+            // Without copies in weft, nothing can run twice.
+            Err(error) if namesakes(before, services).is_empty() => {
+                self.resume(&parked, &swarm).await.map_err(unfinished)?;
+                return Err(anyhow!("{error:#}; the services have returned to Swarm"));
+            }
+            Err(error) => return Err(unfinished(error)),
+        };
+        self.say("Starting them in weft.");
         for service in parked
             .iter()
             .filter(|one| namesake(&weft.services, one).is_none())
         {
-            if let Err(error) = self
-                .weft
-                .create("service", &translate::service(service, &swarm, &weft))
-                .await
-            {
+            let spec = translate::service(service, &swarm, &weft);
+            if let Err(error) = self.weft.create_service(&spec).await {
                 self.say(&format!("problem: {error:#}"));
                 self.move_back(services).await.map_err(unfinished)?;
                 return Err(anyhow!("{error:#}; the services have returned to Swarm"));
@@ -190,12 +261,17 @@ impl Migration<'_> {
         }
         await_start(&self.weft, &parked).await.map_err(unfinished)?;
         for service in parked {
+            let version = |secret| Some((name(secret).to_owned(), data_version(secret)?));
             let record = Record {
                 has_moved: true,
+                secrets: weft
+                    .secrets_of(&service["Spec"])
+                    .filter_map(version)
+                    .collect(),
                 ..Record::of(&swarm, service)
             };
             self.swarm
-                .update("service", service, |now| record.parked(now))
+                .update_service(service, |now| record.parked(now))
                 .await
                 .map_err(unfinished)?;
         }
@@ -207,150 +283,58 @@ impl Migration<'_> {
     }
 
     async fn move_back(&mut self, services: &[&Value]) -> Result<()> {
-        if services.is_empty() {
-            return Ok(());
-        }
         self.say("Stopping the services in weft.");
         park(&self.weft, services).await?;
         // An interrupted move may have left containers that are still stopping.
         park(&self.swarm, services).await?;
         let (swarm, weft) = self.read().await?;
-        let parked = namesakes(&swarm, services);
-        self.say("Starting them in Swarm.");
-        for service in &parked {
+        for service in namesakes(&swarm, services) {
             let mut record = Record {
                 has_moved: false,
                 ..Record::of(&swarm, service)
             };
-            if let Some(copy) = namesake(&weft.services, service) {
-                let in_swarm = |(slot, node): (u64, String)| {
-                    Some((
-                        slot,
-                        id(swarm.counterpart(by_id(&weft.nodes, &node)?)?).to_owned(),
-                    ))
-                };
-                let homes: BTreeMap<_, _> = Record::of(&weft, copy)
-                    .homes
-                    .into_iter()
-                    .filter_map(in_swarm)
-                    .collect();
-                if !homes.is_empty() {
-                    record.homes = homes;
-                }
-                // The places of the volumes must outlast the copy.
-                self.swarm
-                    .update("service", service, |now| record.parked(now))
-                    .await?;
-                self.weft.remove("service", id(copy)).await?;
+            let Some(copy) = namesake(&weft.services, service) else {
+                continue;
+            };
+            let in_swarm = |(slot, node): (u64, String)| {
+                Some((slot, swarm.counterpart(weft.node(&node)?)?.id.clone()))
+            };
+            let homes = Record::of(&weft, copy).homes.into_iter();
+            let homes: BTreeMap<_, _> = homes.filter_map(in_swarm).collect();
+            if !homes.is_empty() {
+                record.homes = homes;
             }
-            self.resume(service, &record, &swarm).await?;
+            // The places of the volumes must outlast the copy.
+            self.swarm
+                .update_service(service, |now| record.parked(now))
+                .await?;
+            self.weft.remove("service", id(copy)).await?;
         }
-        await_start(&self.swarm, &parked).await?;
+        let swarm = self.read_swarm().await?;
+        self.resume(&namesakes(&swarm, services), &swarm).await
+    }
+
+    /// Starts parked services in Swarm.
+    async fn resume(&mut self, parked: &[&Value], swarm: &Cluster) -> Result<()> {
+        self.say("Starting them in Swarm.");
+        for service in parked {
+            let record = Record::of(swarm, service);
+            let mut spec = record.resumed(service);
+            let is_home = |node: &&Node| record.homes.values().any(|home| *home == node.id);
+            let homes: Vec<&Node> = swarm.nodes.iter().filter(is_home).collect();
+            if has_volume(&spec) && !homes.is_empty() {
+                pin(&mut spec, &homes, swarm);
+                let hosts: Vec<&str> = homes.into_iter().map(Node::name).collect();
+                self.say(&format!(
+                    "service {} gets a constraint for its volumes on {}",
+                    name(service),
+                    hosts.join(", ")
+                ));
+            }
+            self.swarm.update_service(service, |_| spec.clone()).await?;
+        }
+        await_start(&self.swarm, parked).await?;
         self.say("The services run in Swarm.");
         Ok(())
     }
-
-    async fn resume(&mut self, service: &Value, record: &Record, swarm: &Cluster) -> Result<()> {
-        let mut spec = record.resumed(service);
-        let homes: Vec<&Value> = swarm
-            .nodes
-            .iter()
-            .filter(|node| record.homes.values().any(|home| home == id(node)))
-            .collect();
-        if has_volume(&spec) && !homes.is_empty() {
-            pin(&mut spec, &homes, swarm);
-            let hosts: Vec<&str> = homes.into_iter().map(name).collect();
-            self.say(&format!(
-                "service {} gets a constraint for its volumes on {}",
-                name(service),
-                hosts.join(", ")
-            ));
-        }
-        self.swarm
-            .update("service", service, |_| spec.clone())
-            .await
-    }
-}
-
-fn namesakes<'a>(cluster: &'a Cluster, services: &[&Value]) -> Vec<&'a Value> {
-    services
-        .iter()
-        .filter_map(|one| namesake(&cluster.services, one))
-        .collect()
-}
-
-/// Parks the services with these names, and waits until no container of theirs can write to a volume.
-async fn park(system: &System, services: &[&Value]) -> Result<()> {
-    let cluster = system.read().await?;
-    let services = namesakes(&cluster, services);
-    for service in services.iter().filter(|one| Record::stored(one).is_none()) {
-        system
-            .update("service", service, |now| {
-                Record::of(&cluster, now).parked(now)
-            })
-            .await?;
-    }
-    let grace = services
-        .iter()
-        .filter_map(|one| container(&one["Spec"])["StopGracePeriod"].as_u64());
-    let patience = PATIENCE + Duration::from_nanos(grace.max().unwrap_or_default());
-    let stopped = system.until(patience, |tasks| {
-        // The operator may just have removed one of the services.
-        let is_concerned = |task: &&Value| {
-            by_id(&cluster.services, text(&task["ServiceID"]))
-                .is_none_or(|one| services.contains(&one))
-        };
-        for task in tasks.iter().filter(is_concerned) {
-            let is_idle = matches!(
-                state(task),
-                "complete" | "shutdown" | "failed" | "rejected" | "new" | "pending"
-            );
-            // Nodes that were down before confirm nothing.
-            let node = cluster
-                .ready_nodes()
-                .find(|node| !is_idle && task["NodeID"] == id(node));
-            ensure!(
-                node.is_none(),
-                "task {} of {} does not stop on node {}",
-                id(task),
-                system.name,
-                node.map_or("", name)
-            );
-        }
-        Ok(())
-    });
-    stopped.await
-}
-
-/// Waits until the services with these names have as many tasks as before they were parked.
-async fn await_start(system: &System, parked: &[&Value]) -> Result<()> {
-    let services: Vec<Value> = system.get("/services").await?;
-    let pair = |one: &&Value| Some((namesake(&services, one)?, Record::stored(one)?.running));
-    let expected: Vec<(&Value, usize)> = parked.iter().filter_map(pair).collect();
-    let started = system.until(PATIENCE, |tasks| {
-        for (service, before) in &expected {
-            // A global service may have fewer nodes here, and a task may have done its work.
-            let count = |test: fn(&Value) -> bool| {
-                tasks_of(tasks, service).filter(|task| test(task)).count()
-            };
-            let running = count(is_serving);
-            let wanted = count(|task| matches!(text(&task["DesiredState"]), "ready" | "running"));
-            let least = if service["Spec"]["Mode"]["Global"].is_object() {
-                1
-            } else {
-                *before
-            };
-            let is_done =
-                running == wanted && running + count(|task| state(task) == "complete") >= least;
-            ensure!(
-                running >= *before || is_done,
-                "service {} runs {running} of {before} tasks in {}: {}",
-                name(service),
-                system.name,
-                failure(tasks, service)
-            );
-        }
-        Ok(())
-    });
-    started.await
 }

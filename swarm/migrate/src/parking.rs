@@ -6,10 +6,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use weft_tasks::beside::PARKED;
 
-use crate::cluster::{Cluster, constraints, container, id, is_serving, items, tasks_of, text};
+use crate::cluster::{Cluster, constraints, container, items, tasks_of, text};
+use crate::objects::Node;
 
-const LABEL: &str = "weft.parked";
+/// Lists the constraints that [`pin`] has added, separated by commas.
+const PINS: &str = "weft.pinned";
 /// Stops global services, and keeps `docker service scale` from starting others.
 const NOWHERE: &str = "node.id==parked-by-weft";
 
@@ -25,12 +28,15 @@ pub(crate) struct Record {
     pub(crate) running: usize,
     /// Whether weft has taken it over. If weft lacks it then, an operator has removed it.
     pub(crate) has_moved: bool,
+    /// Versions of the contents of weft's secrets at that time, by name.
+    #[serde(default)]
+    pub(crate) secrets: BTreeMap<String, u64>,
 }
 
 impl Record {
     /// Returns the record of a parked service.
     pub(crate) fn stored(service: &Value) -> Option<Self> {
-        serde_json::from_str(service["Spec"]["Labels"][LABEL].as_str()?).ok()
+        serde_json::from_str(service["Spec"]["Labels"][PARKED].as_str()?).ok()
     }
 
     /// Returns the record that a service has, or would get now.
@@ -44,9 +50,10 @@ impl Record {
                 .clone(),
             homes: cluster.homes(service),
             running: tasks_of(&cluster.tasks, service)
-                .filter(|task| is_serving(task))
+                .filter(|task| task.is_serving())
                 .count(),
             has_moved: false,
+            secrets: BTreeMap::new(),
         })
     }
 
@@ -57,30 +64,31 @@ impl Record {
             replicated["Replicas"] = 0.into();
         }
         spec["EndpointSpec"]["Ports"] = Value::Null;
-        spec["Labels"][LABEL] = json!(self).to_string().into();
-        constrain(&mut spec, NOWHERE, &[NOWHERE.to_owned()]);
+        spec["Labels"][PARKED] = json!(self).to_string().into();
+        constrain(&mut spec, &[], &[NOWHERE.to_owned()]);
         spec
     }
 
-    /// Returns the service's spec as before.
+    /// Returns the service's spec as before, without the constraints that weft has added.
     pub(crate) fn resumed(&self, service: &Value) -> Value {
         let mut spec = service["Spec"].clone();
         spec["Mode"] = self.mode.clone();
         spec["EndpointSpec"]["Ports"] = self.ports.clone();
         if let Some(labels) = spec["Labels"].as_object_mut() {
-            labels.remove(LABEL);
+            labels.remove(PARKED);
+            labels.remove(PINS);
         }
-        constrain(&mut spec, NOWHERE, &[]);
+        let pins = text(&service["Spec"]["Labels"][PINS]).split(',');
+        constrain(&mut spec, &Vec::from_iter(pins.chain([NOWHERE])), &[]);
         spec
     }
 }
 
-/// Replaces the constraints that begin with `prefix`.
-fn constrain(spec: &mut Value, prefix: &str, added: &[String]) {
+fn constrain(spec: &mut Value, removed: &[&str], added: &[String]) {
     let others = constraints(spec)
         .iter()
         .map(text)
-        .filter(|one| !one.starts_with(prefix));
+        .filter(|one| !removed.contains(one));
     spec["TaskTemplate"]["Placement"]["Constraints"] =
         others.chain(added.iter().map(String::as_str)).collect();
 }
@@ -93,15 +101,18 @@ pub(crate) fn has_volume(spec: &Value) -> bool {
 }
 
 /// Restricts a service to these nodes, because Swarm ignores where volumes are.
-pub(crate) fn pin(spec: &mut Value, homes: &[&Value], swarm: &Cluster) {
-    let added: Vec<String> = if let [only] = homes {
-        vec![format!("node.id=={}", id(only))]
+pub(crate) fn pin(spec: &mut Value, homes: &[&Node], swarm: &Cluster) {
+    let mut added: Vec<String> = if let [only] = homes {
+        vec![format!("node.id=={}", only.id)]
     } else {
         // Constraints have no alternatives.
-        let others = swarm.nodes.iter().filter(|node| !homes.contains(node));
-        others
-            .map(|node| format!("node.id!={}", id(node)))
-            .collect()
+        let is_other = |node: &&Node| homes.iter().all(|home| home.id != node.id);
+        let others = swarm.nodes.iter().filter(is_other);
+        others.map(|node| format!("node.id!={}", node.id)).collect()
     };
-    constrain(spec, "node.id", &added);
+    added.retain(|rule| constraints(spec).iter().all(|own| own != rule));
+    if !added.is_empty() {
+        spec["Labels"][PINS] = added.join(",").into();
+        constrain(spec, &[], &added);
+    }
 }

@@ -1,6 +1,8 @@
 //! Plans a migration: selects its objects and reports obstacles.
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
+mod changes;
+mod data;
 mod service;
 
 use std::collections::BTreeSet;
@@ -8,9 +10,14 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::cluster::{
-    Cluster, by_id, container, id, is_job, is_on, is_serving, items, name, namesake, stack, text,
+    Cluster, constraints, container, has_ended, id, is_job, is_on, items, name, namesake, stack,
+    text,
 };
+use crate::objects::Node;
 use crate::parking::{Record, has_volume};
+use crate::translate::NodeRule;
+
+pub(crate) use self::changes::data_version;
 
 /// Objects of Swarm that a command concerns.
 #[derive(Default)]
@@ -38,10 +45,19 @@ impl<'a> Plan<'a> {
         }
         plan.services
             .retain(|one| Record::stored(one).is_none_or(|record| !record.has_moved));
+        let has_ended =
+            |one: &mut &Value| Record::stored(one).is_none() && has_ended(&swarm.tasks, one);
+        for ended in plan.services.extract_if(.., has_ended) {
+            plan.warnings.insert(format!(
+                "service {} stays in Swarm, because it has ended and a copy would run again",
+                name(ended)
+            ));
+        }
         plan.select_networks(swarm, weft);
         plan.select_files(swarm, weft);
         let services = plan.services.clone();
         plan.check_neighbours(&services, swarm);
+        plan.check_data(&services, swarm);
         for service in services {
             service::check(&mut plan, service, swarm, weft);
         }
@@ -52,32 +68,63 @@ impl<'a> Plan<'a> {
     pub(crate) fn to_swarm(names: &[String], swarm: &'a Cluster, weft: &Cluster) -> Self {
         let mut plan = Self::selected(names, swarm);
         plan.services.retain(|one| Record::stored(one).is_some());
-        let copies: Vec<&Value> = plan
-            .services
-            .iter()
-            .filter_map(|one| namesake(&weft.services, one))
-            .collect();
+        let has_ended = |one: &mut &Value| {
+            namesake(&weft.services, one)
+                .is_some_and(|copy| Record::stored(copy).is_none() && has_ended(&weft.tasks, copy))
+        };
+        for ended in plan.services.extract_if(.., has_ended) {
+            plan.warnings.insert(format!(
+                "service {} stays in weft, because it has ended and would run again in Swarm",
+                name(ended)
+            ));
+        }
+        let pair = |one: &&'a Value| Some((*one, namesake(&weft.services, one)?));
+        let pairs: Vec<(&Value, &Value)> = plan.services.iter().filter_map(pair).collect();
+        let copies: Vec<&Value> = pairs.iter().map(|(_, copy)| *copy).collect();
         plan.check_neighbours(&copies, weft);
-        for copy in copies.into_iter().filter(|copy| has_volume(&copy["Spec"])) {
-            for home in Record::of(weft, copy)
-                .homes
-                .values()
-                .filter_map(|home| by_id(&weft.nodes, home))
-            {
-                if weft
-                    .counterpart(home)
-                    .and(swarm.counterpart(home))
-                    .is_none()
-                {
-                    plan.risks.insert(format!(
-                        "service {}: its volume is on node {}, which is not ready in both systems; start it",
-                        name(copy),
-                        name(home)
-                    ));
-                }
+        plan.check_data(&copies, weft);
+        for (parked, copy) in pairs {
+            let undone = changes::undone(parked, copy, swarm, weft).into_iter();
+            plan.risks
+                .extend(undone.map(|change| format!("service {}: {change}", name(copy))));
+            if has_volume(&copy["Spec"]) {
+                plan.check_homes(parked, copy, swarm, weft);
             }
         }
         plan
+    }
+
+    /// Checks that Swarm can start a service where its volumes are now.
+    fn check_homes(&mut self, parked: &Value, copy: &Value, swarm: &Cluster, weft: &Cluster) {
+        let spec = Record::of(swarm, parked).resumed(parked);
+        for home in Record::of(weft, copy)
+            .homes
+            .values()
+            .filter_map(|home| weft.node(home))
+        {
+            let about = format!(
+                "service {}: its volume is on node {}",
+                name(copy),
+                home.name()
+            );
+            let Some(node) = weft.counterpart(home).and(swarm.counterpart(home)) else {
+                self.risks.insert(format!(
+                    "{about}, which is not ready in both systems; start it"
+                ));
+                continue;
+            };
+            if !node.is_active() {
+                self.risks.insert(format!(
+                    "{about}, which takes no new tasks in Swarm; make it active"
+                ));
+            }
+            let excludes = |rule: &&str| NodeRule::parse(rule).is_some_and(|it| !it.permits(node));
+            if let Some(rule) = constraints(&spec).iter().map(text).find(excludes) {
+                self.obstacles.insert(format!(
+                    "{about}, which its constraint `{rule}` in Swarm excludes; remove that there"
+                ));
+            }
+        }
     }
 
     fn selected(names: &[String], swarm: &'a Cluster) -> Self {
@@ -126,7 +173,7 @@ impl<'a> Plan<'a> {
             ]
         };
         for network in &swarm.networks {
-            let is_used = self.services.iter().any(|one| is_on(one, network));
+            let is_used = self.services.iter().any(|one| is_on(&one["Spec"], network));
             let (called, is_ingress) = (name(network), network["Ingress"] == true);
             // A network that Swarm has failed to allocate has no driver.
             let is_wanted = is_used || self.includes(network) && network["Driver"] != "";
@@ -190,13 +237,11 @@ impl<'a> Plan<'a> {
                 );
             }
         }
-        let this = by_id(&swarm.nodes, text(&swarm.this));
-        if let Some(this) =
-            this.filter(|this| this["Spec"]["Availability"] != "active" && !self.secrets.is_empty())
-        {
+        let this = swarm.node(&swarm.this);
+        if let Some(this) = this.filter(|this| !this.is_active() && !self.secrets.is_empty()) {
             self.obstacles.insert(format!(
                 "only a task on this node can read Swarm's secrets; run 'docker node update --availability active {}'",
-                name(this)
+                this.name()
             ));
         }
     }
@@ -204,17 +249,21 @@ impl<'a> Plan<'a> {
     /// The networks of both systems are separate, even with the same name.
     fn check_neighbours(&mut self, leaving: &[&Value], from: &Cluster) {
         let ids: BTreeSet<&str> = leaving.iter().map(|one| id(one)).collect();
-        let stays =
-            |one: &&Value| !ids.contains(id(one)) && !is_job(one) && Record::stored(one).is_none();
+        let stays = |one: &&Value| {
+            !ids.contains(id(one))
+                && !is_job(one)
+                && Record::stored(one).is_none()
+                && !has_ended(&from.tasks, one)
+        };
         let is_left = |network: &&Value| {
-            network["Driver"] == "overlay" && leaving.iter().any(|one| is_on(one, network))
+            network["Driver"] == "overlay" && leaving.iter().any(|one| is_on(&one["Spec"], network))
         };
         for network in from.networks.iter().filter(is_left) {
             let called = name(network);
             for other in from
                 .services
                 .iter()
-                .filter(|one| is_on(one, network))
+                .filter(|one| is_on(&one["Spec"], network))
                 .filter(stays)
             {
                 let other = stack(other).unwrap_or(name(other));
@@ -225,12 +274,12 @@ impl<'a> Plan<'a> {
             for task in from
                 .attachments
                 .iter()
-                .filter(|task| is_serving(task) && is_on(task, network))
+                .filter(|task| task.is_serving() && is_on(&task.spec, network))
             {
                 self.risks.insert(format!(
                     "container {:.12} on node {} would lose its neighbours on network {called}; remove it first",
-                    text(&task["Spec"]["NetworkAttachmentSpec"]["ContainerID"]),
-                    by_id(&from.nodes, text(&task["NodeID"])).map_or("", name)
+                    text(&task.spec["NetworkAttachmentSpec"]["ContainerID"]),
+                    from.node_of(task).map_or("", Node::name)
                 ));
             }
         }

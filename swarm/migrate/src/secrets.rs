@@ -10,14 +10,20 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use weft_tasks::container::SERVICE_NAME;
+use weft_base::http::segment;
 
-use crate::cluster::{failure, id, is_serving, name, tasks_of};
+use crate::cluster::{failure, id, name, tasks_of};
 use crate::system::{POLL, System};
 
-/// Name of the service and its image.
-pub(crate) const READER: &str = "weft-secret-reader";
+/// Start of the name of the service and its image, and the label that marks both as weft's.
+const READER: &str = "weft-secret-reader";
+const LABEL: &str = "weft.secret-reader";
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Whether weft has created a service to read secrets.
+pub(crate) fn is_reader(service: &Value) -> bool {
+    service["Spec"]["Labels"][LABEL].is_string()
+}
 
 /// Returns the specs of secrets with their data. `node` is this host's ID.
 pub(crate) async fn read(swarm: &System, node: &str, secrets: &[&Value]) -> Result<Vec<Value>> {
@@ -32,41 +38,55 @@ pub(crate) async fn read(swarm: &System, node: &str, secrets: &[&Value]) -> Resu
     cleaned.map(|()| specs)
 }
 
+/// Removes the services and images that have the label. A name proves nothing.
 async fn clean(swarm: &System) -> Result<()> {
-    swarm.remove("service", READER).await?;
-    let (label, deadline) = (
-        format!("{}={READER}", SERVICE_NAME),
-        Instant::now() + PATIENCE,
-    );
+    let services: Vec<Value> = swarm.get("/services").await?;
+    for service in services.iter().filter(|one| is_reader(one)) {
+        swarm.remove("service", id(service)).await?;
+    }
+    let deadline = Instant::now() + PATIENCE;
+    // Containers have the labels of their image.
     while !swarm
         .engine
-        .containers("label", &label, PATIENCE)
+        .containers("label", LABEL, PATIENCE)
         .await?
         .is_empty()
         && Instant::now() < deadline
     {
         sleep(POLL).await;
     }
-    swarm.remove("image", READER).await
+    let filters = json!({"label": [LABEL]}).to_string();
+    let images: Vec<Value> = swarm
+        .get(&format!("/images/json?filters={}", segment(&filters)))
+        .await?;
+    for image in &images {
+        swarm.remove("image", id(image)).await?;
+    }
+    Ok(())
 }
 
 async fn through_task(swarm: &System, node: &str, secrets: &[&Value]) -> Result<Vec<Value>> {
-    swarm.engine.create_empty_image(READER).await?;
+    // It must not take the name of a user's service or image.
+    let called = format!("{READER}-{node:.12}-{}", std::process::id());
+    swarm
+        .engine
+        .create_empty_image(&called, &format!("{LABEL}=true"))
+        .await?;
     // Swarm pulls no image that is named by its ID.
     let image = swarm
         .engine
-        .image_id(READER)
+        .image_id(&called)
         .await?
         .context("Docker has not created an empty image")?;
     let service = swarm
-        .create("service", &reader(&image, node, secrets))
+        .create("service", &reader(&called, &image, node, secrets))
         .await?;
     let running = swarm.until(PATIENCE, |tasks| {
-        let task = tasks_of(tasks, &service).find(|task| is_serving(task));
-        let pid = task.and_then(|task| task["Status"]["ContainerStatus"]["PID"].as_u64());
+        let task = tasks_of(tasks, &service).find(|task| task.is_serving());
+        let pid = task.and_then(|task| Some(task.status.container_status.as_ref()?.pid));
         pid.with_context(|| {
             format!(
-                "service {READER} does not start: {}",
+                "service {called} does not start: {}",
                 failure(tasks, &service)
             )
         })
@@ -82,7 +102,7 @@ async fn through_task(swarm: &System, node: &str, secrets: &[&Value]) -> Result<
     secrets.iter().map(with_data).collect()
 }
 
-fn reader(image: &str, node: &str, secrets: &[&Value]) -> Value {
+fn reader(called: &str, image: &str, node: &str, secrets: &[&Value]) -> Value {
     let programs = ["/bin", "/lib", "/lib64", "/usr"]
         .into_iter()
         .filter(|dir| Path::new(dir).exists());
@@ -93,7 +113,8 @@ fn reader(image: &str, node: &str, secrets: &[&Value]) -> Value {
         json!({"SecretID": id(secret), "SecretName": name(secret), "File": file})
     });
     json!({
-        "Name": READER,
+        "Name": called,
+        "Labels": {LABEL: "true"},
         "TaskTemplate": {
             "ContainerSpec": {
                 "Image": image,

@@ -1,23 +1,33 @@
 //! Requests to Swarm or weft, which have the same API.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::{StreamExt, stream};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use weft_base::http::segment;
-use weft_engine::{Engine, TIMEOUT};
+use weft_engine::objects::Info;
+use weft_engine::{Engine, EngineError, TIMEOUT};
 
-use crate::cluster::{Cluster, by_id, connections, id, name, text};
+use crate::cluster::{Cluster, by_id, connections, id, name, namesake, text};
+use crate::objects::{Node, Task};
+use crate::survey::AnonymousVolumes;
 
 pub(crate) const POLL: Duration = Duration::from_millis(250);
 /// Attempts of an update. The cluster itself changes versions, for example when it frees a port.
 const ATTEMPTS: u32 = 10;
+/// Nodes that are asked at the same time.
+const AT_ONCE: usize = 32;
 
 pub(crate) struct System {
     pub(crate) name: &'static str,
     pub(crate) engine: Engine,
+    /// Time for which reading is repeated after an error.
+    pub(crate) patience: Cell<Duration>,
 }
 
 impl System {
@@ -25,24 +35,46 @@ impl System {
         Self {
             name,
             engine: Engine::new(socket.to_owned()),
+            patience: Cell::default(),
         }
     }
 
-    pub(crate) async fn get<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T> {
-        let answer = self.engine.get(path, TIMEOUT).await;
-        answer.with_context(|| format!("cannot read {path} of {}", self.name))
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        let deadline = Instant::now() + self.patience.get();
+        loop {
+            let answer = self.engine.get(path, TIMEOUT).await;
+            if matches!(answer, Ok(_) | Err(EngineError::NotFound(_))) || Instant::now() >= deadline
+            {
+                return answer.with_context(|| format!("cannot read {path} of {}", self.name));
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Asks weft's nodes. The plan reports each task that the answers lack.
+    pub(crate) async fn anonymous_volumes(&self, weft: &Cluster) -> AnonymousVolumes {
+        let ask = |node: &Node| {
+            let path = format!("/nodes/{}/anonymous-volumes", node.id);
+            async move { self.get::<AnonymousVolumes>(&path).await }
+        };
+        let questions: Vec<_> = weft.ready_nodes().map(ask).collect();
+        let answers: Vec<_> = stream::iter(questions)
+            .buffer_unordered(AT_ONCE)
+            .collect()
+            .await;
+        answers.into_iter().flatten().flatten().collect()
     }
 
     pub(crate) async fn read(&self) -> Result<Cluster> {
-        let info: Value = self.get("/info").await?;
+        let Info { swarm, .. } = self.get("/info").await?;
         ensure!(
-            info["Swarm"]["ControlAvailable"] == true,
+            swarm.is_manager,
             "this host is no manager of {}; use a host that manages both Swarm and weft",
             self.name
         );
         let attachments = segment(&json!({"runtime": ["attachment"]}).to_string()).to_string();
         let mut cluster = Cluster {
-            this: info["Swarm"]["NodeID"].clone(),
+            this: swarm.node,
             nodes: self.get("/nodes").await?,
             services: self.get("/services").await?,
             tasks: self.get("/tasks").await?,
@@ -50,6 +82,7 @@ impl System {
             networks: self.get("/networks").await?,
             configs: self.get("/configs").await?,
             secrets: self.get("/secrets").await?,
+            anonymous: AnonymousVolumes::new(),
         };
         cluster
             .networks
@@ -77,29 +110,48 @@ impl System {
         created.with_context(|| format!("cannot create {kind} {} in {}", name(spec), self.name))
     }
 
-    /// Gives an object the spec that `change` makes of its current state.
-    pub(crate) async fn update(
+    /// Creates a service, also if the agent restarts or the leader changes meanwhile.
+    pub(crate) async fn create_service(&self, spec: &Value) -> Result<()> {
+        let Err(first) = self.create("service", spec).await else {
+            return Ok(());
+        };
+        // The answer may have been lost. This also waits for the cluster.
+        let services: Vec<Value> = self.get("/services").await.context(first)?;
+        if namesake(&services, spec).is_none() {
+            self.create("service", spec).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a service the spec that `change` makes of its current state.
+    pub(crate) async fn update_service(
         &self,
-        kind: &str,
-        object: &Value,
+        service: &Value,
         change: impl Fn(&Value) -> Value,
     ) -> Result<()> {
-        let (path, mut attempts) = (format!("/{kind}s/{}", id(object)), 1);
+        self.update("service", (id(service), name(service)), change)
+            .await
+    }
+
+    /// The same for any object, given by ID and name.
+    pub(crate) async fn update<T: DeserializeOwned>(
+        &self,
+        kind: &str,
+        (id, name): (&str, &str),
+        change: impl Fn(&T) -> Value,
+    ) -> Result<()> {
+        let (path, mut attempts) = (format!("/{kind}s/{id}"), 1);
         loop {
             let current: Value = self.get(&path).await?;
             let route = format!("{path}/update?version={}", current["Version"]["Index"]);
-            match self.engine.post(&route, &change(&current)).await {
+            match self
+                .engine
+                .post(&route, &change(&serde_json::from_value(current)?))
+                .await
+            {
                 Ok(_) => return Ok(()),
-                Err(error)
-                    if attempts < ATTEMPTS && error.to_string().contains("out of sequence") =>
-                {
-                    attempts += 1
-                }
-                Err(error) => bail!(
-                    "cannot update {kind} {} in {}: {error}",
-                    name(object),
-                    self.name
-                ),
+                Err(_) if attempts < ATTEMPTS => attempts += 1,
+                Err(error) => bail!("cannot update {kind} {name} in {}: {error}", self.name),
             }
             sleep(POLL).await;
         }
@@ -118,12 +170,12 @@ impl System {
     pub(crate) async fn until<T>(
         &self,
         patience: Duration,
-        check: impl Fn(&[Value]) -> Result<T>,
+        check: impl Fn(&[Task]) -> Result<T>,
     ) -> Result<T> {
         let deadline = Instant::now() + patience;
         loop {
             let checked = self
-                .get::<Vec<Value>>("/tasks")
+                .get::<Vec<Task>>("/tasks")
                 .await
                 .and_then(|tasks| check(&tasks));
             if checked.is_ok() || Instant::now() > deadline {

@@ -1,25 +1,32 @@
-use serde_json::{Value, json};
+use serde_json::{Value, from_value, json};
+use weft_model::SwarmService;
 
 use crate::cluster::{Cluster, constraints, name};
+use crate::objects::{Availability, Node, Role, Task, TaskState};
 use crate::parking::{Record, pin};
 use crate::plan::Plan;
-use crate::translate;
+use crate::waiting::has_stopped;
+use crate::{secrets, survey, translate};
 
-fn nodes(prefix: &str) -> Vec<Value> {
+fn nodes(prefix: &str) -> Vec<Node> {
     let node = |n| {
         json!({
             "ID": format!("{prefix}{n}"),
             "Spec": {"Role": "manager", "Availability": "active"},
-            "Description": {"Hostname": format!("h{n}")},
+            "Description": {"Hostname": format!("h{n}"), "Engine": {"EngineVersion": "28"}},
             "Status": {"State": "ready", "Addr": format!("192.0.2.{n}")},
         })
     };
-    (1..=3).map(node).collect()
+    from_value((1..=3).map(node).collect()).unwrap()
 }
 
-fn task(slot: u64, node: &str, state: &str, created: &str) -> Value {
+fn task(slot: u64, node: &str, state: &str, created: &str) -> Task {
+    from_value(task_json(slot, node, state, created)).unwrap()
+}
+
+fn task_json(slot: u64, node: &str, state: &str, created: &str) -> Value {
     json!({
-        "ServiceID": "db", "Slot": slot, "NodeID": node, "CreatedAt": created,
+        "ID": "t", "Spec": {}, "ServiceID": "db", "Slot": slot, "NodeID": node, "CreatedAt": created,
         "DesiredState": if state == "running" { "running" } else { "shutdown" },
         "Status": {"State": state, "ContainerStatus": {"ContainerID": "c"}},
     })
@@ -55,6 +62,7 @@ fn clusters() -> (Cluster, Cluster) {
             json!({"Id": "n", "Name": "app", "Driver": "overlay", "Options": {"encrypted": ""}}),
         ],
         secrets: vec![json!({"ID": "k", "Spec": {"Name": "key"}})],
+        anonymous: [("t".to_owned(), [].into())].into(),
         ..Cluster::default()
     };
     (
@@ -82,7 +90,7 @@ fn refused(words: &str, change: impl FnOnce(&mut Cluster, &mut Cluster)) {
 #[test]
 fn spec_keeps_its_nodes_and_ports_also_after_parking() {
     let (mut swarm, mut weft) = clusters();
-    weft.nodes[1]["Description"]["Hostname"] = "renamed".into();
+    weft.nodes[1].description.hostname = "renamed".into();
     let mut service = swarm.services.remove(0);
     let spec = translate::service(&service, &swarm, &weft);
     assert_eq!(spec["Labels"]["weft.home"], "renamed");
@@ -118,13 +126,13 @@ fn nodes_must_take_their_tasks() {
         drop(weft.nodes.remove(1))
     });
     refused("weft node promote h2", |_, weft| {
-        weft.nodes[1]["Spec"]["Role"] = "worker".into()
+        weft.nodes[1].spec.role = Role::Worker
     });
     refused("h2 takes no new tasks", |swarm, _| {
-        swarm.nodes[1]["Spec"]["Availability"] = "pause".into()
+        swarm.nodes[1].spec.availability = Availability::Pause
     });
     refused("--availability active h1", |swarm, _| {
-        swarm.nodes[0]["Spec"]["Availability"] = "drain".into()
+        swarm.nodes[0].spec.availability = Availability::Drain
     });
 }
 
@@ -196,10 +204,160 @@ fn jobs_and_moved_services_are_not_started_again() {
 }
 
 #[test]
-fn several_homes_exclude_the_other_nodes() {
-    let ((swarm, _), mut spec) = (clusters(), json!({}));
-    pin(&mut spec, &[&swarm.nodes[0], &swarm.nodes[2]], &swarm);
-    assert_eq!(constraints(&spec), ["node.id!=s2"]);
-    pin(&mut spec, &[&swarm.nodes[1]], &swarm);
-    assert_eq!(constraints(&spec), ["node.id==s2"]);
+fn pins_replace_only_earlier_pins() {
+    let (swarm, _) = clusters();
+    let mut service = swarm.services[0].clone();
+    let own = ["node.role == manager", "node.id != s3"];
+    for (homes, added) in [(&[0, 2][..], "node.id!=s2"), (&[1], "node.id==s2")] {
+        let mut spec = Record::of(&swarm, &service).resumed(&service);
+        assert_eq!(constraints(&spec), own);
+        let homes: Vec<_> = homes.iter().map(|place| &swarm.nodes[*place]).collect();
+        pin(&mut spec, &homes, &swarm);
+        assert_eq!(constraints(&spec), [own[0], own[1], added]);
+        service["Spec"] = spec;
+    }
+}
+
+#[test]
+fn anonymous_volumes_are_refused_with_their_paths() {
+    let volume = |name: &str| {
+        [(
+            "t".to_owned(),
+            [("/cache".to_owned(), name.to_owned())].into(),
+        )]
+        .into()
+    };
+    refused(
+        "service shop_db: /cache is an anonymous volume on node h2",
+        |swarm, _| swarm.anonymous = volume("abc"),
+    );
+    refused(
+        "cannot look for anonymous volumes on node h2",
+        |swarm, _| swarm.anonymous.clear(),
+    );
+    let mounted_by_name = problems(|swarm, _| {
+        swarm.anonymous = volume("abc");
+        swarm.tasks[0].spec = json!({"ContainerSpec": {"Mounts": [{"Source": "abc"}]}});
+    });
+    assert_eq!(mounted_by_name, "");
+}
+
+#[test]
+fn ended_tasks_do_not_run_again() {
+    refused("1 of its tasks have ended", |swarm, _| {
+        swarm.tasks.push(task(2, "s1", "complete", "1"))
+    });
+    let (mut swarm, weft) = clusters();
+    assert_eq!(
+        survey::state(&swarm.services[0], &swarm.tasks),
+        SwarmService::Active
+    );
+    swarm.tasks[0] = task(1, "s2", "complete", "2");
+    assert!(Plan::to_weft(&[], &swarm, &weft).services.is_empty());
+    assert_eq!(
+        survey::state(&swarm.services[0], &swarm.tasks),
+        SwarmService::Idle
+    );
+
+    let (swarm, mut weft) = moved();
+    weft.tasks[0] = task(1, "w2", "complete", "2");
+    assert!(Plan::to_swarm(&[], &swarm, &weft).services.is_empty());
+}
+
+#[test]
+fn writers_of_one_volume_move_together() {
+    refused("backup writes to its volume data", |swarm, _| {
+        let spec = json!({"Name": "backup", "TaskTemplate": {"ContainerSpec": swarm.services[0]["Spec"]["TaskTemplate"]["ContainerSpec"]}});
+        swarm.services.push(json!({"ID": "b", "Spec": spec}));
+        swarm.tasks.push(Task {
+            service: "b".to_owned(),
+            ..task(1, "s2", "running", "1")
+        });
+    });
+}
+
+/// Returns both clusters after the move.
+fn moved() -> (Cluster, Cluster) {
+    let (mut swarm, mut weft) = clusters();
+    let service = swarm.services[0].clone();
+    weft.services = vec![json!({"ID": "db", "Spec": translate::service(&service, &swarm, &weft)})];
+    weft.tasks = vec![task(1, "w2", "running", "3")];
+    weft.secrets = vec![json!({"Spec": {"Name": "key"}, "DataVersion": {"Index": 7}})];
+    weft.anonymous.clone_from(&swarm.anonymous);
+    let record = Record {
+        has_moved: true,
+        secrets: [("key".to_owned(), 7)].into(),
+        ..Record::of(&swarm, &service)
+    };
+    swarm.services[0]["Spec"] = record.parked(&service);
+    swarm.tasks.clear();
+    (swarm, weft)
+}
+
+#[test]
+fn return_lists_what_it_undoes() {
+    let risks = |change: fn(&mut Value, &mut Cluster)| {
+        let (swarm, mut weft) = moved();
+        let mut spec = weft.services[0]["Spec"].take();
+        change(&mut spec, &mut weft);
+        weft.services[0]["Spec"] = spec;
+        let plan = Plan::to_swarm(&[], &swarm, &weft);
+        Vec::from_iter(&plan.obstacles | &plan.risks)
+            .join("\n")
+            .replace("service shop_db: ", "")
+    };
+    assert_eq!(
+        risks(|spec, _| spec["TaskTemplate"]["ForceUpdate"] = 3.into()),
+        ""
+    );
+    assert_eq!(
+        risks(|spec, _| {
+            spec["TaskTemplate"]["ContainerSpec"]["Image"] = "db:2".into();
+            spec["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["PASSWORD=hush"]);
+            spec["Mode"]["Replicated"]["Replicas"] = 2.into();
+        }),
+        "Env would get its former value\nImage would return from db:2 to db\nReplicas would return from 2 to 1"
+    );
+    assert_eq!(
+        risks(|_, weft| weft.secrets[0]["DataVersion"]["Index"] = 8.into()),
+        "secret key would get its former content"
+    );
+    let excluded = risks(|_, weft| weft.tasks[0].node = Some("w3".to_owned()));
+    assert!(
+        excluded.contains("`node.id != s3` in Swarm excludes"),
+        "{excluded}"
+    );
+}
+
+#[test]
+fn only_a_known_end_counts_as_stopped() {
+    let (mut swarm, _) = clusters();
+    for (state, wanted) in [
+        ("shutdown", true),
+        ("running", false),
+        ("preparing", false),
+        ("novel", false),
+    ] {
+        assert_eq!(
+            has_stopped(&task(1, "s2", state, "1"), &swarm),
+            wanted,
+            "{state}"
+        );
+    }
+    let mut running = task(1, "s2", "running", "1");
+    swarm.nodes[1].status.state = from_value("unknown".into()).unwrap();
+    assert!(!has_stopped(&running, &swarm));
+    running.node = None;
+    assert!(!has_stopped(&running, &swarm) && running.status.state == TaskState::Running);
+    let misspelt = task_json(1, "s2", "running", "1")
+        .to_string()
+        .replace("\"State\"", "\"Stat\"");
+    assert!(serde_json::from_str::<Task>(&misspelt).is_err());
+}
+
+#[test]
+fn name_does_not_make_a_service_the_secret_reader() {
+    assert!(!secrets::is_reader(
+        &json!({"Spec": {"Name": "weft-secret-reader"}})
+    ));
 }

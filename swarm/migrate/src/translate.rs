@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use weft_tasks::options::HOME;
 
-use crate::cluster::{Cluster, by_id, connections, constraints, id, name, text};
+use crate::cluster::{Cluster, by_id, connections, constraints, name, text};
+use crate::objects::{Availability, Node, NodeSpec};
 use crate::parking::Record;
 
 /// Returns a spec without Swarm's IDs, whose tasks start on their former hosts.
@@ -33,11 +34,11 @@ pub(crate) fn service(service: &Value, swarm: &Cluster, weft: &Cluster) -> Value
             file[key] = Value::Null;
         }
     }
-    let home = |node: &String| weft.counterpart(by_id(&swarm.nodes, node)?);
+    let home = |node: &String| weft.counterpart(swarm.node(node)?);
     let homes: Vec<&str> = record
         .homes
         .values()
-        .map(|node| home(node).map_or("", name))
+        .map(|node| home(node).map_or("", Node::name))
         .collect();
     if !homes.is_empty() {
         spec["Labels"][HOME] = homes.join(",").into();
@@ -45,25 +46,42 @@ pub(crate) fn service(service: &Value, swarm: &Cluster, weft: &Cluster) -> Value
     spec
 }
 
+/// A constraint on the ID or the name of a node.
+pub(crate) struct NodeRule<'a> {
+    /// Everything before the last `=`.
+    head: &'a str,
+    key: fn(&Node) -> &str,
+    value: &'a str,
+}
+
+impl<'a> NodeRule<'a> {
+    pub(crate) fn parse(rule: &'a str) -> Option<Self> {
+        let (head, value) = rule.rsplit_once('=')?;
+        let property = head.trim_end_matches(['=', '!']).trim().to_lowercase();
+        let key: fn(&Node) -> &str = match property.as_str() {
+            "node.id" => |node| &node.id,
+            "node.hostname" => Node::name,
+            _ => return None,
+        };
+        let value = value.trim();
+        Some(Self { head, key, value })
+    }
+
+    fn names(&self, node: &Node) -> bool {
+        (self.key)(node).eq_ignore_ascii_case(self.value)
+    }
+
+    pub(crate) fn permits(&self, node: &Node) -> bool {
+        self.names(node) != self.head.ends_with('!')
+    }
+}
+
 /// Converts a constraint that names a node.
 fn constraint(rule: &str, swarm: &Cluster, weft: &Cluster) -> Option<String> {
-    let (head, value) = rule.rsplit_once('=')?;
-    let key = match head
-        .trim_end_matches(['=', '!'])
-        .trim()
-        .to_lowercase()
-        .as_str()
-    {
-        "node.id" => id,
-        "node.hostname" => name,
-        _ => return None,
-    };
-    let node = swarm
-        .nodes
-        .iter()
-        .find(|node| key(node).eq_ignore_ascii_case(value.trim()))?;
-    let new = key(weft.counterpart(node)?);
-    (new != key(node)).then(|| format!("{head}={new}"))
+    let rule = NodeRule::parse(rule)?;
+    let node = swarm.nodes.iter().find(|node| rule.names(node))?;
+    let new = (rule.key)(weft.counterpart(node)?);
+    (new != (rule.key)(node)).then(|| format!("{}={new}", rule.head))
 }
 
 pub(crate) fn network(network: &Value) -> Value {
@@ -86,15 +104,13 @@ pub(crate) fn network(network: &Value) -> Value {
 }
 
 /// Returns the spec of weft's node `own` with the settings of Swarm's. Those that an operator has made in weft prevail.
-pub(crate) fn node(node: &Value, own: &Value, weft: &Cluster) -> Value {
-    let mut spec = own["Spec"].clone();
-    for (key, value) in node["Spec"]["Labels"].as_object().into_iter().flatten() {
-        if spec["Labels"].get(key).is_none() {
-            spec["Labels"][key] = value.clone();
-        }
-    }
-    if weft.services.is_empty() && spec["Availability"] == "active" {
-        spec["Availability"] = node["Spec"]["Availability"].clone();
+pub(crate) fn node(node: &Node, own: &Node, weft: &Cluster) -> NodeSpec {
+    let mut spec = own.spec.clone();
+    let mut labels = node.spec.labels.clone().unwrap_or_default();
+    labels.extend(spec.labels.unwrap_or_default());
+    spec.labels = Some(labels);
+    if weft.services.is_empty() && spec.availability == Availability::Active {
+        spec.availability = node.spec.availability;
     }
     spec
 }

@@ -15,9 +15,9 @@ use weft_model::{
     SourceMode, View, aliases_label, limits,
 };
 use weft_tasks::options::{self, label};
-use weft_tasks::short_line;
 use weft_tasks::spec::Spec;
 use weft_tasks::version::Version;
+use weft_tasks::{short_line, volumes};
 
 use super::call::{Answer, Failure};
 use super::cluster::Cluster;
@@ -48,6 +48,8 @@ pub(super) async fn define(
     check_counts(cluster, &spec, &service)?;
     check_host_ports(cluster, &spec, id)?;
     warnings.extend(Version::ignored_preferences(&spec).chain(unknown_labels(&spec)));
+    warnings.extend(unknown_homes(&cluster.view, &spec));
+    warnings.extend(volumes::start_first_warning(&spec));
     if service.networks.is_empty() && !service.ports.is_empty() {
         service.networks.push(hidden_network(shared).await?);
     }
@@ -76,6 +78,26 @@ fn unknown_labels(spec: &Spec) -> Option<String> {
     (!ignored.is_empty()).then(|| short_line(&format!(
         "label {ignored} is ignored: weft reads only these labels of the service (deploy.labels): {}", known.join(", ")
     )))
+}
+
+/// The node may join later, so the spec is valid.
+fn unknown_homes(view: &View, spec: &Spec) -> Option<String> {
+    let is_known = |name: &str| {
+        view.nodes
+            .values()
+            .any(|node| node.name.eq_ignore_ascii_case(name))
+    };
+    let names = spec.labels.get(options::HOME)?.split(',').map(str::trim);
+    let unknown: Vec<&str> = names
+        .filter(|name| !name.is_empty() && !is_known(name))
+        .collect();
+    (!unknown.is_empty()).then(|| {
+        short_line(&format!(
+            "label {} names the unknown node {}; 'docker node ls' lists the names",
+            options::HOME,
+            unknown.join(", ")
+        ))
+    })
 }
 
 fn variant<T: DeserializeOwned>(text: &str) -> serde_json::Result<T> {

@@ -178,5 +178,7 @@ fn describe(cluster: &Cluster, file: &File) -> Value {
         "Data": data.map(|data| BASE64_STANDARD.encode(&data.0)),
         "Templating": file.spec.is_template.then(|| json!({"Name": "golang"})),
     });
-    object(file.id, file.stamp, json!({"Spec": without_nulls(spec)}))
+    // weft's own field. The content can change, and `weft migrate --back` must notice that without reading it.
+    let fields = json!({"Spec": without_nulls(spec), "DataVersion": {"Index": file.content}});
+    object(file.id, file.stamp, fields)
 }

@@ -146,7 +146,7 @@ pub(super) async fn create(call: &Call, body: Bytes) -> Answer {
 pub(super) async fn connect(call: &Call, wanted: &str, verb: &str, body: Body) -> Answer {
     let mut head = call.head.clone();
     if let Some(row) = find(call, wanted).await?
-        && let Ok(name) = task_network(&call.shared.engine, &row).await
+        && let Ok(name) = task_network(call.shared.plugin(), &call.shared.engine, &row).await
     {
         head.uri = format!("/networks/{name}/{verb}")
             .parse()

@@ -5,6 +5,9 @@ use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use weft_api::types::NodeUpdateRequest;
+use weft_migrate::AnonymousVolumes;
+use weft_model::protocol::SWARM_REPORTS;
+use weft_model::topic::Topic;
 use weft_model::{Availability, Labels, Node, NodeId, NodeStatus, Role};
 use weft_tasks::decode::decode;
 
@@ -47,6 +50,27 @@ pub(super) fn inspect(call: &Call, cluster: &Cluster, id: &str) -> Answer {
         cluster.node(id)?,
         call.shared.backend.leader(),
     ))
+}
+
+/// A route of weft's own. `weft migrate` cannot inspect the containers of other hosts.
+pub(super) async fn anonymous_volumes(call: &Call, cluster: &Cluster, id: &str) -> Answer {
+    let (shared, node) = (&call.shared, cluster.node(id)?);
+    let unavailable = |why: String| Failure::new(StatusCode::SERVICE_UNAVAILABLE, why);
+    let found: AnonymousVolumes = if shared.backend.local_node() == Some(node.id) {
+        let found = weft_migrate::anonymous_volumes(&shared.engine).await;
+        found.map_err(|error| unavailable(error.to_string()))?
+    } else if node.protocol < SWARM_REPORTS {
+        return Err(unavailable(format!(
+            "node {} runs an earlier weft; upgrade it",
+            node.name
+        )));
+    } else {
+        let answer = shared
+            .backend
+            .call(node.id, Topic::AnonymousVolumes, Vec::new());
+        crate::feed::decode(&answer.await?).map_err(unavailable)?
+    };
+    ok(json!(found))
 }
 
 pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]) -> Answer {

@@ -18,6 +18,7 @@ use super::call::{Answer, Call, Failure, created, list_of, object, ok, time, wit
 use super::cluster::{Cluster, with_prefix};
 use super::definition::define;
 use super::networks::HIDDEN;
+use crate::beside;
 use crate::shared::random;
 
 /// Time for nodes to report that Docker has released a port, as it does just before a stack moves here from Swarm.
@@ -77,6 +78,15 @@ pub(super) async fn create(call: &Call, cluster: &Cluster, body: &[u8]) -> Answe
     };
     if spec.name.is_empty() {
         spec.name = format!("service_{id:.6}");
+    }
+    if let Some(manager) = beside::runs_in_swarm(&call.shared, &spec.name).await {
+        let name = &spec.name;
+        return Err(Failure::new(
+            StatusCode::CONFLICT,
+            format!(
+                "Name: service {name} runs in Docker Swarm on these hosts, and a second one could damage its data; move it with 'weft migrate {name}' on {manager}, or remove it from Swarm"
+            ),
+        ));
     }
     let definition = define(
         &call.shared,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use weft_base::mutex::lock;
 use weft_docker::blames_weft;
@@ -18,7 +18,7 @@ use weft_tasks::template::Context;
 use weft_tasks::version::Version;
 
 use super::worker::{Fault, Runtime, Step};
-use super::{endpoints, files};
+use super::{endpoints, files, writers};
 use crate::feed::{self, Assigned, Assignment, FileContent, Question};
 use crate::shared::Shared;
 
@@ -39,6 +39,7 @@ type Pull = Arc<tokio::sync::Mutex<bool>>;
 
 pub(super) struct Docker {
     shared: Arc<Shared>,
+    assignment: watch::Receiver<Option<Arc<Assignment>>>,
     pulls: Mutex<BTreeMap<(ServiceId, Revision), Pull>>,
     failed_starts: Mutex<BTreeMap<TaskId, u32>>,
     turns: Semaphore,
@@ -73,9 +74,13 @@ fn has_networks(container: &Container) -> bool {
 }
 
 impl Docker {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        assignment: watch::Receiver<Option<Arc<Assignment>>>,
+    ) -> Self {
         Self {
             shared,
+            assignment,
             pulls: Mutex::default(),
             failed_starts: Mutex::default(),
             turns: Semaphore::new(AT_ONCE),
@@ -269,6 +274,7 @@ impl Runtime for Docker {
 
         let mut why = "its preparation was interrupted".to_owned();
         if has_networks(container) && !self.has_rebooted(assigned) {
+            writers::await_others(&self.shared, &self.assignment, assigned, container).await?;
             endpoints::remove_stale(&self.shared, id).await?;
             let _turn = self.turns.acquire().await;
             match engine.start(&container.id).await.map_err(Fault::from) {

@@ -90,7 +90,9 @@ async fn docker_network(shared: &Shared, id: NetworkId) -> Step<String> {
             "weft's Docker plugin is not ready; see 'weft status'",
         ));
     }
-    task_network(&shared.engine, &row).await.map_err(passing)
+    task_network(shared.plugin(), &shared.engine, &row)
+        .await
+        .map_err(passing)
 }
 
 fn rows(shared: &Shared, task: TaskId) -> Vec<Arc<Endpoint>> {

@@ -6,10 +6,12 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
+use weft_engine::objects::Volumes;
 use weft_engine::{EngineError, TIMEOUT};
 use weft_model::limits::ENGINE_BYTES;
 use weft_model::workload::EngineInfo;
 use weft_tasks::container::TASK_ID;
+use weft_tasks::volumes::{is_anonymous, is_local};
 
 use super::Executor;
 
@@ -59,7 +61,7 @@ impl Executor {
                 match task {
                     Some(task) if !self.wake(task) => self.untidy.notify_one(),
                     None if event.of != "container"
-                        && !is_anonymous(&event.actor.id, &event.of) =>
+                        && !(event.of == "volume" && is_anonymous(&event.actor.id)) =>
                     {
                         outdated.notify_one()
                     }
@@ -86,24 +88,47 @@ impl Executor {
 
     async fn describe(&self) -> Result<EngineInfo, EngineError> {
         let get = |path| self.shared.engine.get::<Value>(path, TIMEOUT);
-        let (info, plugins, volumes) = tokio::join!(get("/info"), get("/plugins"), get("/volumes"));
-        let described = description(
-            &info?,
-            &plugins.unwrap_or_default(),
-            &volumes.unwrap_or_default(),
-        );
-        Ok(EngineInfo {
-            is_up: self.shared.config.docker.tasks,
-            ..described
-        })
+        let volumes = self.shared.engine.get("/volumes", TIMEOUT);
+        let (info, plugins, volumes) = tokio::join!(get("/info"), get("/plugins"), volumes);
+        let mut described = description(&info?, &plugins.unwrap_or_default());
+        // An empty list would mean that all volumes were deleted.
+        add_volumes(&mut described, &volumes?);
+        described.is_up = self.shared.config.docker.tasks;
+        Ok(described)
     }
 }
 
-fn is_anonymous(name: &str, kind: &str) -> bool {
-    kind == "volume" && name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+/// Adds as many named volumes as a report can hold.
+fn add_volumes(info: &mut EngineInfo, listed: &Volumes) {
+    let mut named: Vec<_> = listed
+        .volumes
+        .iter()
+        .filter(|it| !is_anonymous(&it.name))
+        .collect();
+    named.sort_by_key(|volume| (!is_local(&volume.driver, &volume.options), &volume.name));
+    let mut bytes = 0;
+    for volume in &named {
+        let is_remote = !is_local(&volume.driver, &volume.options);
+        bytes += (volume.name.len() + 1) * (1 + usize::from(is_remote));
+        if bytes > ENGINE_BYTES / 2 {
+            break;
+        }
+        info.volumes.insert(volume.name.clone());
+        info.remote_volumes
+            .extend(is_remote.then(|| volume.name.clone()));
+    }
+    let is_cut = info.volumes.len() < named.len();
+    if is_cut {
+        warn!(
+            count = named.len(),
+            reported = info.volumes.len(),
+            "too many volumes; new services find only some of them on this node"
+        );
+    }
+    info.omits_volumes = is_cut || !listed.warnings.is_empty();
 }
 
-fn description(info: &Value, plugins: &Value, volumes: &Value) -> EngineInfo {
+fn description(info: &Value, plugins: &Value) -> EngineInfo {
     fn items(list: &Value) -> impl Iterator<Item = &Value> {
         list.as_array().into_iter().flatten()
     }
@@ -122,23 +147,6 @@ fn description(info: &Value, plugins: &Value, volumes: &Value) -> EngineInfo {
                 items(&info["Plugins"][kind]).chain(installed.map(|plugin| &plugin["Name"]));
             names.map(move |name| (kind.to_owned(), text(name)))
         });
-    let local = items(&volumes["Volumes"]).filter(|volume| volume["Driver"] == "local");
-    let mut volumes: std::collections::BTreeSet<_> = local
-        .map(|volume| text(&volume["Name"]))
-        .filter(|name| !is_anonymous(name, "volume"))
-        .collect();
-    let (count, mut bytes) = (volumes.len(), 0);
-    volumes.retain(|name| {
-        bytes += name.len() + 1;
-        bytes <= ENGINE_BYTES / 2
-    });
-    if volumes.len() < count {
-        warn!(
-            count,
-            reported = volumes.len(),
-            "too many volumes; new services prefer this node only for some"
-        );
-    }
     EngineInfo {
         is_up: true,
         version: text(&info["ServerVersion"]),
@@ -152,6 +160,40 @@ fn description(info: &Value, plugins: &Value, volumes: &Value) -> EngineInfo {
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect(),
         plugins: drivers.collect(),
-        volumes,
+        id: text(&info["ID"]),
+        ..EngineInfo::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn described(volumes: Value) -> EngineInfo {
+        let mut info = EngineInfo::default();
+        add_volumes(
+            &mut info,
+            &serde_json::from_value(json!({"Volumes": volumes})).unwrap(),
+        );
+        info
+    }
+
+    #[test]
+    fn network_storage_is_marked() {
+        let info = described(json!([
+            {"Name": "disk", "Driver": "local", "Options": null},
+            {"Name": "nas", "Driver": "local", "Options": {"type": "nfs4"}},
+            {"Name": "bucket", "Driver": "rclone"},
+            {"Name": "a".repeat(64), "Driver": "local"},
+        ]));
+        assert_eq!(Vec::from_iter(&info.volumes), ["bucket", "disk", "nas"]);
+        assert_eq!(Vec::from_iter(&info.remote_volumes), ["bucket", "nas"]);
+        assert!(!info.omits_volumes && !described(Value::Null).omits_volumes);
+    }
+
+    #[test]
+    fn cut_list_is_marked() {
+        let many = (0..5000).map(|n| json!({"Name": format!("volume-{n:08}"), "Driver": "local"}));
+        assert!(described(many.collect()).omits_volumes);
     }
 }

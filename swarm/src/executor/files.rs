@@ -7,8 +7,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use nix::mount::{MsFlags, mount};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use nix::sys::statvfs::FsFlags;
 use tracing::warn;
 use weft_base::files::make_dir;
 use weft_base::mutex::lock;
@@ -127,18 +128,25 @@ fn set_access(path: &Path, mode: u32, user: Option<u32>, group: Option<u32>) -> 
     chown(path, user, group)
 }
 
+/// Makes a directory a tmpfs that permits execution. Debian and Ubuntu mount `/run` with `noexec`, which Docker passes
+/// on to containers from version 25.
 fn provide_tmpfs(dir: &Path) -> io::Result<()> {
+    const NONE: Option<&str> = None;
     static MOUNTING: Mutex<()> = Mutex::new(());
     let _turn = lock(&MOUNTING);
     make_dir(dir)?;
-    if statfs(dir)?.filesystem_type() != TMPFS_MAGIC {
-        mount(
-            Some("weft"),
-            dir,
-            Some("tmpfs"),
-            MsFlags::MS_NODEV | MsFlags::MS_NOSUID,
-            Some("mode=0700"),
-        )?;
+    let (found, flags) = (statfs(dir)?, MsFlags::MS_NODEV | MsFlags::MS_NOSUID);
+    if found.filesystem_type() != TMPFS_MAGIC {
+        mount(Some("weft"), dir, Some("tmpfs"), flags, Some("mode=0700"))?;
+    } else if found.flags().contains(FsFlags::ST_NOEXEC) {
+        // A new tmpfs would hide the files of running tasks.
+        mount(Some(dir), dir, NONE, MsFlags::MS_BIND, NONE)?;
+        let flags = flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
+        if let Err(error) = mount(NONE, dir, NONE, flags, NONE) {
+            // A user namespace may not change the flag. Files that are only read still work.
+            warn!(%error, "cannot make the configs and secrets of tasks executable");
+            umount2(dir, MntFlags::MNT_DETACH)?;
+        }
     }
     Ok(())
 }

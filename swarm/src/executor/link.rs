@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 use weft_base::backoff::Backoff;
-use weft_model::protocol::TASKS;
+use weft_model::protocol::{TASKS, VOLUME_RECORDS};
 use weft_model::topic::Topic;
 use weft_model::workload::{Desired, EngineInfo, TaskState, TaskStatus, WorkloadCommand};
 use weft_model::{NodeId, TaskId};
@@ -149,21 +149,43 @@ impl Executor {
                 news.push((*id, status.clone()));
             }
         }
-        let known = assignment.engine.as_deref();
-        // A stopped Docker keeps its description.
-        let engine = self.engine.borrow().clone().and_then(|now| {
-            if now.is_up {
-                Some(now)
-            } else {
-                Some(EngineInfo {
-                    is_up: false,
-                    ..known?.clone()
-                })
-            }
-        });
-        match engine.filter(|engine| Some(engine) != known && !is_urgent) {
+        match self.engine_news(&assignment).filter(|_| !is_urgent) {
             Some(engine) => Some((WorkloadCommand::SetEngine(node, Box::new(engine)), true)),
             None => (!news.is_empty()).then_some((WorkloadCommand::Report(node, news), is_urgent)),
         }
+    }
+
+    /// Returns the description of Docker, if the cluster has another.
+    fn engine_news(&self, assignment: &Assignment) -> Option<EngineInfo> {
+        let known = assignment.engine.as_deref();
+        let mut now = self.engine.borrow().clone()?;
+        if !now.is_up {
+            // A stopped Docker keeps its description.
+            now = EngineInfo {
+                is_up: false,
+                ..known?.clone()
+            };
+        } else if known.is_some_and(|known| !known.is_up) && !self.has_inspected(assignment) {
+            return None;
+        }
+        if !self
+            .shared
+            .plugin()
+            .with_view(|view| view.is_at(VOLUME_RECORDS))
+        {
+            (now.id, now.remote_volumes, now.omits_volumes) = Default::default();
+        }
+        (Some(&now) != known).then_some(now)
+    }
+
+    /// Whether each task that counts as running has been compared with its container. The planner believes these
+    /// states once Docker is up.
+    fn has_inspected(&self, assignment: &Assignment) -> bool {
+        let statuses = self.statuses.borrow();
+        let mut running = assignment
+            .tasks
+            .iter()
+            .filter(|(_, it)| it.task.is_wanted() && it.task.status.state == TaskState::Running);
+        running.all(|(id, _)| statuses.contains_key(id))
     }
 }

@@ -172,6 +172,9 @@ impl<R: Runtime> Worker<R> {
             .or(is_restarted.then(|| "its container was restarted".to_owned()));
         self.has_lost_sight = false;
         self.observe(container);
+        if self.status.state == TaskState::Running {
+            self.reach(TaskState::Running, "");
+        }
         if self.failure.is_none() && task.task.is_wanted() {
             self.failure = defect;
         }

@@ -25,6 +25,7 @@ fn decide(workloads: &Workloads, versions: &Versions, nodes: &Nodes) -> Decision
         down: &BTreeMap::new(),
         now_ms: 1,
         seed: fastrand::u64(..),
+        stores_records: true,
     })
 }
 

@@ -2,6 +2,7 @@
 
 #![deny(clippy::disallowed_methods, reason = "a pure core")]
 
+pub mod beside;
 mod constraint;
 pub mod container;
 pub mod decode;
@@ -13,6 +14,8 @@ pub mod summary;
 pub mod template;
 pub mod validate;
 pub mod version;
+pub mod volumes;
+pub mod writers;
 
 #[cfg(test)]
 mod tests;

@@ -9,8 +9,9 @@ use weft_base::duration;
 use weft_model::Labels;
 
 use crate::short_line;
+use crate::spec::Mode;
 
-/// The label that names the first node of each slot.
+/// The label that names the node of each slot.
 pub const HOME: &str = "weft.home";
 const HOST_CONFIG: &str = "weft.host-config";
 const RESCHEDULE: &str = "weft.reschedule";
@@ -23,14 +24,41 @@ const LONGEST_STOP_DELAY: Duration = Duration::from_hours(1);
 /// Options that concern tasks.
 #[derive(Clone, Debug, Default)]
 pub struct TaskOptions {
-    /// Names of the nodes on which slots without a past start.
-    pub homes: Vec<String>,
+    /// The label [`HOME`]; empty without it.
+    pub homes: String,
     /// Further fields of the container's `HostConfig`.
     pub host_config: Map<String, Value>,
-    /// Whether a slot waits for its node instead of moving.
-    pub never_moves: bool,
+    /// Which slots move when their node is lost or drained.
+    pub reschedule: Reschedule,
     /// Time for which a task serves on after the API has stopped listing it.
     pub stop_delay: Duration,
+}
+
+/// Which slots leave their node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reschedule {
+    /// Those that own no local volume.
+    #[default]
+    Stateless,
+    /// All, even without their data.
+    Always,
+    /// None.
+    Never,
+}
+
+/// Returns the place of a slot in the label [`HOME`].
+pub(crate) fn home_index(mode: &Mode, slot: u64) -> usize {
+    // The slots of a job begin at 0.
+    slot.saturating_sub(u64::from(!mode.is_job())) as usize
+}
+
+/// Returns the node that a value of the label [`HOME`] names for a slot.
+pub(crate) fn home_of<'l>(label: &'l str, mode: &Mode, slot: u64) -> Option<&'l str> {
+    // The only replica may have any number after scaling down.
+    let is_single = mode.slots() <= Some(1) && !label.contains(',');
+    let index = if is_single { 0 } else { home_index(mode, slot) };
+    let name = label.split(',').nth(index)?.trim();
+    (!name.is_empty()).then_some(name)
 }
 
 /// The accepted fields of Docker's `HostConfig`.
@@ -62,10 +90,10 @@ pub fn label<T, E: Display>(
 
 impl TaskOptions {
     pub(crate) fn of(labels: &Labels) -> Result<Self, String> {
-        let never = |text: &str| {
-            (text == "never")
-                .then_some(())
-                .ok_or("write never, or omit the label")
+        let reschedule = |text: &str| match text {
+            "always" => Ok(Reschedule::Always),
+            "never" => Ok(Reschedule::Never),
+            _ => Err("write always or never, or omit the label"),
         };
         let delay = |text: &str| match duration::parse(text)? {
             delay if delay <= LONGEST_STOP_DELAY => Ok(delay),
@@ -75,14 +103,9 @@ impl TaskOptions {
             )),
         };
         Ok(Self {
-            homes: labels
-                .get(HOME)
-                .iter()
-                .flat_map(|names| names.split(','))
-                .map(|name| name.trim().to_owned())
-                .collect(),
+            homes: labels.get(HOME).cloned().unwrap_or_default(),
             host_config: label(labels, HOST_CONFIG, host_config)?.unwrap_or_default(),
-            never_moves: label(labels, RESCHEDULE, never)?.is_some(),
+            reschedule: label(labels, RESCHEDULE, reschedule)?.unwrap_or_default(),
             stop_delay: label(labels, STOP_DELAY, delay)?.unwrap_or_default(),
         })
     }

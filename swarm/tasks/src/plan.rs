@@ -2,8 +2,10 @@
 //!
 //! It keeps nothing between calls. Its progress is in the rows, so a new leader continues.
 
+mod home;
 mod hosts;
 mod placement;
+mod records;
 mod restart;
 mod rolling;
 mod scale;
@@ -14,10 +16,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_model::workload::{UpdatePhase, WorkloadCommand, WorkloadPlan, Workloads};
-use weft_model::{Node, NodeId, TaskId, limits};
+use weft_model::workload::{Task, UpdatePhase, WorkloadCommand, WorkloadPlan, Workloads};
+use weft_model::{Node, NodeId, ServiceId, TaskId, limits};
 
 use self::hosts::Hosts;
+use self::records::Records;
 use self::workload::WorkloadPlanner;
 use crate::summary::by_service;
 use crate::version::Versions;
@@ -42,6 +45,8 @@ pub struct Input<'a> {
     pub now_ms: u64,
     /// Source of the IDs of new tasks.
     pub seed: u64,
+    /// Whether all nodes can store records of volumes. Until then, each plan derives them from the tasks.
+    pub stores_records: bool,
 }
 
 /// The planner's result.
@@ -57,6 +62,7 @@ pub struct Decisions {
 struct Round<'a> {
     input: Input<'a>,
     hosts: Hosts<'a>,
+    records: Records<'a>,
     random: fastrand::Rng,
     changes: usize,
     tasks: usize,
@@ -76,19 +82,9 @@ pub fn is_up(workloads: &Workloads, node: &Node) -> bool {
 pub fn plan(input: Input<'_>) -> Decisions {
     let workloads = input.workloads;
     let mut tasks = by_service(workloads);
-    let mut round = Round {
-        input,
-        hosts: Hosts::new(input, tasks.values().flatten().copied()),
-        random: fastrand::Rng::with_seed(input.seed),
-        changes: 0,
-        tasks: workloads.tasks.len(),
-        again_in: input
-            .down
-            .values()
-            .filter(|time| **time < LOST_AFTER)
-            .map(|time| LOST_AFTER - *time)
-            .min(),
-    };
+    let mut round = Round::new(input, &tasks);
+    // Too many changed records fill this plan alone, so no decision precedes a record on which it rests.
+    let is_behind = !round.has_room();
     let (mut plans, mut commands) = (Vec::new(), Vec::new());
     // A random start keeps one busy workload from filling every batch.
     let mut services: Vec<_> = workloads.services.values().collect();
@@ -126,12 +122,17 @@ pub fn plan(input: Input<'_>) -> Decisions {
             });
         }
     }
-    if !plans.is_empty() {
+    let mut volumes = round.records.changes(input);
+    if is_behind {
+        volumes.truncate(BATCH);
+    }
+    if !plans.is_empty() || !volumes.is_empty() {
         commands.insert(
             0,
             WorkloadCommand::Plan {
                 base: workloads.planned,
                 plans,
+                volumes,
             },
         );
     }
@@ -141,7 +142,22 @@ pub fn plan(input: Input<'_>) -> Decisions {
     }
 }
 
-impl Round<'_> {
+impl<'a> Round<'a> {
+    fn new(input: Input<'a>, tasks: &BTreeMap<ServiceId, Vec<&'a Task>>) -> Self {
+        let hosts = Hosts::new(input, tasks.values().flatten().copied());
+        let records = Records::new(input, &hosts, tasks);
+        let waits = input.down.values().filter(|time| **time < LOST_AFTER);
+        Self {
+            input,
+            random: fastrand::Rng::with_seed(input.seed),
+            changes: records.changes(input).len(),
+            tasks: input.workloads.tasks.len(),
+            again_in: waits.map(|time| LOST_AFTER - *time).min(),
+            hosts,
+            records,
+        }
+    }
+
     fn has_room(&self) -> bool {
         self.changes < BATCH
     }

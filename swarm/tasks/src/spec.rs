@@ -420,20 +420,6 @@ impl Mode {
     }
 }
 
-impl Mount {
-    /// Whether it is a named volume whose data stays on one node.
-    pub(crate) fn is_local_volume(&self) -> bool {
-        let Driver { name, options } = &self.volume_options.driver_config;
-        let elsewhere = ["nfs", "nfs4", "cifs", "smb3", "ceph", "tmpfs"];
-        self.kind == Some(MountKind::Volume)
-            && !self.source.is_empty()
-            && matches!(name.as_str(), "" | "local")
-            && options
-                .get("type")
-                .is_none_or(|kind| !elsewhere.contains(&kind.as_str()))
-    }
-}
-
 impl PortConfig {
     /// Returns what two ports of a host cannot share; `None` if any free port will do.
     pub fn key(&self) -> Option<(Protocol, u16)> {

@@ -1,8 +1,12 @@
 //! Tests of decoders, and of the planner with the real state machine.
 
+mod beside;
+mod data_simulation;
 mod decoding;
+mod machine;
 mod placement;
 mod simulation;
 mod state;
 mod updates;
+mod volumes;
 mod world;

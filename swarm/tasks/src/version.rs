@@ -10,7 +10,7 @@ use weft_model::{Node, PublishMode, Revision, ServiceId};
 
 use crate::constraint::{Constraint, Property, architecture};
 use crate::decode::decode;
-use crate::options::TaskOptions;
+use crate::options::{TaskOptions, home_index, home_of};
 use crate::spec::{Placement, Platform, STOP_GRACE, Spec};
 
 /// One version of a workload.
@@ -91,6 +91,23 @@ impl Version {
             &definition.files,
         ));
         Ok(version)
+    }
+
+    /// Returns the node that the label `weft.home` names for a slot.
+    pub(crate) fn home(&self, slot: u64) -> Option<&str> {
+        home_of(&self.options.homes, &self.spec.mode, slot)
+    }
+
+    /// Returns the value of that label with another node for one slot.
+    pub(crate) fn homes_with(&self, slot: u64, node: &str) -> String {
+        if self.spec.mode.slots() <= Some(1) {
+            return node.to_owned();
+        }
+        let index = home_index(&self.spec.mode, slot);
+        let mut names: Vec<&str> = self.options.homes.split(',').map(str::trim).collect();
+        names.resize(names.len().max(index + 1), "");
+        names[index] = node;
+        names.join(",")
     }
 
     /// Returns the first constraint that a node violates.

@@ -180,6 +180,7 @@ fn a_node(byte: u8, name: &str) -> Node {
         protocol: 0,
         listeners: Vec::new(),
         demoted: 0,
+        swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
     }

@@ -79,7 +79,7 @@ Examples:
 
 Run it as root on a manager of both systems. It copies node labels, networks, configs and secrets,
 stops the services in Swarm, and starts them in weft on the same hosts. It removes no service from
-Swarm. Repeat the command to continue after an interruption.")]
+Swarm. A signal does not stop a move that has begun. Repeat the command if it was killed.")]
 pub struct MigrateArgs {
     /// Stacks or services [default: all]
     #[arg(value_name = "NAME")]
@@ -90,7 +90,7 @@ pub struct MigrateArgs {
     /// Examine both systems and print the plan
     #[arg(long)]
     pub dry_run: bool,
-    /// Move even if services lose their nodes, volumes or neighbours
+    /// Move even if services lose their nodes, volumes, neighbours or later changes
     #[arg(long)]
     pub force: bool,
 }

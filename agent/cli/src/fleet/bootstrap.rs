@@ -12,11 +12,11 @@ use weft_host::finding::Finding;
 
 use super::enrol::{Task, enrol};
 use super::host::{Host, HostState};
+use super::migration::Preview;
 use super::network::{self, ClusterSettings};
 use super::package::Package;
 use super::plan::{self, Candidate};
 use super::request::Request;
-use super::signals::Signals;
 use super::ssh::Ssh;
 use super::step::Step;
 use super::verify::{self, Expected};
@@ -24,6 +24,7 @@ use super::{Work, addresses, problems};
 use crate::args::BootstrapArgs;
 use crate::docker_context;
 use crate::doctor::HostReport;
+use crate::signals::Signals;
 use crate::table::Table;
 
 /// Runs `weft bootstrap`.
@@ -59,6 +60,10 @@ impl Work for Request {
             writeln!(out, "{}\n", terminal::line(note))?;
         }
         problems::write("WARNING", public.as_slice(), out)?;
+        let mut preview = Preview::default();
+        if self.args.migrate {
+            preview = Preview::print(hosts, out).await?;
+        }
         if self.args.dry_run {
             let mut warnings = network.warnings;
             warnings.extend(
@@ -67,7 +72,8 @@ impl Work for Request {
                     .flat_map(|host| verify::warnings(&host.name, &host.before)),
             );
             problems::write("WARNING", &warnings, out)?;
-            return Ok(print_plan(&tasks, out)?);
+            print_plan(&tasks, out)?;
+            return preview.verdict();
         }
         out.flush()?;
         let mut failed = enrol(&tasks, &network).await;
@@ -96,7 +102,7 @@ impl Work for Request {
             return Ok(());
         };
         if self.args.migrate {
-            migrate(first, out).await?;
+            preview.migrate(first, out).await?;
         } else {
             print_example(&first.name, &last.name, out)?;
         }
@@ -105,19 +111,6 @@ impl Work for Request {
         }
         Ok(())
     }
-}
-
-async fn migrate(host: &Host<'_>, out: &mut dyn Write) -> Result<(), CliError> {
-    out.flush()?;
-    host.progress("moves Swarm's services");
-    let answer = host.perform(&Step::Migrate).await;
-    let (output, error): (String, _) = answer.unwrap_or_else(|lost| (String::new(), Some(lost)));
-    for line in output.lines() {
-        writeln!(out, "{}", terminal::line(line))?;
-    }
-    error.map_or(Ok(()), |error| {
-        Err(CliError::failed(format!("{}: {error}", host.name)))
-    })
 }
 
 /// Returns the tasks, the cluster's settings and a warning about public addresses, or all problems.

@@ -13,6 +13,7 @@ mod addresses;
 mod bootstrap;
 mod enrol;
 mod host;
+mod migration;
 mod network;
 mod package;
 mod plan;
@@ -21,7 +22,6 @@ mod request;
 mod rolling;
 mod serve;
 mod shell;
-mod signals;
 mod ssh;
 mod step;
 #[cfg(test)]

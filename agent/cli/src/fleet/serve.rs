@@ -4,6 +4,7 @@ use std::io::{self, BufRead, Read, Write};
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -16,13 +17,13 @@ use weft_api::types::{KeyChange, LeaveRequest, NodeUpdateRequest, Role, Status, 
 use weft_host::config::Config;
 use weft_raft::control::DataDir;
 
-use super::signals::Signals;
 use super::step::{Answer, LINE_MAX, READY, SILENCE, Step};
 use super::{RETRY, VERIFY};
 use crate::args::MigrateArgs;
 use crate::doctor::{HostReport, Survey};
 use crate::install::{self, Change, InstallLock, Installed, Program, settings};
 use crate::migrate;
+use crate::signals::Signals;
 
 /// Time limit for the agent's status.
 const STATUS: Duration = Duration::from_secs(4);
@@ -87,6 +88,14 @@ fn json(value: &impl Serialize) -> Result<Value, CliError> {
     serde_json::to_value(value).map_err(|error| CliError::failed(error.to_string()))
 }
 
+/// Returns a command's output and its error.
+fn outcome(out: &[u8], error: Option<CliError>) -> Result<Value, CliError> {
+    json(&(
+        String::from_utf8_lossy(out),
+        error.map(|error| error.to_string()),
+    ))
+}
+
 /// Progress of an installation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -139,11 +148,16 @@ impl Server {
                     .then(InstallLock::acquire)
                     .transpose()?;
                 let mut out = Vec::new();
-                let moved = migrate::perform(&self.config, MigrateArgs::default(), &mut out).await;
-                return json(&(
-                    String::from_utf8_lossy(&out),
-                    moved.err().map(|error| error.to_string()),
-                ));
+                // The move outlasts the connection.
+                let (args, is_interrupted) = (MigrateArgs::default(), AtomicBool::new(false));
+                let moved = migrate::perform(&self.config, args, &is_interrupted, &mut out).await;
+                return outcome(&out, moved.err());
+            }
+            Step::SurveyTasks => return json(&migrate::survey(&self.config).await),
+            Step::PreviewMigration(hosts) => {
+                let mut out = Vec::new();
+                let planned = migrate::preview(&self.config, &hosts, &mut out).await;
+                return outcome(&out, planned.err());
             }
             Step::Activate => {
                 self.fetch_key().await?;

@@ -11,13 +11,13 @@ use weft_host::finding::Finding;
 
 use super::host::{Host, HostState};
 use super::package::Package;
-use super::signals::Signals;
 use super::ssh::{LOCALHOST, Ssh};
 use super::step::Step;
 use super::verify::Expected;
 use super::{RETRY, VERIFY, Work, problems, rolling};
 use crate::args::UpgradeArgs;
 use crate::doctor::HostReport;
+use crate::signals::Signals;
 use crate::table::Table;
 
 /// Options of an upgrade.

@@ -62,7 +62,7 @@ pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
 fn remove_task_files(config: &Config) -> io::Result<()> {
     let files = config.task_files();
     if files.is_dir() {
-        // It is a mount point only if the run directory is not on a tmpfs.
+        // It is a mount point only if the run directory is no tmpfs, or forbids execution.
         let _ = umount2(&files, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
         for entry in fs::read_dir(&files)?.flatten() {
             if entry

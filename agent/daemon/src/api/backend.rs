@@ -72,7 +72,10 @@ impl ApiBackend for Daemon {
             let forged = ("forged_source".to_owned(), source_filter::total(&forged));
             status.drops.extend([forged]);
             let tasks = self.task_reader.read(&self.control);
-            status.tasks = tasks.and_then(task_report::status);
+            status.tasks = tasks.and_then(|tasks| {
+                let of_swarm = self.task_reader.of_swarm(&self.control);
+                task_report::status(tasks, of_swarm)
+            });
             let of_underlay = underlay::problems(self, &status).await;
             status.problems.extend(of_underlay);
             status

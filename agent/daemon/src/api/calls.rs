@@ -75,6 +75,10 @@ impl Callees {
                 .swarm
                 .details(caller, &body)
                 .map_err(anyhow::Error::msg)?,
+            Topic::AnonymousVolumes => {
+                let found = self.swarm.anonymous_volumes().await;
+                found.map_err(anyhow::Error::msg)?
+            }
             Topic::EventReasons => encode(&reasons(&daemon.events.history, decode(&body)?).await?)?,
             Topic::Assignments | Topic::TaskLogs | Topic::Observe => {
                 anyhow::bail!("topic {topic:?} has no call; open a stream")

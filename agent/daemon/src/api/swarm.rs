@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use weft_api::ApiFuture;
 use weft_api::types::{ApiError, Port};
-use weft_model::command::{Command, ServiceSpec};
+use weft_model::command::{Command, NodeChange, ServiceSpec};
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
-use weft_model::{Endpoint, NodeId};
+use weft_model::{Endpoint, NodeId, SwarmNames};
 use weft_swarm::{Frames, SwarmBackend};
 
 use super::daemon::Daemon;
@@ -49,6 +49,18 @@ impl SwarmBackend for Daemon {
             let row = self.propose_service(command).await?;
             let warnings = new_warnings(self, &row, &before).await.unwrap_or_default();
             Ok(warnings.iter().map(ToString::to_string).collect())
+        })
+    }
+
+    fn report_swarm(&self, id: NodeId, names: Arc<SwarmNames>) -> ApiFuture<'_, ()> {
+        let change = Box::new(NodeChange {
+            swarm: Some(names),
+            ..NodeChange::default()
+        });
+        Box::pin(async move {
+            self.propose(Command::UpdateNode { id, change })
+                .await
+                .map(drop)
         })
     }
 

@@ -4,6 +4,7 @@
 
 mod apply;
 mod task;
+mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,9 +13,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ServiceSpec;
+use crate::codec::{self, since};
+use crate::protocol::TASKS;
 use crate::rows::{FileId, Labels, NodeId, Revision, ServiceId, TaskId};
 
 pub use task::{Cause, Desired, Restarts, Slot, Task, TaskPlan, TaskState, TaskStatus};
+pub use volume::{VolumeKey, VolumeRecord, VolumeUse};
 
 /// All workloads of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +43,24 @@ pub struct Workloads {
     pub assigned: BTreeMap<NodeId, Revision>,
     /// Approximate memory of all rows except tasks.
     bytes: usize,
+    /// Where tasks have used the volumes that they own.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub volumes: BTreeMap<VolumeKey, Arc<VolumeRecord>>,
+    /// Nodes that have not reported their Docker since a restore. They may have further volumes.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub unheard: BTreeSet<NodeId>,
+    /// The last restore; 0 without one.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub restored: Revision,
 }
 
 /// Bytes that `Debug` output omits.
@@ -185,8 +207,26 @@ pub struct EngineInfo {
     pub labels: Labels,
     /// Drivers by type (`Volume`, `Log`) and name.
     pub plugins: BTreeSet<(String, String)>,
-    /// Named local volumes.
+    /// Named volumes.
     pub volumes: BTreeSet<String>,
+    /// Identifies its data directory. A volume that is missing in another one has not been deleted.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub id: String,
+    /// Those of `volumes` whose data is not on the host.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub remote_volumes: BTreeSet<String>,
+    /// Whether it has more volumes than a report can list.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub omits_volumes: bool,
 }
 
 /// Change of [`Workloads`]. Each `base` is the version that the client has read.
@@ -227,6 +267,12 @@ pub enum WorkloadCommand {
         base: Revision,
         /// Those whose workload has changed meanwhile are skipped.
         plans: Vec<WorkloadPlan>,
+        /// Changed records of volumes; `None` deletes one.
+        #[serde(
+            serialize_with = "since::write::<13, _, _>",
+            deserialize_with = "since::read::<13, _, _>"
+        )]
+        volumes: Vec<(VolumeKey, Option<Arc<VolumeRecord>>)>,
     },
     /// Records the progress of a node's tasks. States only advance.
     Report(NodeId, Vec<(TaskId, TaskStatus)>),
@@ -247,6 +293,16 @@ pub struct WorkloadPlan {
     pub tasks: Vec<(TaskId, TaskPlan)>,
     /// Tasks to forget.
     pub removals: Vec<TaskId>,
+}
+
+impl WorkloadCommand {
+    /// Returns the protocol version that it requires.
+    pub(crate) fn protocol(&self) -> u16 {
+        match self {
+            Self::Plan { .. } | Self::SetEngine(..) => codec::required_version(self).max(TASKS),
+            _ => TASKS,
+        }
+    }
 }
 
 impl Workload {

@@ -18,6 +18,7 @@ mod node;
 mod numbers;
 mod route;
 mod service;
+mod swarm;
 mod view;
 
 use std::collections::BTreeMap;
@@ -48,6 +49,7 @@ pub use service::{
     Protocol, PublishMode, PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
     aliases_in, aliases_label,
 };
+pub use swarm::{SwarmNames, SwarmService};
 pub use view::{Change, View, WatchItem, has_address, is_of_a_node};
 
 /// Position in the Raft log. State at revision `r` includes every command up to index `r`.

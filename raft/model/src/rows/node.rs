@@ -1,13 +1,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use clap::ValueEnum;
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{CaDigest, Labels, NodeId, Protocol, PublishedPort, Revision, ServiceId};
+use super::{CaDigest, Labels, NodeId, Protocol, PublishedPort, Revision, ServiceId, SwarmNames};
 use crate::codec::since;
 
 /// Host in the cluster.
@@ -82,6 +83,12 @@ pub struct Node {
         deserialize_with = "since::read::<9, _, _>"
     )]
     pub interfaces: BTreeMap<IpAddr, String>,
+    /// Empty unless the host manages a Docker Swarm.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub swarm: Arc<SwarmNames>,
 }
 
 /// Program that listens on a host port.

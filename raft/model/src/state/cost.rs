@@ -74,6 +74,7 @@ pub(super) fn of_node(node: &Node) -> usize {
             .map(|listener| size_of::<Listener>() + listener.program.len())
             .sum::<usize>()
         + node.paths.len() * size_of::<(NodeId, u32)>()
+        + node.swarm.bytes()
         + of_labels(&node.labels)
 }
 

@@ -9,7 +9,9 @@ use super::{Change, CommandDecision, Node, Object, Revision, State, check, cost}
 use crate::command::{NodeChange, NodeSpec, Refusal};
 use crate::limits;
 use crate::protocol::HOST_PORTS;
-use crate::rows::{EndpointId, Labels, Listener, NodeId, NodeStatus, Notice, Protocol, Role};
+use crate::rows::{
+    EndpointId, Labels, Listener, NodeId, NodeStatus, Notice, Protocol, Role, SwarmNames,
+};
 
 impl State {
     pub(super) fn add_node(
@@ -94,6 +96,7 @@ impl State {
             demoted: 0,
             surroundings: spec.surroundings.clone(),
             interfaces: BTreeMap::new(),
+            swarm: Arc::default(),
         };
         check_facts(&node)?;
         self.check_room(cost::of_node(&node))?;
@@ -177,6 +180,10 @@ impl State {
         }
         if let Some(interfaces) = &change.interfaces {
             node.interfaces.clone_from(interfaces);
+        }
+        if let Some(swarm) = &change.swarm {
+            check_swarm(swarm)?;
+            node.swarm = swarm.clone();
         }
         if let Some(name) = &change.name {
             check::node_name(name)?;
@@ -326,6 +333,23 @@ fn check_facts(node: &Node) -> Result<(), Refusal> {
     check_notices(&node.notices)?;
     check_listeners(&node.listeners)?;
     check_paths(&node.paths)
+}
+
+/// Checks a Swarm's names, because they are shown to operators of other hosts.
+fn check_swarm(swarm: &SwarmNames) -> Result<(), Refusal> {
+    if swarm.bytes() > limits::SWARM_NAMES_BYTES {
+        return Err(check::too_many(
+            "bytes of Swarm's names",
+            swarm.bytes(),
+            limits::SWARM_NAMES_BYTES,
+        ));
+    }
+    if swarm.all().any(|name| name.contains(char::is_control)) {
+        return Err(invalid(
+            "a name of Swarm has control characters; remove them",
+        ));
+    }
+    Ok(())
 }
 
 /// Checks reported listeners, because program names are shown to operators of other hosts.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use super::refuse::conflict;
 use super::{Change, CommandDecision, Node, Object, Revision, State};
 use crate::command::{CommandResult, NodeChange, Refusal};
+use crate::protocol::VOLUME_RECORDS;
 use crate::rows::{NodeId, NodeStatus, Role};
 
 /// New addresses of the manager that takes a cluster over.
@@ -56,6 +57,9 @@ impl State {
         };
         let moved = next.update_node(index, node, &change)?;
         next.keep(index, moved);
+        if next.is_at(VOLUME_RECORDS) {
+            Arc::make_mut(&mut next.workloads).doubt_volumes(index);
+        }
         next.advance(index);
         let result = CommandResult {
             revision: index,

@@ -7,8 +7,9 @@ use weft_tasks::validate;
 
 use super::Plan;
 use crate::cluster::{
-    Cluster, by_id, constraints, container, is_serving, items, name, namesake, tasks_of, text,
+    Cluster, by_id, constraints, container, items, name, namesake, tasks_of, text,
 };
+use crate::objects::{Availability, Role, Task};
 use crate::parking::{Record, has_volume};
 use crate::translate;
 
@@ -111,10 +112,8 @@ impl Check<'_, '_> {
 
     fn nodes(&mut self) {
         let spec = &self.service["Spec"];
-        let serving = tasks_of(&self.swarm.tasks, self.service).filter(|task| is_serving(task));
-        let mut used: BTreeSet<String> = serving
-            .map(|task| text(&task["NodeID"]).to_owned())
-            .collect();
+        let serving = tasks_of(&self.swarm.tasks, self.service).filter(|task| task.is_serving());
+        let mut used: BTreeSet<String> = serving.filter_map(|task| task.node.clone()).collect();
         used.extend(
             self.record
                 .homes
@@ -125,33 +124,25 @@ impl Check<'_, '_> {
         let needs_role = constraints(spec)
             .iter()
             .any(|rule| text(rule).to_lowercase().contains("node.role"));
-        for node in used
-            .iter()
-            .filter_map(|node| by_id(&self.swarm.nodes, node))
-        {
-            let (host, role) = (name(node), text(&node["Spec"]["Role"]));
-            let Some(own) = self
-                .weft
-                .counterpart(node)
-                .filter(|own| own["Status"]["Message"].is_null())
-            else {
+        for node in used.iter().filter_map(|node| self.swarm.node(node)) {
+            let host = node.name();
+            let Some(own) = self.weft.counterpart(node).filter(|own| own.takes_tasks()) else {
                 self.risk(&format!("weft runs no tasks on its node {host}; start weft there, for example with 'weft bootstrap'"));
                 continue;
             };
-            if translate::node(node, own, self.weft)["Availability"] != "active" {
+            if translate::node(node, own, self.weft).availability != Availability::Active {
                 self.risk(&format!(
                     "its node {host} takes no new tasks; make it active in both systems"
                 ));
             }
-            if needs_role && own["Spec"]["Role"] != role {
-                let verb = if role == "manager" {
-                    "promote"
-                } else {
-                    "demote"
+            if needs_role && own.spec.role != node.spec.role {
+                let (role, verb) = match node.spec.role {
+                    Role::Manager => ("manager", "promote"),
+                    Role::Worker => ("worker", "demote"),
                 };
                 self.risk(&format!(
                     "it needs {host} as a {role}; run 'weft node {verb} {}'",
-                    name(own)
+                    own.name()
                 ));
             }
         }
@@ -160,8 +151,7 @@ impl Check<'_, '_> {
     fn tasks(&mut self) {
         let wanted = container(&self.service["Spec"]);
         let update = text(&self.service["UpdateStatus"]["State"]);
-        let is_outdated =
-            |task: &Value| is_serving(task) && task["Spec"]["ContainerSpec"] != *wanted;
+        let is_outdated = |task: &Task| task.is_serving() && task.spec["ContainerSpec"] != *wanted;
         if !update.is_empty()
             && !update.ends_with("completed")
             && tasks_of(&self.swarm.tasks, self.service).any(is_outdated)
@@ -180,9 +170,9 @@ impl Check<'_, '_> {
             .iter()
             .map(|mount| text(&mount["Source"]))
         {
-            if source.contains(".Node.ID")
-                || source.contains(".Service.ID")
-                || has_gaps && source.contains(".Task.Slot")
+            let fields = [".Node.ID", ".Service.ID", ".Task.ID", ".Task.Name"];
+            if fields.iter().any(|field| source.contains(field))
+                || (has_gaps && source.contains(".Task.Slot"))
             {
                 self.risk(&format!(
                     "mount {source} would get another name, and start empty; copy its data"

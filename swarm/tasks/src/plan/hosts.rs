@@ -1,19 +1,20 @@
 //! The nodes, with what their tasks occupy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use weft_model::workload::{Desired, EngineInfo, Slot, Task};
-use weft_model::{Node, NodeId, Protocol, PublishMode};
+use weft_model::workload::{Desired, EngineInfo, Task, VolumeKey, VolumeUse};
+use weft_model::{Node, NodeId, NodeStatus, Protocol, PublishMode};
 
 use super::{Input, LOST_AFTER};
 use crate::spec::PortConfig;
-use crate::template::Context;
 use crate::version::Version;
+use crate::volumes::{self, is_real};
 
 static NO_ENGINE: LazyLock<EngineInfo> = LazyLock::new(EngineInfo::default);
 
-pub(super) struct Hosts<'a>(pub(super) BTreeMap<NodeId, Host<'a>>);
+/// The nodes, and the volumes that are network storage on all nodes that have them.
+pub(super) struct Hosts<'a>(pub(super) BTreeMap<NodeId, Host<'a>>, BTreeSet<&'a str>);
 
 pub(super) struct Host<'a> {
     pub(super) node: &'a Node,
@@ -51,6 +52,26 @@ impl Usage {
 }
 
 impl Host<'_> {
+    pub(super) fn is_up(&self) -> bool {
+        self.node.status == NodeStatus::Ready && self.engine.is_up
+    }
+
+    /// Whether its last report lists a volume.
+    pub(super) fn has(&self, volume: &str) -> bool {
+        if volumes::is_per_node(volume) {
+            return self
+                .engine
+                .volumes
+                .contains(&volumes::name_on(volume, self.node));
+        }
+        self.engine.volumes.contains(volume)
+    }
+
+    /// Whether a current and complete report lacks a volume.
+    pub(super) fn lacks(&self, volume: &str) -> bool {
+        self.is_up() && !self.engine.omits_volumes && !self.has(volume)
+    }
+
     /// Counts those of these volumes that it has.
     pub(super) fn volumes_of(&self, names: &[String]) -> usize {
         names
@@ -82,11 +103,43 @@ impl<'a> Hosts<'a> {
             if let Some((host, version)) = host.zip(input.versions.of_task(task)) {
                 host.usage.add(version);
                 if task.plan.desired == Desired::Remove {
-                    host.closing.extend(local_volumes(version, task.plan.slot));
+                    host.closing
+                        .extend(volumes::names(&version.spec, task.plan.slot));
                 }
             }
         }
-        Self(hosts)
+        let engines = || hosts.values().map(|host| host.engine);
+        let is_local = |name: &String| {
+            engines().any(|it| it.volumes.contains(name) && !it.remote_volumes.contains(name))
+        };
+        let remote: BTreeSet<&String> = engines().flat_map(|it| &it.remote_volumes).collect();
+        let remote = remote.into_iter().filter(|name| !is_local(name));
+        let remote = remote.map(String::as_str).collect();
+        Self(hosts, remote)
+    }
+
+    /// Whether a volume is network storage, which the spec of an external one does not show.
+    pub(super) fn is_remote(&self, volume: &str) -> bool {
+        self.1.contains(volume)
+    }
+
+    pub(super) fn named(&self, name: &str) -> Option<&Host<'a>> {
+        let mut hosts = self.0.values();
+        hosts.find(|host| host.node.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns the node as which the host of a use has joined again with its volume.
+    pub(super) fn successor(&self, key: &VolumeKey, used: &VolumeUse) -> Option<&Host<'a>> {
+        if self.0.get(&used.node).is_some_and(|host| !host.is_lost) {
+            return None;
+        }
+        self.0.values().find(|host| {
+            // It gets another name while its former node is listed. Cloned hosts share Docker's ID.
+            let is_same = host.node.name.eq_ignore_ascii_case(&used.node_name)
+                || (host.node.addr.ip() == used.address
+                    && used.engine.as_ref() == Some(&host.engine.id));
+            host.node.id != used.node && is_same && (!is_real(key) || host.has(&key.volume))
+        })
     }
 
     pub(super) fn of(&self, task: &Task) -> Option<&Host<'a>> {
@@ -102,26 +155,4 @@ impl<'a> Hosts<'a> {
     pub(super) fn is_over(&self, task: &Task) -> bool {
         task.status.state.has_ended() || self.of(task).is_none()
     }
-}
-
-/// Returns the names of a slot's local volumes. Those of a single task hold nothing for its successor.
-pub(super) fn local_volumes(version: &Version, slot: Slot) -> Vec<String> {
-    let context = || Context {
-        service_name: version.spec.name.clone(),
-        service_labels: version.spec.labels.clone(),
-        task_slot: slot.to_string(),
-        service_id: "{{.Service.ID}}".to_owned(),
-        node_id: "{{.Node.ID}}".to_owned(),
-        node_hostname: "{{.Node.Hostname}}".to_owned(),
-        ..Context::default()
-    };
-    let mounts = version.spec.container().mounts.iter().filter(|mount| {
-        mount.is_local_volume()
-            && ![".Task.ID", ".Task.Name"]
-                .iter()
-                .any(|field| mount.source.contains(field))
-    });
-    mounts
-        .filter_map(|mount| context().expand(&mount.source).ok())
-        .collect()
 }

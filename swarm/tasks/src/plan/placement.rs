@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use weft_model::workload::{Cause, Desired, Slot, TaskState};
 use weft_model::{Availability, NodeId, NodeStatus};
 
-use super::hosts::{Host, Usage, local_volumes};
+use super::home::{hold_reason, left_behind};
+use super::hosts::{Host, Usage};
 use super::is_up;
 use super::slot::SlotTasks;
 use super::workload::WorkloadPlanner;
-use crate::short_line;
+use crate::options::Reschedule;
+use crate::{short_line, volumes};
 
 /// Failures of a workload on a node after which other nodes are preferred, and for how long each counts.
 const FAILURES: usize = 3;
@@ -30,7 +32,10 @@ type Spread = BTreeMap<NodeId, Presence>;
 /// A task that needs a node.
 struct Request {
     slot: Slot,
+    /// The node that it prefers.
     home: Option<NodeId>,
+    /// Why it may have no other node, or why it must wait for any.
+    hold: Option<Result<String, String>>,
     volumes: Vec<String>,
     /// What the earlier tasks of its slot free when they stop.
     freed: BTreeMap<NodeId, Usage>,
@@ -61,8 +66,11 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                 continue;
             }
             let mut request = self.request(slot, head);
-            request.home = request.home.or_else(|| self.holder(&request, &spread));
+            if !self.is_held(slot.key) {
+                request.home = request.home.or_else(|| self.holder(&request, &spread));
+            }
             let is_plain = request.home.is_none()
+                && request.hold.is_none()
                 && request.freed.is_empty()
                 && matches!(slot.key, Slot::Number(_));
             // The task that is being replaced does not count against its successor.
@@ -148,10 +156,25 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             }
         }
         let plan = &slot.tasks[head].plan;
+        let former = plan.home.or_else(|| self.labelled_home(slot.key));
+        let is_held = self.is_held(slot.key);
+        let never_moves = self.version.options.reschedule == Reschedule::Never;
+        let (home, hold) = match self.locate(slot.key) {
+            Ok(Some(home)) => (Some(home.node), is_held.then_some(Ok(home.why))),
+            Err(reason) if is_held => (None, Some(Err(reason))),
+            _ if never_moves => (former, former.map(|_| Ok(hold_reason(None)))),
+            _ => (former, None),
+        };
+        let mut volumes = volumes::names(&self.version.spec, slot.key);
+        // Without a copy anywhere, nothing ties the task to its former node.
+        if is_held && hold.is_none() {
+            volumes.clear();
+        }
         Request {
             slot: slot.key,
-            home: plan.home.or_else(|| self.labelled_home(slot.key)),
-            volumes: local_volumes(self.version, slot.key),
+            home,
+            hold,
+            volumes,
             freed,
             starts_first: plan.starts_first,
             is_restart: plan.cause == Cause::Restart,
@@ -162,17 +185,10 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         let Slot::Number(number) = slot else {
             return None;
         };
-        let name = self
-            .version
-            .options
-            .homes
-            .get((number as usize).checked_sub(1)?)?;
-        let mut nodes = self.round.hosts.0.values().map(|host| host.node);
-        Some(nodes.find(|node| node.name.eq_ignore_ascii_case(name))?.id)
+        Some(self.round.hosts.named(self.version.home(number)?)?.node.id)
     }
 
-    /// Returns the node that has the volumes of a slot without a past, as after `stack rm` or a move from Swarm. `None`
-    /// if another slot uses them.
+    /// Returns a node that has the volumes of a slot that may move and has no past. `None` if another slot uses them.
     fn holder(&self, request: &Request, spread: &Spread) -> Option<NodeId> {
         request
             .volumes
@@ -212,9 +228,13 @@ impl<'a> WorkloadPlanner<'_, 'a> {
     }
 
     fn assign(&mut self, slot: &mut SlotTasks<'_>, head: usize, request: &Request, node: NodeId) {
-        let left = request
-            .home
-            .filter(|home| *home != node && !request.volumes.is_empty());
+        let left = request.home.filter(|home| {
+            *home != node
+                && request
+                    .volumes
+                    .iter()
+                    .any(|name| !self.round.hosts.is_remote(name))
+        });
         let warning = left.map(|home| {
             let name = self
                 .round
@@ -222,21 +242,19 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                 .0
                 .get(&home)
                 .map_or_else(|| home.to_string(), |host| host.node.name.clone());
-            short_line(&format!(
-                "moved without its local volume {}, which stays on node {name}",
-                request.volumes.join(", ")
-            ))
+            short_line(&left_behind(&request.volumes.join(", "), &name))
         });
         let plan = self.edit(slot, head);
         (plan.node, plan.starts_first) = (Some(node), request.starts_first);
         plan.reason.clear();
-        plan.home = request.home;
+        plan.home = plan.home.or(request.home);
         if let Some(warning) = warning {
             plan.warning = warning;
         }
         if let Some(host) = self.round.hosts.0.get_mut(&node) {
             host.usage.add(self.version);
         }
+        self.claim(slot, head);
     }
 
     /// Returns the only node that a task may have, and the reason.
@@ -246,8 +264,8 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         }
         let home = request.home?;
         let host = self.round.hosts.0.get(&home);
-        if self.version.options.never_moves {
-            return Some((home, "weft.reschedule=never".to_owned()));
+        if let Some(Ok(why)) = &request.hold {
+            return Some((home, why.clone()));
         }
         // A restart of Docker may take long, and is no reason to leave data behind.
         let Host {
@@ -272,17 +290,22 @@ impl<'a> WorkloadPlanner<'_, 'a> {
     fn choose(&self, request: &Request, spread: &Spread) -> Result<NodeId, String> {
         let hosts = &self.round.hosts.0;
         let presence = |host: &Host<'_>| spread.get(&host.node.id).copied().unwrap_or_default();
+        if let Some(Err(reason)) = &request.hold {
+            return Err(self.with_remedy(request.slot, reason));
+        }
         if let Some((node, why)) = self.bond(request) {
-            let host = hosts
-                .get(&node)
-                .ok_or_else(|| format!("waits for node {node} ({why}), which was removed"))?;
-            return match self.obstacle(host, request, presence(host)) {
-                Some(obstacle) => Err(format!(
-                    "waits for node {} ({why}): {obstacle}",
-                    host.node.name
-                )),
-                None => Ok(node),
+            let reason = match hosts.get(&node) {
+                Some(host) => match self.obstacle(host, request, presence(host)) {
+                    Some(obstacle) => obstacle.explain(&host.node.name, &why),
+                    None => return Ok(node),
+                },
+                None => format!("waits for node {node} ({why}), which was removed"),
             };
+            return Err(if request.hold.is_some() {
+                self.with_remedy(request.slot, &reason)
+            } else {
+                reason
+            });
         }
         let (mut fitting, mut obstacles) = (Vec::new(), BTreeMap::<_, Vec<&str>>::new());
         for host in hosts.values() {

@@ -6,6 +6,7 @@ use weft_base::backoff::Backoff;
 use weft_model::NodeStatus;
 use weft_model::workload::{Cause, Desired, Restarts, Task, TaskState};
 
+use super::home::hold_reason;
 use super::millis;
 use super::slot::SlotTasks;
 use super::workload::WorkloadPlanner;
@@ -87,17 +88,17 @@ impl WorkloadPlanner<'_, '_> {
             return false;
         };
         let task = &slot.tasks[head];
-        let must_stay = self.version.options.never_moves
-            && task.status.has_started
-            && !task.status.state.has_ended();
-        let lost = must_stay
-            .then(|| self.round.hosts.of(task))
-            .flatten()
-            .filter(|host| host.is_lost);
+        let is_open = task.status.has_started && !task.status.state.has_ended();
+        let lost = self.round.hosts.of(task).filter(|host| {
+            host.is_lost && is_open && self.is_held(slot.key) && !self.must_move(task)
+        });
         let reason = lost.map(|host| {
-            format!(
-                "waits for node {} (weft.reschedule=never): it or its Docker is down",
-                host.node.name
+            let keys = self.owned(slot.key);
+            let why = hold_reason(keys.first());
+            let name = &host.node.name;
+            self.with_remedy(
+                slot.key,
+                &format!("waits for node {name} ({why}): it or its Docker is down"),
             )
         });
         self.explain(slot, head, reason.as_deref().unwrap_or_default());

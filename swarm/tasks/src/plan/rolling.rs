@@ -31,13 +31,19 @@ impl WorkloadPlanner<'_, '_> {
                 .of(task)
                 .map(|host| (host.node, host.engine))
         };
-        task.plan.definition != self.workload.current
-            && task.plan.iteration.is_none()
-            && !self
-                .round
-                .input
-                .versions
-                .is_up_to_date(self.workload, task, host())
+        let is_old = || {
+            let versions = self.round.input.versions;
+            task.plan.definition != self.workload.current
+                && !versions.is_up_to_date(self.workload, task, host())
+        };
+        task.plan.iteration.is_none() && (self.must_move(task) || is_old())
+    }
+
+    /// Whether a task's slot has got a new home elsewhere.
+    pub(super) fn must_move(&self, task: &Task) -> bool {
+        let home = self.moves.get(&task.plan.slot);
+        home.zip(task.plan.node)
+            .is_some_and(|(home, node)| *home != node)
     }
 
     /// Whether a task's node is drained, or has ceased to satisfy its constraints. New constraints cause an update instead.
@@ -169,7 +175,7 @@ impl WorkloadPlanner<'_, '_> {
         };
         let cause = if self.is_updating() && self.needs_update(slot) {
             Cause::Update
-        } else if self.must_leave(&slot.tasks[head]) {
+        } else if self.must_leave(&slot.tasks[head]) || self.has_lost_home(&slot.tasks[head]) {
             Cause::Eviction
         } else {
             return;
@@ -178,6 +184,15 @@ impl WorkloadPlanner<'_, '_> {
         if slot.head().is_none() {
             self.add(slot, cause);
         }
+    }
+
+    /// Whether a task that has not started was placed on knowledge that a restore has put in doubt.
+    fn has_lost_home(&self, task: &Task) -> bool {
+        let is_prepared = task.plan.desired == Desired::Ready && task.plan.node.is_some();
+        is_prepared
+            && !task.status.has_started
+            && self.is_held(task.plan.slot)
+            && self.locate(task.plan.slot).is_err()
     }
 
     fn replace(&mut self, slot: &mut SlotTasks<'_>, cause: Cause) {

@@ -8,6 +8,7 @@ use weft_model::{Availability, NodeId};
 use super::is_up;
 use super::slot::SlotTasks;
 use super::workload::WorkloadPlanner;
+use crate::volumes;
 
 impl WorkloadPlanner<'_, '_> {
     /// Ends surplus slots.
@@ -43,7 +44,11 @@ impl WorkloadPlanner<'_, '_> {
             (slot.key, (class.0, class.1.is_none(), *count))
         });
         let ranks: BTreeMap<_, _> = ranks.collect();
-        by_worth.sort_by_key(|slot| ranks.get(&slot.key));
+        // Volumes that are named after slots must be the same ones after a new deployment, which numbers from 1.
+        let names = |number| volumes::names(&self.version.spec, Slot::Number(number));
+        if names(1) == names(2) {
+            by_worth.sort_by_key(|slot| ranks.get(&slot.key));
+        }
         for slot in by_worth.into_iter().rev().take(surplus as usize) {
             if self.round.has_room() {
                 self.end(slot, Desired::Remove);

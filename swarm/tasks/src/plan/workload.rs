@@ -1,18 +1,20 @@
 //! Plans one workload. The steps of [`WorkloadPlanner::run`] have their own modules.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use weft_model::workload::{
-    Cause, Desired, Restarts, Stamp, Task, TaskPlan, TaskStatus, Update, Workload, WorkloadPlan,
+    Cause, Desired, Restarts, Slot, Stamp, Task, TaskPlan, TaskStatus, Update, Workload,
+    WorkloadPlan,
 };
-use weft_model::{TaskId, limits};
+use weft_model::{NodeId, TaskId, limits};
 
 use super::Round;
-use super::hosts::local_volumes;
 use super::slot::SlotTasks;
 use crate::short_line;
 use crate::spec::{Order, UpdateConfig};
 use crate::version::Version;
+use crate::volumes;
 
 /// Reason of a task for which the planner has not looked at the nodes yet.
 pub(super) const UNPLACED: &str = "waits for its placement";
@@ -24,6 +26,8 @@ pub(super) struct WorkloadPlanner<'r, 'a> {
     pub(super) update: Option<Update>,
     /// Settings of the update or rollback in progress.
     pub(super) config: UpdateConfig,
+    /// New homes of slots whose tasks are elsewhere.
+    pub(super) moves: BTreeMap<Slot, NodeId>,
 }
 
 impl<'r, 'a> WorkloadPlanner<'r, 'a> {
@@ -42,6 +46,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             version,
             update,
             config,
+            moves: BTreeMap::new(),
         }
     }
 
@@ -55,12 +60,14 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             });
         let mut slots: Vec<SlotTasks<'_>> = slots.collect();
         self.shrink(&mut slots);
+        self.moves = self.moves(&slots);
         self.begin_update(&slots);
         self.each(&mut slots, Self::observe);
         self.grow(&mut slots);
         self.roll(&mut slots);
         self.place(&mut slots);
         self.each(&mut slots, Self::advance);
+        self.each(&mut slots, Self::warn);
         self.finish_update(&slots);
         self.changes(slots)
     }
@@ -138,9 +145,9 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             delay_ms: 0,
             settled_ms: None,
             reason: UNPLACED.to_owned(),
-            // The volume is still elsewhere after a restart.
+            // A shared volume is still elsewhere after a restart. The records know about owned ones.
             warning: last
-                .filter(|_| cause == Cause::Restart)
+                .filter(|_| cause == Cause::Restart && self.owned(slot.key).is_empty())
                 .map(|task| task.plan.warning.clone())
                 .unwrap_or_default(),
         };
@@ -197,8 +204,9 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
         if !task.plan.starts_first && slot.tasks.iter().any(|old| is_in_the_way(old)) {
             return Some("waits for the previous task to stop".to_owned());
         }
+        // Agents of 0.3.0 do not look for other writers themselves.
         let closing = &hosts.of(task)?.closing;
-        let volume = local_volumes(self.version, slot.key)
+        let volume = volumes::names(&self.version.spec, slot.key)
             .into_iter()
             .find(|name| closing.contains(name))?;
         Some(format!(

@@ -202,3 +202,19 @@ fn ratio_survives_its_storage() {
         assert_eq!(parse(&stored.to_json()).unwrap().0, stored);
     }
 }
+
+#[test]
+fn specs_of_the_release_keep_their_fields() {
+    let answer = include_str!("../../../../agent/testdata/0.3.0/answers/docker-services.json");
+    let services: Vec<serde_json::Value> = serde_json::from_str(answer).unwrap();
+    assert_eq!(services.len(), 4);
+    for service in services {
+        let (spec, warnings) = parse(service["Spec"].to_string().as_bytes()).unwrap();
+        assert_eq!(warnings, [""; 0]);
+        let container = "/TaskTemplate/ContainerSpec";
+        assert_eq!(
+            json!(spec).pointer(container),
+            service["Spec"].pointer(container)
+        );
+    }
+}

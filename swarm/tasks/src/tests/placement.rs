@@ -5,13 +5,6 @@ use weft_model::{Availability, NodeStatus};
 
 use super::world::*;
 
-fn volume() -> (&'static str, Value) {
-    (
-        "C/Mounts",
-        json!([{"Type": "volume", "Source": "data", "Target": "/data"}]),
-    )
-}
-
 fn host_port() -> (&'static str, Value) {
     (
         "EndpointSpec/Ports",
@@ -129,7 +122,8 @@ fn tasks_move_after_fifteen_seconds() {
 }
 
 #[test]
-fn volume_binds_until_the_node_is_drained() {
+fn movable_volume_binds_until_the_node_is_drained() {
+    let fields = [mount("data"), ("Labels/weft.reschedule", json!("always"))];
     let mut world = World::new(3);
     world.set_engine(
         2,
@@ -139,7 +133,7 @@ fn volume_binds_until_the_node_is_drained() {
         },
     );
     world.set_availability(2, Availability::Pause);
-    world.deploy("a", 1, &[volume()]);
+    world.deploy("a", 1, &fields);
     assert!(
         world
             .problems()
@@ -152,8 +146,9 @@ fn volume_binds_until_the_node_is_drained() {
         world.crash();
         world.wait(9000);
     }
-    world.deploy("b", 1, &[volume()]);
+    world.deploy("b", 1, &fields);
     assert_eq!(world.serving(), "b2");
+    world.set_volumes(2, &["data"]);
     world.set_availability(2, Availability::Drain);
     world.settle();
     assert_eq!(world.serving(), "b1");
@@ -176,20 +171,24 @@ fn label_selects_among_copies_of_a_volume() {
             },
         );
     }
-    world.deploy("a", 2, &[volume(), ("Labels/weft.home", json!("h3, h2"))]);
+    world.deploy(
+        "a",
+        2,
+        &[mount("data"), ("Labels/weft.home", json!("h3, h2"))],
+    );
     assert_eq!(world.serving(), "a3 a2");
-    world.deploy("b", 2, &[volume()]);
+    world.deploy("b", 2, &[mount("data")]);
     assert_eq!(world.serving(), "b3 b2");
 }
 
 #[test]
 fn redeployed_task_waits_for_its_volume() {
     let mut world = World::new(2);
-    world.deploy("a", 1, &[volume()]);
+    world.deploy("a", 1, &[mount("data")]);
     world
         .submit(WorkloadCommand::Remove(service_id(1)))
         .unwrap();
-    world.define(definition(2, &spec("b", 1, &[volume()])));
+    world.define(definition(2, &spec("b", 1, &[mount("data")])));
     world.lead();
     assert!(
         world.tasks(Task::is_wanted)[0]

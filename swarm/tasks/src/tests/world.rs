@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_model::command::{Command, NodeChange, NodeSpec, Outcome, Proposal};
-use weft_model::protocol::TASKS;
-use weft_model::state::State;
+use weft_model::protocol::VOLUME_RECORDS;
 use weft_model::state::testing::{
     init_cluster, node_id, node_spec, proposal, service_id, service_spec,
 };
+use weft_model::state::{State, TakeoverAddresses};
 use weft_model::workload::{
     Definition, Desired, EngineInfo, Hidden, Task, TaskState, TaskStatus, WorkloadCommand,
     Workloads,
@@ -43,6 +43,12 @@ pub(super) fn spec(image: &str, replicas: u64, fields: &[(&str, Value)]) -> Valu
     spec
 }
 
+/// Returns the field that mounts a volume.
+pub(super) fn mount(volume: &str) -> (&'static str, Value) {
+    let mounts = json!([{"Type": "volume", "Source": volume, "Target": "/data"}]);
+    ("C/Mounts", mounts)
+}
+
 pub(super) fn definition(number: u8, spec: &Value) -> Definition {
     let (mut spec, _) = crate::validate::parse(spec.to_string().as_bytes()).unwrap();
     spec.name = format!("s{number}");
@@ -71,6 +77,10 @@ pub(super) fn engine() -> EngineInfo {
 impl World {
     /// Node 1 is the manager.
     pub(super) fn new(nodes: u8) -> Self {
+        Self::at_protocol(VOLUME_RECORDS, nodes)
+    }
+
+    pub(super) fn at_protocol(protocol: u16, nodes: u8) -> Self {
         let mut world = Self {
             state: State::new(),
             versions: Versions::default(),
@@ -78,16 +88,53 @@ impl World {
             down: BTreeMap::new(),
         };
         let mut init = init_cluster();
-        (init.cluster.protocol, init.node.protocol) = (TASKS, TASKS);
+        (init.cluster.protocol, init.node.protocol) = (protocol, protocol);
         world.done(Command::Init(Box::new(init)));
         for number in 2..=nodes {
-            world.done(Command::AddNode(Box::new(NodeSpec {
-                protocol: TASKS,
-                ..node_spec(number, Role::Worker)
-            })));
+            world.join(number, &format!("h{number}"));
         }
         (1..=nodes).for_each(|number| world.set_engine(number, engine()));
         world
+    }
+
+    pub(super) fn join(&mut self, number: u8, name: &str) {
+        self.done(Command::AddNode(Box::new(NodeSpec {
+            name: name.to_owned(),
+            protocol: self.state.view().cluster.as_ref().unwrap().protocol,
+            ..node_spec(number, Role::Worker)
+        })));
+    }
+
+    pub(super) fn upgrade(&mut self) {
+        for id in Vec::from_iter(self.state.view().nodes.keys().copied()) {
+            let change = Box::new(NodeChange {
+                protocol: Some(VOLUME_RECORDS),
+                ..NodeChange::default()
+            });
+            self.done(Command::UpdateNode { id, change });
+        }
+    }
+
+    /// Returns to a backup, as `weft restore` on node 1 does.
+    pub(super) fn restore(&mut self, backup: &State) {
+        let index = self.state.view().revision + 1;
+        let node = backup.view().nodes[&node_id(1)].clone();
+        let place = TakeoverAddresses {
+            addr: node.addr,
+            data_path_addr: node.data_path_addr,
+        };
+        self.state = backup.clone();
+        self.state
+            .take_over((index, [0xff; 16]), node.id, place)
+            .unwrap();
+        self.versions = Versions::of(self.all());
+        let down = self
+            .state
+            .view()
+            .nodes
+            .keys()
+            .filter(|id| self.state.view().is_down(**id));
+        self.down = down.map(|id| (*id, Duration::ZERO)).collect();
     }
 
     pub(super) fn apply(&mut self, by: Option<NodeId>, command: Command) -> Outcome {
@@ -140,6 +187,17 @@ impl World {
             .unwrap();
     }
 
+    pub(super) fn set_volumes(&mut self, node: u8, names: &[&str]) {
+        let volumes = names.iter().map(|name| (*name).to_owned()).collect();
+        self.set_engine(
+            node,
+            EngineInfo {
+                volumes,
+                ..engine()
+            },
+        );
+    }
+
     pub(super) fn set_availability(&mut self, node: u8, availability: Availability) {
         let change = Box::new(NodeChange {
             availability: Some(availability),
@@ -177,6 +235,7 @@ impl World {
             down: &self.down,
             now_ms: self.now_ms,
             seed: view.revision,
+            stores_records: view.is_at(VOLUME_RECORDS),
         })
     }
 

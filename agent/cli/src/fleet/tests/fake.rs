@@ -163,7 +163,9 @@ impl Session {
                     managers
                 }));
             }
-            Step::Migrate => return Err("no Swarm".to_owned()),
+            Step::Migrate | Step::SurveyTasks | Step::PreviewMigration(_) => {
+                return Err("no Swarm".to_owned());
+            }
             Step::Activate => return Ok(json!(std::mem::take(&mut disk.is_limited))),
             Step::Init(_) | Step::Join(_) if self.saved.is_none() || disk.role.is_some() => {
                 return Err("not installed, or a member".to_owned());

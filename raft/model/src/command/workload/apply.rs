@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{
-    Definition, Desired, EngineInfo, File, FileSpec, Hidden, Stamp, Task, TaskStatus, Update,
-    UpdatePhase, Workload, WorkloadCommand, WorkloadPlan, Workloads,
+    Definition, Desired, EngineInfo, File, FileSpec, Hidden, Stamp, Task, TaskState, TaskStatus,
+    Update, UpdatePhase, Workload, WorkloadCommand, WorkloadPlan, Workloads,
 };
 use crate::rows::{FileId, Labels, NodeId, Revision, ServiceId, TaskId};
 
@@ -34,8 +34,11 @@ impl EngineInfo {
         let plugins = self.plugins.iter().flat_map(|(kind, name)| [kind, name]);
         let texts = plugins
             .chain(&self.volumes)
+            .chain(&self.remote_volumes)
             .chain([&self.version, &self.architecture]);
-        ROW + label_bytes(&self.labels) + texts.map(|text| text.len() + 1).sum::<usize>()
+        ROW + self.id.len()
+            + label_bytes(&self.labels)
+            + texts.map(|text| text.len() + 1).sum::<usize>()
     }
 }
 
@@ -49,7 +52,7 @@ fn label_bytes(labels: &Labels) -> usize {
 impl Workloads {
     /// Approximate memory of all rows.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes + ROW * self.tasks.len()
+        self.bytes + ROW * (self.tasks.len() + self.volumes.len())
     }
 
     pub(crate) fn apply(&mut self, index: Revision, time_ms: u64, command: &WorkloadCommand) {
@@ -67,8 +70,14 @@ impl Workloads {
                 self.put_file(now, *id, spec, data.as_ref())
             }
             WorkloadCommand::RemoveFile(id) => drop(self.files.remove(id)),
-            WorkloadCommand::Plan { plans, .. } => {
+            WorkloadCommand::Plan { plans, volumes, .. } => {
                 self.planned = index;
+                for (key, record) in volumes {
+                    match record {
+                        Some(record) => self.volumes.insert(key.clone(), record.clone()),
+                        None => self.volumes.remove(key),
+                    };
+                }
                 plans.iter().for_each(|plan| self.follow(now, plan));
                 if plans.iter().all(|plan| plan.removals.is_empty()) {
                     return;
@@ -78,6 +87,9 @@ impl Workloads {
             WorkloadCommand::SetEngine(node, engine) => {
                 self.engines.insert(*node, Arc::from(engine.clone()));
                 self.assigned.insert(*node, index);
+                if engine.is_up {
+                    self.unheard.remove(node);
+                }
             }
         }
         self.collect_garbage();
@@ -86,6 +98,30 @@ impl Workloads {
     pub(crate) fn forget_node(&mut self, node: NodeId) {
         self.engines.remove(&node);
         self.assigned.remove(&node);
+        self.unheard.remove(&node);
+    }
+
+    /// Prepares a state that may lack later changes: volumes may have been created or moved since.
+    pub(crate) fn doubt_volumes(&mut self, index: Revision) {
+        (self.revision, self.restored) = (index, index);
+        for (node, engine) in self.engines.iter_mut().filter(|(_, engine)| engine.is_up) {
+            // The node sees the difference, and reports again.
+            Arc::make_mut(engine).is_up = false;
+            self.unheard.insert(*node);
+            self.assigned.insert(*node, index);
+        }
+        for record in self.volumes.values_mut().map(Arc::make_mut) {
+            let claimed = record.claim.iter_mut().map(|(_, claimed)| claimed);
+            claimed
+                .chain(&mut record.used)
+                .for_each(|it| it.is_doubtful = true);
+        }
+        // The planner must permit these starts again.
+        for task in self.tasks.values_mut() {
+            if task.plan.desired == Desired::Running && task.status.state <= TaskState::Ready {
+                Arc::make_mut(task).plan.desired = Desired::Ready;
+            }
+        }
     }
 
     /// Keeps the versions of files: after a rollback, scaling must not bring the rejected data back.

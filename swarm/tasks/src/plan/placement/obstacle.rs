@@ -19,6 +19,20 @@ pub(super) enum Obstacle<'a> {
     Platform,
     Constraint(&'a str),
     Unavailable(&'static str),
+    Inactive(&'static str),
+}
+
+impl Obstacle<'_> {
+    /// Returns the reason of a task that must run on this node, for the reason `why`.
+    pub(super) fn explain(self, node: &str, why: &str) -> String {
+        let reason = format!("waits for node {node} ({why}): {self}");
+        match self {
+            Self::Inactive(_) => {
+                format!("{reason}; run 'docker node update --availability active {node}'")
+            }
+            _ => reason,
+        }
+    }
 }
 
 impl fmt::Display for Obstacle<'_> {
@@ -31,6 +45,7 @@ impl fmt::Display for Obstacle<'_> {
             Self::Platform => f.write_str("unsupported platform"),
             Self::Constraint(text) => write!(f, "scheduling constraints not satisfied ({text})"),
             Self::Unavailable(why) => f.write_str(why),
+            Self::Inactive(value) => write!(f, "availability is {value}"),
         }
     }
 }
@@ -53,16 +68,22 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         ) = (self.version, host);
         let task = &version.spec.task_template;
         let states = [
-            (node.status == NodeStatus::Down, "status is down"),
+            (
+                node.status == NodeStatus::Down,
+                Obstacle::Unavailable("status is down"),
+            ),
             (
                 node.availability == Availability::Drain,
-                "availability is drain",
+                Obstacle::Inactive("drain"),
             ),
             (
                 node.availability == Availability::Pause,
-                "availability is pause",
+                Obstacle::Inactive("pause"),
             ),
-            (!engine.is_up, "Docker is stopped or excluded"),
+            (
+                !engine.is_up,
+                Obstacle::Unavailable("Docker is stopped or excluded"),
+            ),
         ];
         let nothing = Usage::default();
         let freed = request
@@ -90,10 +111,8 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             .violated(node, engine)
             .map(Obstacle::Constraint)
             .or_else(|| {
-                states
-                    .iter()
-                    .find(|(applies, _)| *applies)
-                    .map(|(_, why)| Obstacle::Unavailable(why))
+                let mut states = states.into_iter();
+                states.find_map(|(applies, obstacle)| applies.then_some(obstacle))
             })
             .or_else(|| (!version.runs_on(engine)).then_some(Obstacle::Platform))
             .or_else(|| self.missing_plugin(host).map(Obstacle::Plugin))

@@ -1,0 +1,291 @@
+//! Finds the node that has a slot's data, or explains why the slot waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_model::workload::{Slot, VolumeKey, VolumeUse};
+use weft_model::{NodeId, limits};
+
+use super::hosts::Host;
+use super::records::{new_home, owned};
+use super::slot::SlotTasks;
+use super::workload::WorkloadPlanner;
+use crate::options::{HOME, Reschedule};
+use crate::short_line;
+use crate::volumes::{self, is_real};
+
+/// Nodes that a message lists.
+const LISTED: usize = 8;
+
+/// The node on which a slot must start.
+pub(super) struct Home {
+    pub(super) node: NodeId,
+    /// Why, for the reason of a waiting task.
+    pub(super) why: String,
+    /// Whether a task on another node must move there.
+    pub(super) is_new: bool,
+}
+
+/// `Ok(None)` permits any node. An error is the reason to wait.
+type Located<T> = Result<Option<T>, String>;
+
+impl WorkloadPlanner<'_, '_> {
+    pub(super) fn owned(&self, slot: Slot) -> Vec<VolumeKey> {
+        owned(&self.round.hosts, self.version, self.version, slot)
+    }
+
+    /// Whether a slot waits for its node instead of moving.
+    pub(super) fn is_held(&self, slot: Slot) -> bool {
+        match self.version.options.reschedule {
+            Reschedule::Never => true,
+            Reschedule::Always => false,
+            Reschedule::Stateless => !self.owned(slot).is_empty(),
+        }
+    }
+
+    /// Returns a slot's home according to its label, the records and the nodes' volumes.
+    pub(super) fn locate(&self, slot: Slot) -> Located<Home> {
+        let (Slot::Number(number), keys) = (slot, self.owned(slot)) else {
+            return Ok(None);
+        };
+        let records = &self.round.records;
+        let uses: Vec<_> = keys.iter().filter_map(|key| records.get(key)).collect();
+        if uses.len() < keys.len() && records.len() >= limits::VOLUME_RECORDS {
+            return Err(format!(
+                "waits because the cluster remembers {0} of {0} volumes; delete unused volumes",
+                limits::VOLUME_RECORDS
+            ));
+        }
+        let is_changed = |used: &&VolumeUse| new_home(self.version, used, number).is_some();
+        // A label from a backup may name a copy that was left later.
+        let decides = !keys.is_empty()
+            && (uses.is_empty() || uses.iter().any(is_changed))
+            && self.workload.current > self.round.input.workloads.restored;
+        let Some(name) = self.version.home(number).filter(|_| decides) else {
+            return self.find_data(&keys);
+        };
+        let host = self.round.hosts.named(name).ok_or_else(|| {
+            format!(
+                "waits for node {name} ({HOME}), which is unknown; 'docker node ls' lists the names"
+            )
+        })?;
+        Ok(Some(Home {
+            node: host.node.id,
+            why: HOME.to_owned(),
+            is_new: true,
+        }))
+    }
+
+    /// Returns the only node that has the current copies of all these volumes.
+    fn find_data(&self, keys: &[VolumeKey]) -> Located<Home> {
+        let mut places = Vec::new();
+        for key in keys {
+            places.extend(self.candidates(key)?.map(|nodes| (key, nodes)));
+        }
+        let Some((first, nodes)) = places.first() else {
+            return Ok(None);
+        };
+        let has_all = |node: &&NodeId| places.iter().all(|(_, nodes)| nodes.contains(node));
+        if let [node] = nodes.iter().filter(has_all).collect::<Vec<_>>()[..] {
+            let used = self.round.records.get(first);
+            return Ok(Some(Home {
+                node: *node,
+                why: hold_reason(Some(first)),
+                is_new: used.is_some_and(|used| {
+                    let successor = self.round.hosts.successor(first, used);
+                    successor.is_some_and(|host| host.node.id == *node)
+                }),
+            }));
+        }
+        let lists = places
+            .iter()
+            .map(|(key, nodes)| format!("volume {} is on {}", key.volume, self.names(nodes)));
+        Err(format!(
+            "waits because no node is known to have its current data: {}",
+            lists.collect::<Vec<_>>().join(" and ")
+        ))
+    }
+
+    /// Returns the nodes that may have the current copy of a volume.
+    fn candidates(&self, key: &VolumeKey) -> Located<BTreeSet<NodeId>> {
+        let (hosts, records) = (&self.round.hosts, &self.round.records);
+        let fits = |host: &Host<'_>| self.version.violated(host.node, host.engine).is_none();
+        let mut nodes = BTreeSet::new();
+        if let Some(used) = records.get(key) {
+            nodes.insert(self.host_of(key, used)?);
+            if !used.is_doubtful || !is_real(key) {
+                return Ok(Some(nodes));
+            }
+        } else if !is_real(key) || (key.slot.is_some() && self.version.spec.mode.slots() > Some(1))
+        {
+            // Other replicas have the volumes that are named after other nodes.
+            return Ok(None);
+        } else {
+            // A service that runs where this one cannot has other data under the same name.
+            let is_related = |(used, exists): &(&VolumeUse, bool)| {
+                !used.is_doubtful && (!exists || hosts.0.get(&used.node).is_none_or(fits))
+            };
+            for (used, _) in records.others(key).filter(is_related) {
+                nodes.insert(self.host_of(key, used)?);
+            }
+            if !nodes.is_empty() {
+                return Ok(Some(nodes));
+            }
+        }
+        let unheard = &self.round.input.workloads.unheard;
+        let fitting = hosts.0.values().filter(|host| fits(host));
+        let ids = |test: &dyn Fn(&Host<'_>) -> bool| -> BTreeSet<NodeId> {
+            fitting
+                .clone()
+                .filter(|host| test(host))
+                .map(|host| host.node.id)
+                .collect()
+        };
+        let silent = ids(&|host| unheard.contains(&host.node.id));
+        if !silent.is_empty() {
+            return Err(format!(
+                "waits because the cluster was restored, and a newer copy of volume {} may be on {}; start or remove that node",
+                key.volume,
+                self.names(&silent)
+            ));
+        }
+        nodes.extend(ids(&|host| host.has(&key.volume)));
+        Ok(Some(nodes).filter(|nodes| !nodes.is_empty()))
+    }
+
+    /// Returns the node that the host of a use is now.
+    fn host_of(&self, key: &VolumeKey, used: &VolumeUse) -> Result<NodeId, String> {
+        let hosts = &self.round.hosts;
+        if let Some(host) = hosts.successor(key, used) {
+            return Ok(host.node.id);
+        }
+        let name = &used.node_name;
+        let Some(host) = hosts.0.get(&used.node) else {
+            let why = hold_reason(Some(key));
+            return Err(if hosts.named(name).is_some() {
+                format!(
+                    "waits for volume {} on node {name}, which has joined again without it",
+                    key.volume
+                )
+            } else {
+                format!("waits for node {name} ({why}), which was removed; let it join again")
+            });
+        };
+        if used.engine.is_some() && host.lacks(&key.volume) {
+            return Err(format!(
+                "waits for volume {} on node {name}, whose Docker now has another data directory; mount the former one",
+                key.volume
+            ));
+        }
+        Ok(used.node)
+    }
+
+    fn names(&self, nodes: &BTreeSet<NodeId>) -> String {
+        let hosts = nodes.iter().filter_map(|id| self.round.hosts.0.get(id));
+        let names: BTreeSet<&str> = hosts.map(|host| host.node.name.as_str()).collect();
+        let listed: Vec<_> = names.iter().copied().take(LISTED).collect();
+        match names.len() - listed.len() {
+            0 => listed.join(", "),
+            rest => format!("{} and {rest} more", listed.join(", ")),
+        }
+    }
+
+    /// Adds the command that ends the wait of a held slot.
+    pub(super) fn with_remedy(&self, slot: Slot, reason: &str) -> String {
+        let Slot::Number(number) = slot else {
+            return reason.to_owned();
+        };
+        // The same value would be no change.
+        let first = if self.version.home(number).is_some() {
+            format!(" (for the same node, first --label-rm {HOME})")
+        } else {
+            String::new()
+        };
+        format!(
+            "{reason}; to start it with the data that another node has, run 'docker service update --label-add {HOME}={} {}'{first}",
+            self.version.homes_with(number, "NODE"),
+            self.version.spec.name
+        )
+    }
+
+    /// Returns the new homes of the slots whose tasks are elsewhere.
+    pub(super) fn moves(&self, slots: &[SlotTasks<'_>]) -> BTreeMap<Slot, NodeId> {
+        let moves = slots.iter().filter_map(|slot| {
+            let node = slot.tasks[slot.head()?].plan.node?;
+            let home = self.locate(slot.key).ok()??;
+            (home.is_new && home.node != node).then_some((slot.key, home.node))
+        });
+        moves.collect()
+    }
+
+    /// Claims a slot's volumes for its head, which has just been placed.
+    pub(super) fn claim(&mut self, slot: &SlotTasks<'_>, head: usize) {
+        let task = &slot.tasks[head];
+        for key in self.owned(slot.key) {
+            let (hosts, records) = (&self.round.hosts, &self.round.records);
+            let Some(host) = hosts.of(task) else { return };
+            let mut new = host.use_by(task, self.version);
+            let former = match records.get(&key) {
+                Some(used) => hosts
+                    .successor(&key, used)
+                    .is_none_or(|it| it.node.id != new.node)
+                    .then(|| used.node_name.clone()),
+                None => self.candidates(&key).ok().flatten().and_then(|nodes| {
+                    let other = nodes.first().filter(|_| !nodes.contains(&new.node))?;
+                    Some(hosts.0.get(other)?.node.name.clone())
+                }),
+            };
+            new.left = former.filter(|name| is_real(&key) && *name != new.node_name);
+            self.round.records.claim(self.round.input, key, task, new);
+            self.round.changes += 1;
+        }
+    }
+
+    /// Keeps the warnings about a slot's data on its head.
+    pub(super) fn warn(&mut self, slot: &mut SlotTasks<'_>) {
+        let keys = self.owned(slot.key);
+        let placed = slot
+            .head()
+            .filter(|head| slot.tasks[*head].plan.node.is_some());
+        let (Some(head), Slot::Number(number)) = (placed, slot.key) else {
+            return;
+        };
+        if !keys.iter().any(is_real) {
+            return;
+        }
+        let left = keys.iter().filter_map(|key| {
+            let name = self.round.records.get(key)?.left.as_ref()?;
+            Some(left_behind(&key.volume, name))
+        });
+        let mut warnings: Vec<String> = left.collect();
+        if let Some(last) = warnings.last_mut() {
+            let verb = if self.version.home(number).is_some() {
+                "remove"
+            } else {
+                "set"
+            };
+            *last += &format!("; to end this warning, delete that copy or {verb} {HOME}");
+        }
+        let unknown = self
+            .version
+            .home(number)
+            .filter(|name| self.round.hosts.named(name).is_none());
+        warnings.extend(unknown.map(|name| format!("{HOME} names the unknown node {name}")));
+        warnings.extend(volumes::start_first_warning(&self.version.spec));
+        let warning = short_line(&warnings.join("; "));
+        if slot.tasks[head].plan.warning != warning {
+            self.edit(slot, head).warning = warning;
+        }
+    }
+}
+
+/// Returns why a slot with this first volume stays on its node.
+pub(super) fn hold_reason(key: Option<&VolumeKey>) -> String {
+    match key.filter(|key| is_real(key)) {
+        Some(key) => format!("it has the local volume {}", key.volume),
+        None => "weft.reschedule=never".to_owned(),
+    }
+}
+
+pub(super) fn left_behind(volumes: &str, node: &str) -> String {
+    format!("moved without its local volume {volumes}, which stays on node {node}")
+}

@@ -1,0 +1,394 @@
+//! Keeps the records of where owned volumes were used.
+//!
+//! ```text
+//!           a task is placed           it has started, or may have
+//! (none) ──────────────────▶ claimed ─────────────────────────────▶ used ──▶ (none)
+//!    ▲                          │ ▲                                  │   the volume is deleted
+//!    └── it ends before that ───┘ └── a task is placed elsewhere ────┘
+//! ```
+//!
+//! A claim is committed together with the placement, so no task writes before the cluster knows where.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use weft_model::ServiceId;
+use weft_model::workload::{Desired, Slot, Task, VolumeKey, VolumeRecord, VolumeUse, Workload};
+
+use super::Input;
+use super::hosts::{Host, Hosts};
+use crate::options::{Reschedule, home_of};
+use crate::spec::MountKind;
+use crate::version::Version;
+use crate::volumes::{self, HOST_PATHS, NO_DATA, is_real};
+
+/// The stored records with this round's changes.
+pub(super) struct Records<'a> {
+    all: BTreeMap<VolumeKey, Arc<VolumeRecord>>,
+    /// By [`VolumeKey::service`].
+    services: BTreeMap<String, (&'a Workload, &'a Version)>,
+}
+
+/// Returns the keys of the volumes that a slot owns when it runs `version` of a service that is now at `current`.
+pub(super) fn owned(
+    hosts: &Hosts<'_>,
+    current: &Version,
+    version: &Version,
+    slot: Slot,
+) -> Vec<VolumeKey> {
+    let Slot::Number(number) = slot else {
+        return Vec::new();
+    };
+    let key = |volume: String, is_per_slot: bool| VolumeKey {
+        volume,
+        service: current.spec.name.to_lowercase(),
+        slot: is_per_slot.then_some(number),
+    };
+    let mut keys: Vec<_> = volumes::local(&version.spec, slot, current.spec.mode.slots())
+        .into_iter()
+        .filter(|volume| volume.is_owned && !hosts.is_remote(&volume.name))
+        .map(|volume| key(volume.name.clone(), volumes::is_per_node(&volume.name)))
+        .collect();
+    if keys.is_empty() && current.options.reschedule == Reschedule::Never {
+        let mut mounts = version.spec.container().mounts.iter();
+        let binds = mounts.any(|it| it.kind == Some(MountKind::Bind) && !it.read_only);
+        keys.push(key(
+            if binds { HOST_PATHS } else { NO_DATA }.to_owned(),
+            true,
+        ));
+    }
+    keys
+}
+
+/// Returns the node that a changed `weft.home` names for a use.
+pub(super) fn new_home<'v>(version: &'v Version, used: &VolumeUse, slot: u64) -> Option<&'v str> {
+    let former = home_of(&used.label, &version.spec.mode, slot);
+    version
+        .home(slot)
+        .filter(|name| former.is_none_or(|former| !former.eq_ignore_ascii_case(name)))
+}
+
+impl<'a> Records<'a> {
+    /// Brings the stored records up to date with the tasks and the nodes' reports.
+    pub(super) fn new(
+        input: Input<'a>,
+        hosts: &Hosts<'_>,
+        tasks: &BTreeMap<ServiceId, Vec<&Task>>,
+    ) -> Self {
+        let services = input.workloads.services.values().filter_map(|workload| {
+            let version = input.versions.current(workload)?;
+            Some((version.spec.name.to_lowercase(), (&**workload, version)))
+        });
+        let mut records = Self {
+            all: input.workloads.volumes.clone(),
+            services: services.collect(),
+        };
+        records.settle_claims(input, hosts);
+        for (key, stored) in std::mem::take(&mut records.all) {
+            let mut record = VolumeRecord::clone(&stored);
+            if records.review(hosts, &key, &mut record) {
+                let kept = if record == *stored {
+                    stored
+                } else {
+                    Arc::new(record)
+                };
+                records.all.insert(key, kept);
+            }
+        }
+        let mut in_use = BTreeSet::new();
+        for (workload, version) in records.services.clone().into_values() {
+            let tasks = tasks.get(&workload.id).map_or(&[][..], Vec::as_slice);
+            in_use.extend(records.follow_tasks(input, hosts, version, tasks));
+        }
+        records
+            .all
+            .retain(|key, _| key.volume != NO_DATA || in_use.contains(key));
+        records
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn get(&self, key: &VolumeKey) -> Option<&VolumeUse> {
+        self.all.get(key)?.current()
+    }
+
+    /// Returns the uses of a volume's name by other services, and whether these still exist.
+    pub(super) fn others(&self, key: &VolumeKey) -> impl Iterator<Item = (&VolumeUse, bool)> {
+        let first = VolumeKey {
+            volume: key.volume.clone(),
+            service: String::new(),
+            slot: None,
+        };
+        let namesakes = self.all.range(first..);
+        namesakes
+            .take_while(|(other, _)| other.volume == key.volume)
+            .filter(|(other, _)| {
+                is_real(key) && other.slot.is_none() && other.service != key.service
+            })
+            .filter_map(|(other, record)| {
+                Some((
+                    record.current()?,
+                    self.services.contains_key(&other.service),
+                ))
+            })
+    }
+
+    /// Returns the records that differ from the stored ones.
+    pub(super) fn changes(&self, input: Input<'_>) -> Vec<(VolumeKey, Option<Arc<VolumeRecord>>)> {
+        if !input.stores_records {
+            return Vec::new();
+        }
+        let stored = &input.workloads.volumes;
+        let deleted = stored.keys().filter(|key| !self.all.contains_key(key));
+        self.all
+            .iter()
+            .filter(|(key, record)| stored.get(key) != Some(record))
+            .map(|(key, record)| (key.clone(), Some(record.clone())))
+            .chain(deleted.map(|key| (key.clone(), None)))
+            .collect()
+    }
+
+    /// Records that a task will use a volume, unless the record has that already.
+    pub(super) fn claim(
+        &mut self,
+        input: Input<'_>,
+        key: VolumeKey,
+        task: &Task,
+        mut new: VolumeUse,
+    ) {
+        let record = Arc::make_mut(self.all.entry(key).or_default());
+        if let Some(former) = record.current().filter(|it| it.node_name == new.node_name) {
+            if (former.node, &former.label) == (new.node, &new.label) {
+                return;
+            }
+            new.left.clone_from(&former.left);
+        }
+        if let Some((earlier, claimed)) = record.claim.replace((task.id, new))
+            && input
+                .workloads
+                .tasks
+                .get(&earlier)
+                .is_some_and(|it| may_have_started(it))
+        {
+            record.used = Some(claimed);
+        }
+    }
+
+    /// Turns claims into uses, and withdraws those of tasks that never ran.
+    fn settle_claims(&mut self, input: Input<'_>, hosts: &Hosts<'_>) {
+        let mut overridden = Vec::new();
+        for (key, record) in &mut self.all {
+            let Some((id, claimed)) = &record.claim else {
+                continue;
+            };
+            // The plan that placed it may have been stale.
+            let task = input.workloads.tasks.get(id);
+            let task = task.filter(|task| task.plan.node == Some(claimed.node));
+            if task.is_some_and(|task| !task.status.has_started && !hosts.is_over(task)) {
+                continue;
+            }
+            let record = Arc::make_mut(record);
+            let claimed = record.claim.take().map(|(_, claimed)| claimed);
+            if let Some(used) = claimed.filter(|_| task.is_some_and(|it| may_have_started(it))) {
+                let is_override = used
+                    .label
+                    .split(',')
+                    .any(|name| name.trim().eq_ignore_ascii_case(&used.node_name));
+                overridden.extend(
+                    used.left
+                        .clone()
+                        .filter(|_| is_override)
+                        .map(|left| (key.volume.clone(), left)),
+                );
+                record.used = Some(used);
+            }
+        }
+        // Other services must not return unnoticed to the copy that an operator has left.
+        for (volume, left) in overridden {
+            let namesakes = self.all.iter_mut().filter(|(key, _)| key.volume == volume);
+            for (_, record) in namesakes {
+                if let Some(used) = Arc::make_mut(record).current_mut() {
+                    used.is_doubtful |= used.node_name == left;
+                }
+            }
+        }
+    }
+
+    /// Follows the label and the node's volumes. Returns whether the record remains.
+    fn review(&self, hosts: &Hosts<'_>, key: &VolumeKey, record: &mut VolumeRecord) -> bool {
+        let service = self.services.get(&key.service);
+        let Some(used) = record.current_mut() else {
+            return false;
+        };
+        if let Some(host) = hosts
+            .successor(key, used)
+            .filter(|_| !hosts.0.contains_key(&used.node))
+        {
+            (used.node, used.engine) = (host.node.id, None);
+        }
+        if let Some((workload, version)) = service {
+            follow_label(hosts, workload, version, used);
+        }
+        if !is_real(key) {
+            return service.map_or(hosts.0.contains_key(&used.node), |(_, version)| {
+                version.options.reschedule == Reschedule::Never
+            });
+        }
+        used.left.take_if(|name| {
+            hosts
+                .named(name)
+                .is_some_and(|host| host.lacks(&key.volume))
+        });
+        let Some(host) = hosts.0.get(&used.node) else {
+            return true;
+        };
+        used.node_name.clone_from(&host.node.name);
+        used.address = host.node.addr.ip();
+        if host.has(&key.volume) {
+            used.engine = Some(host.engine.id.clone());
+        }
+        let is_deleted = host.lacks(&key.volume) && used.engine.as_ref() == Some(&host.engine.id);
+        !is_deleted && !hosts.is_remote(&key.volume)
+    }
+
+    /// Records the volumes of tasks that were placed without a record: before an upgrade, or while several replicas
+    /// shared the name. Returns the keys of all slots.
+    fn follow_tasks(
+        &mut self,
+        input: Input<'_>,
+        hosts: &Hosts<'_>,
+        current: &Version,
+        tasks: &[&Task],
+    ) -> Vec<VolumeKey> {
+        let slots = tasks
+            .chunk_by(|one, other| one.plan.slot == other.plan.slot)
+            .filter(|slot| slot[0].plan.desired != Desired::Remove);
+        // The surplus replicas still share their names.
+        let is_shrinking = current.spec.mode.slots() <= Some(1) && slots.clone().count() > 1;
+        let mut all = Vec::new();
+        for slot in slots {
+            let head = slot.iter().find(|task| task.is_wanted());
+            let head = head.filter(|task| task.plan.node.is_some());
+            let Some(task) = head.or_else(|| slot.iter().find(|task| task.status.has_started))
+            else {
+                continue;
+            };
+            let version = input.versions.of_task(task).unwrap_or(current);
+            let keys = owned(hosts, current, version, task.plan.slot);
+            if let Some(host) = hosts.of(task).filter(|_| !is_shrinking) {
+                // A label that has changed while the task ran did not concern it.
+                let labelled = if head.is_some() && !host.is_lost {
+                    current
+                } else {
+                    version
+                };
+                for key in &keys {
+                    self.follow_task(input, hosts, key, task, host.use_by(task, labelled));
+                }
+            }
+            all.extend(keys);
+        }
+        all
+    }
+
+    fn follow_task(
+        &mut self,
+        input: Input<'_>,
+        hosts: &Hosts<'_>,
+        key: &VolumeKey,
+        task: &Task,
+        mut new: VolumeUse,
+    ) {
+        let Some(host) = hosts.of(task) else { return };
+        match self.get(key) {
+            Some(used) if used.node == new.node => {
+                let runs = task.is_serving() && host.is_up();
+                if runs
+                    && (used.is_doubtful || used.slot != new.slot)
+                    && let Some(used) = self
+                        .all
+                        .get_mut(key)
+                        .and_then(|it| Arc::make_mut(it).current_mut())
+                {
+                    (used.is_doubtful, used.slot) = (false, new.slot);
+                }
+                return;
+            }
+            Some(_) if !task.is_wanted() => return,
+            // A former task must not bring the record of a deleted volume back.
+            None if !task.is_wanted() && is_real(key) && !host.has(&key.volume) => return,
+            _ => {}
+        }
+        let former = task
+            .plan
+            .home
+            .filter(|home| *home != new.node && !task.plan.warning.is_empty());
+        new.left = former
+            .and_then(|home| Some(hosts.0.get(&home)?.node.name.clone()))
+            .filter(|_| is_real(key));
+        if task.status.has_started {
+            let record = VolumeRecord {
+                used: Some(new),
+                claim: None,
+            };
+            self.all.insert(key.clone(), Arc::new(record));
+        } else if !task.status.state.has_ended() {
+            self.claim(input, key.clone(), task, new);
+        }
+    }
+}
+
+/// Whether a task has run, or its node could have started it without a report.
+fn may_have_started(task: &Task) -> bool {
+    task.status.has_started
+        || (!task.status.state.has_ended() && task.plan.desired != Desired::Ready)
+}
+
+/// Notes a label that has changed without asking for another node.
+fn follow_label(hosts: &Hosts<'_>, workload: &Workload, version: &Version, used: &mut VolumeUse) {
+    if used.label == version.options.homes {
+        return;
+    }
+    let is_here = |name: &str| {
+        hosts
+            .named(name)
+            .is_some_and(|host| host.node.id == used.node)
+    };
+    let named = new_home(version, used, used.slot);
+    // A rollback restores an old label, which may name an old copy.
+    let is_rollback = workload.update.as_ref().is_some_and(|it| it.is_rollback);
+    if !is_rollback {
+        if named.is_some_and(|name| !is_here(name)) {
+            return;
+        }
+        let was_here = home_of(&used.label, &version.spec.mode, used.slot).is_some_and(is_here);
+        if named.is_some() {
+            // The operator accepts this node with the data that it has.
+            (used.engine, used.left, used.is_doubtful) = (None, None, false);
+        } else if was_here && version.home(used.slot).is_none() {
+            used.left = None;
+        }
+    }
+    used.label.clone_from(&version.options.homes);
+}
+
+impl Host<'_> {
+    /// Returns the use of a volume on this node by a task whose service has the labels of `version`.
+    pub(super) fn use_by(&self, task: &Task, version: &Version) -> VolumeUse {
+        VolumeUse {
+            node: self.node.id,
+            node_name: self.node.name.clone(),
+            address: self.node.addr.ip(),
+            engine: None,
+            slot: match task.plan.slot {
+                Slot::Number(number) => number,
+                Slot::Node(_) => 0,
+            },
+            label: version.options.homes.clone(),
+            left: None,
+            is_doubtful: false,
+        }
+    }
+}
