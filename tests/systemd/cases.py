@@ -4,12 +4,14 @@ import time
 
 import base
 import bootstrap
+import data
 import engines
 import failures
 import fast
 import migration
 import package
 import readme
+import running_tasks
 import unusual
 from cluster import Cluster
 from engines import at_once
@@ -164,7 +166,7 @@ def restrictions(cluster):
 
 
 IN_CLUSTER = {case.__name__: case for case in (reboot, address, roles, clone, restart, remove, restrictions, slow_start)}
-WITH_DOCKER = {**readme.ALL, "migration": migration.run}
+WITH_DOCKER = {**readme.ALL, "migration": migration.run, "data": data.run, "running_tasks": running_tasks.run}
 # Cases that install their hosts themselves.
 OWN_HOSTS = {**WITH_DOCKER, **package.ALL, **bootstrap.ALL, **failures.ALL, **unusual.ALL, "fast_path": fast.run}
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
@@ -175,6 +177,7 @@ def prepare(names):
     if set(names) - set(WITH_DOCKER):
         base.prepare()
     if set(names) & set(WITH_DOCKER):
+        engines.current_docker()
         engines.select()
         base.prepare()
 

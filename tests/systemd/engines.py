@@ -1,6 +1,7 @@
-"""Hosts with Debian's Docker at its defaults."""
+"""Hosts with Docker at its defaults: that of Debian 12, or a current one."""
 
 import re
+import subprocess
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -11,8 +12,8 @@ from bootstrap import Fresh
 from cluster import REPOSITORY
 from hosts import Failure, Host
 
-# Docker's client is part of docker.io; `curl` is for the operator's machine.
-PACKAGES = "docker.io,iptables,busybox-static,curl"
+# Docker's client is part of docker.io; `curl` is for the operator's machine, and Redis for an image.
+PACKAGES = "docker.io,iptables,busybox-static,curl,redis-tools"
 # The operator's machine, which is outside the cluster.
 CLIENT = "192.168.77.254"
 # Stand-ins for the documents' images, since the hosts reach no registry. They handle SIGTERM as the real servers do.
@@ -28,19 +29,43 @@ for name in alpine redis traefik/whoami nginx wordpress mariadb:11; do docker ta
 """
 
 
+# The places of Docker's programs in Debian 12.
+PROGRAMS = ["sbin/dockerd", "sbin/docker-proxy", "bin/docker", "bin/containerd", "bin/containerd-shim-runc-v2"]
+# The initramfs of Debian and Ubuntu mounts /run like this.
+NOEXEC = """[Unit]
+DefaultDependencies=no
+Before=sysinit.target
+[Service]
+Type=oneshot
+ExecStart=mount -o remount,noexec /run
+"""
+
+
+def current_docker() -> str:
+    """Returns the directory with its programs. The first call downloads them."""
+    return subprocess.check_output([REPOSITORY / "tests/docker"], text=True).strip()
+
+
 def select() -> None:
     """Selects the file system with Docker for all hosts of this process."""
     base.PACKAGES += f",{PACKAGES}"
     hosts.OPTIONS = hosts.FOR_CONTAINERS
 
 
-def boot(weft: Path) -> Fresh:
+def boot(weft: Path, current: bool = False) -> Fresh:
     """Boots three hosts that have the images."""
     select()
+    if current:
+        source = current_docker()
+        hosts.OPTIONS = hosts.OPTIONS + [f"--bind-ro={source}/{Path(it).name}:/usr/{it}" for it in PROGRAMS]
+    hosts.FILES = {
+        "/etc/systemd/system/noexec.service": NOEXEC,
+        "/etc/systemd/system/sysinit.target.d/noexec.conf": "[Unit]\nRequires=noexec.service\n",
+    }
     fresh = Fresh(weft, 3)
     fresh.desk.sh("ln -s /root/target/release/weft /usr/local/bin")
     fresh.desk.write("/root/.curlrc", "silent\nshow-error\nmax-time = 5\n")
-    at_once(lambda host: host.sh(IMAGES), fresh.hosts)
+    at_once(lambda host: host.sh(f"findmnt --options noexec /run\n{IMAGES}"), fresh.hosts)
     return fresh
 
 

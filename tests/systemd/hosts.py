@@ -16,6 +16,8 @@ NSPAWN = {"SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1", "SYSTEMD_NSPAWN_API_VFS_WRITA
 CAPABILITIES = "CAP_NET_ADMIN,CAP_SYS_PTRACE,CAP_DAC_READ_SEARCH"
 # Further options of systemd-nspawn.
 OPTIONS: list[str] = []
+# Further files of each host, by path.
+FILES: dict[str, str] = {}
 # Options for hosts with a container runtime: containers need keys, and filters for devices.
 FOR_CONTAINERS = ["--system-call-filter=add_key keyctl bpf"]
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}
@@ -82,6 +84,8 @@ class Host:
         layers = f"lowerdir={base.directory()},upperdir={self.disk}/changes,workdir={self.disk}/work"
         system("mount", "-t", "overlay", "-o", layers, "overlay", str(self.root))
         self.write("/etc/hostname", f"{name}\n")
+        for path, text in FILES.items():
+            self.write(path, text)
         (self.root / "var/log/journal").mkdir(exist_ok=True)
         self.configure(f"192.168.77.{number}")
 

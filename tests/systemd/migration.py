@@ -41,6 +41,7 @@ head -c 3000 /dev/urandom | docker secret create --label team=db key -
 printf 'name={{.Service.Name}}\\n\\n' | docker config create --template-driver golang settings -
 PLACE='== h3' docker stack deploy --compose-file stack.yml shop
 this=$(docker info --format '{{.Swarm.NodeID}}')
+docker tag nginx weft-secret-reader
 docker service create --detach --name probe --network host --constraint node.id==$this nginx
 """
 REPLICAS = {"shop_web": 2, "shop_db": 1, "probe": 1}
@@ -54,7 +55,7 @@ COPIED = [
 
 
 def run(weft: Path) -> None:
-    fresh = engines.boot(weft)
+    fresh = engines.boot(weft, current=True)
     h1 = fresh.hosts[0]
     start, use, move, back, leave = engines.typed_blocks("docs/from-swarm.md")
     engines.start_swarm(fresh, "worker")
@@ -87,6 +88,7 @@ def run(weft: Path) -> None:
     type_block(fresh, use)
     require_moved("weft", "weft runs the stack")
     require_equal("containers after repetitions", [containers(fresh, service) for service in REPLICAS], tasks)
+    refuse_older_spec(fresh)
     type_block(fresh, back)
     require_moved("default", "the stack has moved back")
 
@@ -124,8 +126,17 @@ def require_copied(host: Host) -> None:
         copied = host.sh(f"docker --host unix:///run/weft/docker.sock {command}")
         require_equal(command, copied, host.sh(f"docker {command}"))
     require_equal("encryption", host.json("network inspect vault")["encrypted"], True)
-    require_equal("leftovers", "secret-reader" in host.sh("docker images; docker ps --all; docker service ls"), False)
+    # The user's image of that name remains.
+    require_equal("leftovers", host.sh("docker images; docker ps --all; docker service ls").count("secret-reader"), 1)
     host.require("weft migrate", "No service is left to move")
+
+
+def refuse_older_spec(fresh: Fresh) -> None:
+    """The deployment has changed a constraint, and `--back` would undo that."""
+    tasks = containers(fresh, "shop_db")
+    fresh.desk.refused("ssh root@h1 weft migrate --back shop", "shop_db: Placement.Constraints", "--back --force")
+    require_equal("containers", containers(fresh, "shop_db"), tasks)
+    fresh.hosts[0].sh("docker service update --detach --constraint-rm 'node.hostname != none' shop_db")
 
 
 def refuse_neighbours(fresh: Fresh) -> None:
@@ -142,6 +153,8 @@ def interrupt(host: Host) -> None:
     """Kills the command while the database stops."""
     host.sh("""
         weft migrate shop >/dev/null &
-        until docker --context default service inspect shop_db | grep -q weft.parked; do kill -0 $!; done
+        labels="docker --context default service inspect --format {{.Spec.Labels}} shop_db"
+        until $labels | grep -q weft.parked; do kill -0 $!; done
         kill -KILL $!
     """)
+    eventually("doctor reports it", lambda: host.require("weft doctor || true", "runs neither in Swarm nor in weft"))

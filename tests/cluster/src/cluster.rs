@@ -1,5 +1,6 @@
 //! A lab with helpers for tests.
 
+use std::ffi::OsString;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
@@ -26,6 +27,8 @@ pub struct Cluster {
     lab: Lab,
     /// See [`fast_path::everywhere`].
     is_fast: bool,
+    /// `PATH` of commands on the hosts.
+    path: OsString,
 }
 
 /// Result of a command.
@@ -83,6 +86,7 @@ impl Cluster {
         let cluster = Self {
             lab: Lab::up(options)?,
             is_fast: fast_path::is_wanted(),
+            path: tools::path(),
         };
         if cluster.is_fast && options.cluster {
             cluster.weft(1, "network update ingress --fast-path")?;
@@ -172,13 +176,22 @@ impl Cluster {
         Ok(ran.stdout)
     }
 
+    /// Lets later commands use the current Docker of `tests/docker` instead of the machine's.
+    pub fn use_current_docker(&mut self) -> Result<()> {
+        let mut path = OsString::from(tools::current_docker()?);
+        path.push(":");
+        path.push(&self.path);
+        self.path = path;
+        Ok(())
+    }
+
     /// Starts a command on a host and returns while it runs; dropping the result kills it.
     pub fn spawn(&self, host: usize, argv: &[&str]) -> Result<Running> {
         tools::check(&argv.join(" "))?;
         let mut command = on_host(self.lab.name(), self.host(host)?.name())?;
         command
             .args(argv)
-            .env("PATH", tools::path())
+            .env("PATH", &self.path)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());

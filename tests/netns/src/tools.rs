@@ -69,6 +69,28 @@ pub fn path() -> OsString {
     path
 }
 
+/// Returns the directory with the programs of a current Docker. The first call may download them.
+///
+/// # Errors
+/// If `tests/docker` fails. [`trial`] then ignores the case, unless tools are required.
+pub fn current_docker() -> io::Result<String> {
+    static FOUND: LazyLock<Result<String, String>> = LazyLock::new(|| {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker");
+        let output = Command::new(script)
+            .output()
+            .map_err(|error| error.to_string())?;
+        let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+        if !output.status.success() {
+            return Err(text(&output.stderr));
+        }
+        Ok(text(&output.stdout))
+    });
+    FOUND.clone().map_err(|why| match env::var_os(REQUIRE) {
+        Some(_) => io::Error::other(why),
+        None => ignore("needs a current Docker; run tests/docker"),
+    })
+}
+
 /// Checks the tools that a command line or a script names.
 ///
 /// # Errors

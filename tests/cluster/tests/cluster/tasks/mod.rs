@@ -2,6 +2,7 @@
 
 mod api;
 mod commands;
+mod data;
 mod placement;
 mod recovery;
 mod secrets;
@@ -13,6 +14,7 @@ mod traffic;
 pub(crate) const CASES: &[&[crate::Case]] = &[
     traffic::CASES,
     placement::CASES,
+    data::CASES,
     commands::CASES,
     secrets::CASES,
     recovery::CASES,

@@ -13,6 +13,8 @@ cases![tasks_follow_nodes_and_volumes];
 /// Time within which another node gets the tasks of a lost one. They must run after 25 s, which leaves five for Docker.
 /// Its part is not timed: beside other tests, starting a container takes much longer.
 const MOVED: Duration = Duration::from_secs(20);
+const MOVABLE: &str =
+    "--constraint node.role==worker --mount source=db,target=/data --label weft.reschedule=always";
 const VOLUME: &str = "--constraint node.role==worker --mount source={{.Service.Name}},target=/data";
 
 fn tasks_follow_nodes_and_volumes() -> Result<()> {
@@ -50,11 +52,8 @@ fn pending_reasons(swarm: &Swarm) -> Result<()> {
 fn pause(swarm: &Swarm) -> Result<()> {
     let picky = swarm.running::<1>("picky")?;
     swarm.weft(1, "node update h3 --availability pause")?;
-    swarm.create(
-        "db",
-        "--constraint node.role==worker --mount source=db,target=/data",
-    )?;
-    swarm.create("pinned", &format!("{VOLUME} --label weft.reschedule=never"))?;
+    swarm.create("db", MOVABLE)?;
+    swarm.create("pinned", VOLUME)?;
     swarm.create(
         "web",
         "--constraint node.role==worker --publish 8080:80 --env PAGE={{.Node.Hostname}}",
@@ -81,10 +80,7 @@ fn volumes_hold_tasks(swarm: &Swarm) -> Result<()> {
     swarm.update("db", "--force")?;
     let updated = successor(restarted)?;
     swarm.remove("db")?;
-    swarm.create(
-        "db",
-        "--constraint node.role==worker --mount source=db,target=/data",
-    )?;
+    swarm.create("db", MOVABLE)?;
     successor(updated).map(drop)
 }
 
@@ -94,10 +90,20 @@ fn drain(swarm: &Swarm) -> Result<()> {
     ensure!(hosts(&swarm.replaced::<1>("db", &db)?) == [3]);
     swarm.until_explains("db", &["volume", "h2"])?;
     let web = swarm.replaced::<1>("web", &web)?;
-    swarm.until_explains("pinned", &["weft.reschedule", "h2"])?;
+    swarm.until_explains("pinned", &["volume pinned", "--availability active h2"])?;
+    swarm.until_says(
+        1,
+        "weft status; weft doctor || :",
+        &["pinned.1 is pending", "weft.home=NODE"],
+    )?;
     swarm.until(2, "docker ps -q", "")?;
     swarm.remove("db")?;
-    swarm.create("stays", &format!("{VOLUME} --label weft.reschedule=never"))?;
+    swarm.create("stays", VOLUME)?;
+    swarm.create(
+        "held",
+        "--constraint node.role==worker --label weft.reschedule=never",
+    )?;
+    ensure!(hosts(&swarm.running::<1>("held")?) == [3]);
     ensure!(hosts(&swarm.running::<1>("stays")?) == [3]);
     swarm.set_availability(2, "active")?;
     ensure!(hosts(&swarm.running::<1>("pinned")?) == [2]);
@@ -123,7 +129,8 @@ fn lost_node(swarm: &Swarm) -> Result<()> {
     );
     swarm.until_serves(1, "8080/", "h2")?;
     swarm.until_says(1, "docker service logs web 2>&1", &["serving h2", "h3"])?;
-    swarm.until_explains("stays", &["weft.reschedule", "h3"])?;
+    swarm.until_explains("stays", &["volume stays", "h3", "weft.home"])?;
+    swarm.until_explains("held", &["weft.reschedule", "h3"])?;
     swarm.is_alive(&old[0])?;
 
     swarm.host(3)?.set_cable(Cable::In)?;

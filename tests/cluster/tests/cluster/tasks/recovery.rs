@@ -1,7 +1,6 @@
 //! Failed tasks, a restart of Docker, a restore and the departure of the worker h2, beside foreign containers.
 
 use anyhow::{Result, ensure};
-use weft_cluster_tests::disk;
 
 use super::swarm::{CREATE, ENGINE, IMAGE, START, Swarm};
 use crate::containers::docker_host::daemon;
@@ -116,11 +115,7 @@ fn restore(swarm: &Swarm) -> Result<()> {
     ensure!(said.contains("secrets"), "{said}");
     swarm.create("later", ON_H2)?;
     let [later] = swarm.running("later")?;
-    swarm.host(1)?.kill_agent()?;
-    disk::wipe(swarm, 1)?;
-    swarm.start_agent(1)?;
-    swarm.on(1, "weft restore backup")?;
-    swarm.until_ready()?;
+    swarm.restore("backup")?;
     swarm.until_says(2, "weft status 2>&1 || :", &["later"])?;
     swarm.still_runs("web", &web)?;
 

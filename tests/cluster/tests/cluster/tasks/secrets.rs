@@ -18,6 +18,7 @@ fn secrets_reach_only_their_tasks() -> Result<()> {
         3,
         &[
             files,
+            executable_files,
             sizes,
             templates,
             credentials,
@@ -63,6 +64,25 @@ fn files(swarm: &Swarm) -> Result<()> {
     swarm.prints(2, "stat -c %a weft/tasks", "700")?;
     swarm.fails(1, "docker secret rm key", "app")?;
     swarm.fails(1, "docker config rm page", "app")
+}
+
+fn executable_files(swarm: &Swarm) -> Result<()> {
+    let script = r"printf '#!/bin/sh\necho ran\n'";
+    swarm.on(
+        1,
+        &format!(
+            "{script} | docker config create script -; {script} | docker secret create script -"
+        ),
+    )?;
+    let files = "--config source=script,mode=0555 --secret source=script,mode=0555";
+    swarm.create("scripted", &format!("{ON_H2} {files}"))?;
+    let [task] = swarm.running("scripted")?;
+    ensure!(swarm.exec(&task, "/script; /run/secrets/script")? == "ran\nran");
+    swarm.on(
+        1,
+        "docker service rm scripted; docker config rm script; docker secret rm script",
+    )?;
+    swarm.until_stopped(&task)
 }
 
 fn sizes(swarm: &Swarm) -> Result<()> {

@@ -1,4 +1,4 @@
-//! A lab whose hosts run Docker, with the CLI at weft's socket.
+//! A lab whose hosts run a current Docker, with the CLI at weft's socket.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, Running, options};
-use weft_cluster_tests::{PATIENCE, eventually};
+use weft_cluster_tests::{PATIENCE, disk, eventually};
 
 use crate::containers::docker_host::daemon;
 
@@ -22,6 +22,9 @@ pub(super) const CREATE: &str = "docker service create --detach --no-resolve-ima
 pub(super) const ENGINE: &str = "docker --host unix:///run/docker.sock";
 /// Starts Docker with its default bridge.
 pub(super) const START: &str = "start --bridge=";
+/// Mounts `/run` as Debian and Ubuntu do. The lab has Docker's images there too, which must stay executable.
+const NOEXEC: &str = "mkdir -p /run/docker; mount --rbind /run/docker /run/docker
+    mount -o remount,bind,nosuid,nodev,noexec /run";
 const SOCKET: &str = "/run/weft/docker.sock";
 
 /// Each lab holds one lane. With the 16 engines of all labs on a busy machine, a container can take a minute to start.
@@ -56,8 +59,10 @@ impl Swarm {
     fn up(managers: usize, hosts: usize) -> Result<Self> {
         let mut options = options(hosts)?;
         options.managers = managers;
-        let swarm = Self(Cluster::with(&options)?);
+        let mut swarm = Self(Cluster::with(&options)?);
+        swarm.0.use_current_docker()?;
         let start = |host| {
+            swarm.sh(host, &["sh", "-ec", NOEXEC])?;
             daemon(&swarm, host, START)?;
             swarm
                 .sh(host, &["sh", "-c", include_str!("files/image.sh")])
@@ -86,6 +91,15 @@ impl Swarm {
             }
             Ok(())
         })
+    }
+
+    /// Replaces the state of the only manager by a backup in its `/run`.
+    pub(super) fn restore(&self, file: &str) -> Result<()> {
+        self.host(1)?.kill_agent()?;
+        disk::wipe(self, 1)?;
+        self.start_agent(1)?;
+        self.on(1, &format!("weft restore {file}"))?;
+        self.until_ready()
     }
 
     fn evidence(&self) -> String {

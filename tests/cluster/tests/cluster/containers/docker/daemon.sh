@@ -35,7 +35,24 @@ END
     until [ -S docker/containerd/socket ]; do sleep 0.02; done
 }
 
+# From version 28, a rootless daemon asks RootlessKit how to publish ports. This stand-in has no port driver.
+rootlesskit() {
+    export ROOTLESSKIT_STATE_DIR=/run/docker/kit XDG_RUNTIME_DIR=/run/docker/kit XDG_CONFIG_HOME=/run/docker/kit
+    [ ! -d docker/kit ] || return 0
+    mkdir docker/kit
+    /usr/bin/python3 -c '
+import socket
+server = socket.create_server("docker/kit/api.sock", family=socket.AF_UNIX)
+while True:
+    with server.accept()[0] as client:
+        client.recv(4096)
+        client.sendall(b"HTTP/1.0 200 OK\r\n\r\n{\"version\": \"0\", \"networkDriver\": {}}")
+' >docker/kit/log 2>&1 &
+    until [ -S docker/kit/api.sock ]; do sleep 0.02; done
+}
+
 start() {
+    [ "$(dockerd --version | tr -cs 0-9 ' ' | cut -d ' ' -f 2)" -lt 28 ] || rootlesskit
     dockerd --rootless --group root --host unix:///run/docker.sock --bridge none \
         --storage-driver vfs --data-root /run/docker/data --exec-root /run/docker/exec --pidfile /run/docker/pid \
         --containerd /run/docker/containerd/socket --add-runtime own=/run/docker/runtime --default-runtime own \
