@@ -93,8 +93,8 @@ async fn of_cluster(call: &Call, cluster: Cluster, body: &[u8]) -> Answer {
         ("GET", ["swarm"]) => system::swarm(call, &cluster).await,
         ("GET", ["nodes"]) => nodes::list(call, &cluster),
         ("GET", ["nodes", id]) => nodes::inspect(call, &cluster, id),
-        ("GET", ["nodes", id, "anonymous-volumes"]) => {
-            nodes::anonymous_volumes(call, &cluster, id).await
+        ("GET", ["nodes", id, "task-containers"]) => {
+            nodes::task_containers(call, &cluster, id).await
         }
         ("POST", ["nodes", id, "update"]) => nodes::update(call, &cluster, id, body).await,
         ("DELETE", ["nodes", id]) => nodes::remove(call, &cluster, id).await,

@@ -69,9 +69,9 @@ impl Swarm {
         feed::details(&self.0, caller, body)
     }
 
-    /// Answers another node's call of [`Topic::AnonymousVolumes`].
-    pub async fn anonymous_volumes(&self) -> Result<Vec<u8>, String> {
-        let found = weft_migrate::anonymous_volumes(&self.0.engine).await;
+    /// Answers another node's call of [`Topic::TaskContainers`].
+    pub async fn task_containers(&self) -> Result<Vec<u8>, String> {
+        let found = weft_migrate::task_containers(&self.0.engine).await;
         feed::encode(&found.map_err(|error| error.to_string())?)
     }
 

@@ -45,6 +45,12 @@ DOCKER = "docker --host unix:///run/weft/docker.sock"
 DEPLOY = "stack deploy --resolve-image never --compose-file /root/stack.yml shop"
 BOOTSTRAP = f"{WEFT} bootstrap --migrate root@h1 root@h2 root@h3"
 
+INTERRUPTED = f"""
+{BOOTSTRAP} &
+ssh root@h1 'timeout 90 sh -c "until docker service inspect shop_db | grep -q weft.parked; do :; done"'
+kill $!; wait $!
+"""
+
 
 class Client:
     """Adds numbers to a set through all hosts in turn, and remembers those that a server has acknowledged."""
@@ -112,7 +118,8 @@ def run(weft: Path) -> None:
         client.require_all("Swarm runs the database")
         h1.sh("docker service update --detach --constraint-rm 'node.hostname == h3' shop_db")
         refuse_anonymous_volume(fresh)
-        fresh.desk.sh(BOOTSTRAP)
+        with replacing(fresh):
+            fresh.desk.refused(INTERRUPTED, "h1: completes the move")
         client.require_all("moved to weft")
         with replacing(fresh):
             h1.sh(f"{DOCKER} {DEPLOY}")
@@ -162,7 +169,7 @@ def refuse_anonymous_volume(fresh: Fresh) -> None:
         raise Failure(f"the plan does not precede the installation: {said}")
     # A deployment to weft must not start a second database, whichever manager gets it.
     h1.sh("weft node promote h2")
+    refused = f"! {DOCKER} service create --detach --no-resolve-image --name shop_db store 2>&1"
     for host in fresh.hosts[:2]:
-        create = f"{DOCKER} service create --detach --no-resolve-image --name shop_db store"
-        eventually("weft refuses the name", lambda host=host, create=create: host.require(f"! {create} 2>&1", "migrate"))
+        eventually("weft refuses the name", lambda host=host: host.require(refused, "weft migrate shop_db"))
     h1.sh("weft node demote h2; docker service rm cache")

@@ -43,8 +43,11 @@ PLACE='== h3' docker stack deploy --compose-file stack.yml shop
 this=$(docker info --format '{{.Swarm.NodeID}}')
 docker tag nginx weft-secret-reader
 docker service create --detach --name probe --network host --constraint node.id==$this nginx
+# Swarm forgets this task before it has stopped, and its copy fails for good if the port is still taken.
+docker service create --detach --name slow --publish published=8082,target=80,mode=host --restart-condition none \\
+    --stop-grace-period 8s nginx sleep 1000
 """
-REPLICAS = {"shop_web": 2, "shop_db": 1, "probe": 1}
+REPLICAS = {"shop_web": 2, "shop_db": 1, "probe": 1, "slow": 1}
 # Commands that must print the same in both systems.
 COPIED = [
     "node inspect --format '{{.Spec.Labels}} {{.Spec.Availability}} {{.Spec.Role}}' h1 h2 h3",
@@ -71,7 +74,7 @@ def run(weft: Path) -> None:
     fresh.report("Swarm runs the stack; all hosts have a volume of its name")
 
     def require_moved(context: str, step: str) -> None:
-        replicas = REPLICAS | {"probe": int(context == "weft")}
+        replicas = REPLICAS | dict.fromkeys(["probe", "slow"], int(context == "weft"))
         eventually(step, lambda: require_replicas(h1, context, replicas))
         require_equal(step, eventually(step, lambda: observe(fresh)), before)
         if context == "weft":

@@ -36,6 +36,8 @@ def run(weft: Path) -> None:
     before = h1.sh(tasks), [containers(fresh, service) for service in stacks.REPLICAS]
     fresh.report(f"{desk.sh('target/release/earlier --version').strip()} runs the stack")
 
+    h1.require("! docker service update --detach --label-add weft.reschedule=always web 2>&1", "weft.reschedule")
+
     for host in fresh.hosts:
         host.sh(f"rm {LIMIT}; systemctl daemon-reload")
     desk.sh(f"{WEFT} upgrade {WEFT} root@h1 root@h2 root@h3")

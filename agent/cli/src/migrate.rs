@@ -7,7 +7,7 @@ use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_engine::Engine;
 use weft_host::config::Config;
-use weft_migrate::{AnonymousVolumes, Request};
+use weft_migrate::{Request, TaskContainers};
 
 use crate::args::MigrateArgs;
 use crate::install::{InstallLock, settings};
@@ -74,16 +74,16 @@ pub(crate) async fn perform(
 }
 
 /// Returns what [`preview`] needs from this host; `None` unless it is in a Swarm.
-pub(crate) async fn survey(config: &Config) -> Option<(String, AnonymousVolumes)> {
+pub(crate) async fn survey(config: &Config) -> Option<(String, TaskContainers)> {
     let engine = Engine::new(config.docker.socket.clone());
     let node = engine.swarm().await.ok().filter(|it| it.is_member())?.node;
-    Some((node, weft_migrate::anonymous_volumes(&engine).await.ok()?))
+    Some((node, weft_migrate::task_containers(&engine).await.ok()?))
 }
 
 /// Prints the plan of a migration that follows the installation on some hosts.
 pub(crate) async fn preview(
     config: &Config,
-    hosts: &[(String, AnonymousVolumes)],
+    hosts: &[(String, TaskContainers)],
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
     let sockets = (&*config.docker.socket, &*config.swarm_socket());

@@ -47,7 +47,7 @@ use self::sync::Synchroniser;
 pub use self::containers::blames_weft;
 pub use self::networks::weft_network;
 pub use self::swarm::Swarm;
-pub use self::task::{TaskOption, is_task, task_network, task_of};
+pub use self::task::{TaskOption, task_network, task_of};
 
 /// Socket by which Docker finds the driver `weft`.
 const PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";

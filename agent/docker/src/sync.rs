@@ -16,13 +16,13 @@ use weft_base::ages::Ages;
 use weft_engine::objects::{Listed, Network};
 use weft_engine::{EngineError, Events, TIMEOUT};
 use weft_model::{Change, EndpointId, EndpointKind, Revision, WatchItem};
+use weft_tasks::container::is_task;
 
 use crate::containers::Containers;
 use crate::driver::Driver;
 use crate::follow::Followers;
 use crate::networks::{DRIVER, Offer, offers, plan, weft_network};
 use crate::reservations::Reservations;
-use crate::task::is_task;
 
 /// Interval between attempts to connect to Docker.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,10 +37,6 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Time after which an endpoint that Docker does not have is removed. Docker registers an endpoint some
 /// milliseconds after it got its addresses.
 const ABSENCE: Duration = Duration::from_secs(5);
-
-/// Problem of a network whose name weft cannot release yet.
-const HELD: &str = "Swarm has a network of this name, and cannot start tasks on it here while containers use weft's; \
-    remove those containers, or replace them with 'docker service update --force'";
 
 /// Task that follows Docker and the cluster. See the module documentation.
 pub(super) struct Synchroniser {
@@ -92,6 +88,7 @@ impl Synchroniser {
                 self.followers.clear();
                 self.driver.set_containers_dir(None);
                 self.publish(None, BTreeMap::new(), BTreeSet::new());
+                self.report_held(BTreeSet::new());
             }
             if Instant::now() >= expiry {
                 self.reservations.remove_expired(&*self.driver.daemon).await;
@@ -210,16 +207,23 @@ impl Synchroniser {
                 plan.conflicts.insert(offer.name, why);
             }
         }
-        self.kept = false;
+        self.publish(Some(revision), plan.conflicts, plan.shadowed);
+        let mut kept = BTreeSet::new();
         for network in plan.remove {
-            let is_kept = !self.remove(&network).await?;
-            self.kept |= is_kept;
-            if is_kept && swarms.contains(&network.name) {
-                plan.conflicts.insert(network.name, HELD.to_owned());
+            if !self.remove(&network).await? {
+                kept.insert(network.name);
             }
         }
-        self.publish(Some(revision), plan.conflicts, plan.shadowed);
+        self.kept = !kept.is_empty();
+        self.report_held(&kept & &swarms);
         Ok(())
+    }
+
+    fn report_held(&self, held: BTreeSet<String>) {
+        if self.report.borrow().held != held {
+            self.report
+                .send_modify(|report| Arc::make_mut(report).held = held);
+        }
     }
 
     /// Returns the names of Swarm's networks, if this host is in a Swarm.

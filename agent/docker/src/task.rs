@@ -10,7 +10,7 @@ use weft_api::plugin::PluginBackend;
 use weft_api::types::AttachRequest;
 use weft_engine::{Engine, EngineError, OWNER, TIMEOUT};
 use weft_model::{IdError, LABEL_TASK, Labels, Network, NetworkId, ServiceId, TaskId, View};
-use weft_tasks::container::TASK_ID;
+use weft_tasks::container::{TASK_ID, is_task};
 
 use crate::call::MANAGED;
 use crate::networks::{FOR_TASKS, Offer, weft_network};
@@ -95,13 +95,6 @@ pub async fn task_network(
     request["Name"] = own.as_str().into();
     request["Options"][MANAGED] = FOR_TASKS.into();
     engine.create_network(&request).await.map(|()| own)
-}
-
-/// Whether a container is a task of weft or Swarm. Labels alone are no proof, because `docker commit` copies them into
-/// images.
-pub fn is_task(name: &str, labels: &Labels) -> bool {
-    let id = name.rsplit_once('.').map(|(_, id)| id);
-    id.is_some() && labels.get(TASK_ID).map(String::as_str) == id
 }
 
 /// Returns the task of a container that the agent with this run directory has created.

@@ -31,5 +31,5 @@ pub const TASKS: u16 = 12;
 /// Protocol version from which the cluster stores where volumes were used.
 pub const VOLUME_RECORDS: u16 = 13;
 
-/// Protocol version from which nodes report the names in a Swarm that they manage, and the volumes of its tasks.
+/// Protocol version from which nodes report the names in a Swarm that they manage, and the containers of its tasks.
 pub const SWARM_REPORTS: u16 = 13;

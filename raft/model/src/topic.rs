@@ -23,8 +23,8 @@ pub enum Topic {
     Observe,
     /// Reasons of recent events of the receiving node's endpoints.
     EventReasons,
-    /// Anonymous volumes of the tasks on the receiving node, including Swarm's. It needs protocol 13.
-    AnonymousVolumes,
+    /// Containers of the tasks on the receiving node, including Swarm's. It needs protocol 13.
+    TaskContainers,
 }
 
 impl Topic {
@@ -32,7 +32,7 @@ impl Topic {
     pub fn is_open_to_workers(self) -> bool {
         match self {
             // One worker could make all nodes work.
-            Self::OwnNumbers | Self::EventReasons | Self::AnonymousVolumes => false,
+            Self::OwnNumbers | Self::EventReasons | Self::TaskContainers => false,
             // Output and packets may contain secrets.
             Self::TaskLogs | Self::Observe => false,
             // The answers concern only the caller.

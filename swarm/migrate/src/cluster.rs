@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::objects::{Node, NodeState, Task, TaskState};
-use crate::survey::AnonymousVolumes;
+use crate::objects::{Node, NodeState, Task, TaskContainers, TaskState};
 
 const STACK: &str = "com.docker.stack.namespace";
 
@@ -23,7 +22,7 @@ pub(crate) struct Cluster {
     pub(crate) configs: Vec<Value>,
     pub(crate) secrets: Vec<Value>,
     /// Of the tasks on the hosts that have answered.
-    pub(crate) anonymous: AnonymousVolumes,
+    pub(crate) containers: TaskContainers,
 }
 
 pub(crate) fn items(list: &Value) -> &[Value] {

@@ -29,9 +29,10 @@ use crate::objects::Node;
 use crate::parking::{Record, has_volume, pin};
 use crate::plan::{Plan, data_version};
 use crate::system::System;
-use crate::waiting::{await_start, namesakes, park};
+use crate::waiting::{await_containers, await_start, namesakes, park};
 
-pub use crate::survey::{AnonymousVolumes, anonymous_volumes, names};
+pub use crate::objects::{TaskContainer, TaskContainers};
+pub use crate::survey::{names, task_containers};
 
 /// Time for a restart of Docker or the agent, or for an election, once services are stopped.
 const OUTAGE: Duration = Duration::from_mins(1);
@@ -61,8 +62,9 @@ pub async fn run(
 ) -> Result<bool> {
     let mut this = Migration::new(swarm, weft, out);
     let (mut swarm, mut weft) = this.read().await?;
-    weft.anonymous = this.weft.anonymous_volumes(&weft).await;
-    swarm.anonymous.clone_from(&weft.anonymous);
+    // The plan reports each task that the answers lack.
+    (weft.containers, _) = this.weft.task_containers(&weft).await;
+    swarm.containers.clone_from(&weft.containers);
     let plan = if request.back {
         Plan::to_swarm
     } else {
@@ -88,7 +90,7 @@ pub async fn run(
     this.swarm.patience.set(OUTAGE);
     this.weft.patience.set(OUTAGE);
     if request.back {
-        let moved = this.move_back(&plan.services).await;
+        let moved = this.move_back(&plan.services, &weft).await;
         moved.map_err(|error| anyhow!("{error:#}; repeat the command to continue"))?;
     } else {
         this.take_over(&plan.services, &weft).await?;
@@ -97,18 +99,18 @@ pub async fn run(
 }
 
 /// Prints the plan of moving all services, as it will be once weft runs on some hosts. `hosts` has the ID of
-/// each in Swarm, and its [`anonymous_volumes`].
+/// each in Swarm, and its [`task_containers`].
 pub async fn preview(
     (swarm, weft): (&Path, &Path),
-    hosts: &[(String, AnonymousVolumes)],
+    hosts: &[(String, TaskContainers)],
     out: &mut dyn Write,
 ) -> Result<()> {
     let mut this = Migration::new(swarm, weft, out);
     let mut swarm = this.read_swarm().await?;
     // This host may not run weft yet.
     let mut weft = this.weft.read().await.unwrap_or_default();
-    for (id, anonymous) in hosts {
-        swarm.anonymous.extend(anonymous.clone());
+    for (id, containers) in hosts {
+        swarm.containers.extend(containers.clone());
         let future = swarm
             .node(id)
             .filter(|node| weft.counterpart(node).is_none());
@@ -118,8 +120,8 @@ pub async fn preview(
         }));
     }
     swarm
-        .anonymous
-        .extend(this.weft.anonymous_volumes(&weft).await);
+        .containers
+        .extend(this.weft.task_containers(&weft).await.0);
     this.present(&Plan::to_weft(&[], &swarm, &weft), &Request::default())
 }
 
@@ -236,6 +238,10 @@ impl<'a> Migration<'a> {
         };
         self.say("Stopping the services in Swarm.");
         park(&self.swarm, services).await.map_err(unfinished)?;
+        let is_of_swarm = |container: &TaskContainer| !container.is_of_weft;
+        await_containers(&self.weft, before, services, is_of_swarm)
+            .await
+            .map_err(unfinished)?;
         let swarm = self.read_swarm().await.map_err(unfinished)?;
         let parked = namesakes(&swarm, services);
         let weft = match self.weft.read().await {
@@ -255,7 +261,7 @@ impl<'a> Migration<'a> {
             let spec = translate::service(service, &swarm, &weft);
             if let Err(error) = self.weft.create_service(&spec).await {
                 self.say(&format!("problem: {error:#}"));
-                self.move_back(services).await.map_err(unfinished)?;
+                self.move_back(services, before).await.map_err(unfinished)?;
                 return Err(anyhow!("{error:#}; the services have returned to Swarm"));
             }
         }
@@ -282,11 +288,12 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
-    async fn move_back(&mut self, services: &[&Value]) -> Result<()> {
+    async fn move_back(&mut self, services: &[&Value], before: &Cluster) -> Result<()> {
         self.say("Stopping the services in weft.");
         park(&self.weft, services).await?;
         // An interrupted move may have left containers that are still stopping.
         park(&self.swarm, services).await?;
+        await_containers(&self.weft, before, services, |_| true).await?;
         let (swarm, weft) = self.read().await?;
         for service in namesakes(&swarm, services) {
             let mut record = Record {

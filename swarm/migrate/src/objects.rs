@@ -6,6 +6,20 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// The containers of tasks, by the task's ID.
+pub type TaskContainers = BTreeMap<String, TaskContainer>;
+
+/// A task's container, according to its engine.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct TaskContainer {
+    pub(crate) service: String,
+    pub(crate) is_of_weft: bool,
+    pub(crate) is_started: bool,
+    /// Names of its anonymous volumes, by their paths in it.
+    pub(crate) anonymous: BTreeMap<String, String>,
+}
+
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Node {

@@ -1,35 +1,36 @@
 //! What agents read from their own Docker for a migration.
 
-use std::collections::BTreeMap;
-
 use serde_json::{Value, json};
 use weft_base::http::segment;
-use weft_engine::{Engine, EngineError, TIMEOUT};
+use weft_engine::{Engine, EngineError, OWNER, TIMEOUT};
 use weft_model::{SwarmNames, SwarmService};
-use weft_tasks::container::TASK_ID;
+use weft_tasks::container::{SERVICE_NAME, TASK_ID, is_task};
 use weft_tasks::volumes::is_anonymous;
 
 use crate::cluster::{has_ended, id, is_job, name};
-use crate::objects::Task;
+use crate::objects::{Task, TaskContainer, TaskContainers};
 use crate::parking::Record;
 
-/// The anonymous volumes of each task with a container, by their paths in it.
-pub type AnonymousVolumes = BTreeMap<String, BTreeMap<String, String>>;
-
-/// Lists the anonymous volumes of this host's tasks, in Swarm and in weft.
-pub async fn anonymous_volumes(engine: &Engine) -> Result<AnonymousVolumes, EngineError> {
-    let mut all = AnonymousVolumes::new();
-    for container in engine.containers("label", TASK_ID, TIMEOUT).await? {
-        let Some(task) = container.labels.get(TASK_ID) else {
-            continue;
+/// Lists the containers of this host's tasks, in Swarm and in weft.
+pub async fn task_containers(engine: &Engine) -> Result<TaskContainers, EngineError> {
+    let listed = engine.containers("label", TASK_ID, TIMEOUT).await?;
+    let tasks = listed.iter().filter(|it| is_task(it.name(), &it.labels));
+    let described = tasks.filter_map(|container| {
+        let anonymous = container
+            .mounts
+            .iter()
+            .filter(|mount| is_anonymous(&mount.name));
+        let described = TaskContainer {
+            service: container.labels.get(SERVICE_NAME)?.clone(),
+            is_of_weft: container.labels.contains_key(OWNER),
+            is_started: container.is_started(),
+            anonymous: anonymous
+                .map(|it| (it.destination.clone(), it.name.clone()))
+                .collect(),
         };
-        let mounts = container.mounts.into_iter();
-        let anonymous = mounts.filter(|mount| is_anonymous(&mount.name));
-        all.entry(task.clone())
-            .or_default()
-            .extend(anonymous.map(|mount| (mount.destination, mount.name)));
-    }
-    Ok(all)
+        Some((container.labels.get(TASK_ID)?.clone(), described))
+    });
+    Ok(described.collect())
 }
 
 /// Returns the names in Swarm; `None` unless this host manages one.

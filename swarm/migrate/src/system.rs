@@ -14,8 +14,7 @@ use weft_engine::objects::Info;
 use weft_engine::{Engine, EngineError, TIMEOUT};
 
 use crate::cluster::{Cluster, by_id, connections, id, name, namesake, text};
-use crate::objects::{Node, Task};
-use crate::survey::AnonymousVolumes;
+use crate::objects::{Node, Task, TaskContainers};
 
 pub(crate) const POLL: Duration = Duration::from_millis(250);
 /// Attempts of an update. The cluster itself changes versions, for example when it frees a port.
@@ -51,18 +50,36 @@ impl System {
         }
     }
 
-    /// Asks weft's nodes. The plan reports each task that the answers lack.
-    pub(crate) async fn anonymous_volumes(&self, weft: &Cluster) -> AnonymousVolumes {
+    /// Asks weft's nodes. Also returns whether all that take tasks have answered.
+    pub(crate) async fn task_containers(&self, weft: &Cluster) -> (TaskContainers, bool) {
         let ask = |node: &Node| {
-            let path = format!("/nodes/{}/anonymous-volumes", node.id);
-            async move { self.get::<AnonymousVolumes>(&path).await }
+            let (path, must_answer) = (
+                format!("/nodes/{}/task-containers", node.id),
+                node.takes_tasks(),
+            );
+            async move {
+                (
+                    self.engine.get::<TaskContainers>(&path, TIMEOUT).await,
+                    must_answer,
+                )
+            }
         };
         let questions: Vec<_> = weft.ready_nodes().map(ask).collect();
         let answers: Vec<_> = stream::iter(questions)
             .buffer_unordered(AT_ONCE)
             .collect()
             .await;
-        answers.into_iter().flatten().flatten().collect()
+        let is_complete = answers
+            .iter()
+            .all(|(answer, must_answer)| answer.is_ok() || !must_answer);
+        (
+            answers
+                .into_iter()
+                .flat_map(|(answer, _)| answer)
+                .flatten()
+                .collect(),
+            is_complete,
+        )
     }
 
     pub(crate) async fn read(&self) -> Result<Cluster> {
@@ -82,7 +99,7 @@ impl System {
             networks: self.get("/networks").await?,
             configs: self.get("/configs").await?,
             secrets: self.get("/secrets").await?,
-            anonymous: AnonymousVolumes::new(),
+            containers: TaskContainers::new(),
         };
         cluster
             .networks

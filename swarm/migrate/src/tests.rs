@@ -2,7 +2,7 @@ use serde_json::{Value, from_value, json};
 use weft_model::SwarmService;
 
 use crate::cluster::{Cluster, constraints, name};
-use crate::objects::{Availability, Node, Role, Task, TaskState};
+use crate::objects::{Availability, Node, Role, Task, TaskContainer, TaskState};
 use crate::parking::{Record, pin};
 use crate::plan::Plan;
 use crate::waiting::has_stopped;
@@ -62,7 +62,7 @@ fn clusters() -> (Cluster, Cluster) {
             json!({"Id": "n", "Name": "app", "Driver": "overlay", "Options": {"encrypted": ""}}),
         ],
         secrets: vec![json!({"ID": "k", "Spec": {"Name": "key"}})],
-        anonymous: [("t".to_owned(), [].into())].into(),
+        containers: [("t".to_owned(), TaskContainer::default())].into(),
         ..Cluster::default()
     };
     (
@@ -221,22 +221,22 @@ fn pins_replace_only_earlier_pins() {
 #[test]
 fn anonymous_volumes_are_refused_with_their_paths() {
     let volume = |name: &str| {
-        [(
-            "t".to_owned(),
-            [("/cache".to_owned(), name.to_owned())].into(),
-        )]
-        .into()
+        let container = TaskContainer {
+            anonymous: [("/cache".to_owned(), name.to_owned())].into(),
+            ..TaskContainer::default()
+        };
+        [("t".to_owned(), container)].into()
     };
     refused(
         "service shop_db: /cache is an anonymous volume on node h2",
-        |swarm, _| swarm.anonymous = volume("abc"),
+        |swarm, _| swarm.containers = volume("abc"),
     );
     refused(
         "cannot look for anonymous volumes on node h2",
-        |swarm, _| swarm.anonymous.clear(),
+        |swarm, _| swarm.containers.clear(),
     );
     let mounted_by_name = problems(|swarm, _| {
-        swarm.anonymous = volume("abc");
+        swarm.containers = volume("abc");
         swarm.tasks[0].spec = json!({"ContainerSpec": {"Mounts": [{"Source": "abc"}]}});
     });
     assert_eq!(mounted_by_name, "");
@@ -283,7 +283,7 @@ fn moved() -> (Cluster, Cluster) {
     weft.services = vec![json!({"ID": "db", "Spec": translate::service(&service, &swarm, &weft)})];
     weft.tasks = vec![task(1, "w2", "running", "3")];
     weft.secrets = vec![json!({"Spec": {"Name": "key"}, "DataVersion": {"Index": 7}})];
-    weft.anonymous.clone_from(&swarm.anonymous);
+    weft.containers.clone_from(&swarm.containers);
     let record = Record {
         has_moved: true,
         secrets: [("key".to_owned(), 7)].into(),

@@ -4,14 +4,18 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use tokio::time::{Instant, sleep};
+use weft_tasks::spec::STOP_GRACE;
 
 use crate::cluster::{Cluster, by_id, container, failure, name, namesake, tasks_of};
-use crate::objects::{Node, NodeState, Task, TaskState};
+use crate::objects::{Node, NodeState, Task, TaskContainer, TaskState};
 use crate::parking::Record;
-use crate::system::System;
+use crate::system::{POLL, System};
 
 /// Time for tasks to start, and to stop after their grace period.
 const PATIENCE: Duration = Duration::from_mins(5);
+/// Time after the grace period by which a node that does not answer has killed its containers.
+const KILL: Duration = Duration::from_secs(10);
 
 pub(crate) fn namesakes<'a>(cluster: &'a Cluster, services: &[&Value]) -> Vec<&'a Value> {
     services
@@ -20,7 +24,7 @@ pub(crate) fn namesakes<'a>(cluster: &'a Cluster, services: &[&Value]) -> Vec<&'
         .collect()
 }
 
-/// Parks the services with these names, and waits until no container of theirs can write to a volume.
+/// Parks the services with these names, and waits until their tasks have stopped or are forgotten.
 pub(crate) async fn park(system: &System, services: &[&Value]) -> Result<()> {
     let cluster = system.read().await?;
     let services = namesakes(&cluster, services);
@@ -29,10 +33,7 @@ pub(crate) async fn park(system: &System, services: &[&Value]) -> Result<()> {
             .update_service(service, |now| Record::of(&cluster, now).parked(now))
             .await?;
     }
-    let grace = services
-        .iter()
-        .filter_map(|one| container(&one["Spec"])["StopGracePeriod"].as_u64());
-    let patience = PATIENCE + Duration::from_nanos(grace.max().unwrap_or_default());
+    let patience = PATIENCE + grace(&services);
     let stopped = system.until(patience, |tasks| {
         // The operator may just have removed one of the services.
         let is_concerned = |task: &&Task| {
@@ -50,6 +51,43 @@ pub(crate) async fn park(system: &System, services: &[&Value]) -> Result<()> {
         Ok(())
     });
     stopped.await
+}
+
+/// Returns the longest time that the containers of some services may take to stop.
+fn grace(services: &[&Value]) -> Duration {
+    let period = |one: &&Value| {
+        container(&one["Spec"])["StopGracePeriod"]
+            .as_u64()
+            .unwrap_or(STOP_GRACE)
+    };
+    Duration::from_nanos(services.iter().map(period).max().unwrap_or_default())
+}
+
+/// Waits until the engines of weft's nodes run no container of these parked services that passes a test. Swarm forgets
+/// some tasks before they have stopped.
+pub(crate) async fn await_containers(
+    weft: &System,
+    cluster: &Cluster,
+    services: &[&Value],
+    is_concerned: fn(&TaskContainer) -> bool,
+) -> Result<()> {
+    let (began, grace) = (Instant::now(), grace(services));
+    loop {
+        let (found, is_complete) = weft.task_containers(cluster).await;
+        let running = found.iter().find(|(_, it)| {
+            it.is_started && is_concerned(it) && services.iter().any(|one| name(one) == it.service)
+        });
+        match running {
+            Some((task, container)) => ensure!(
+                began.elapsed() < grace + PATIENCE,
+                "the container of task {task} of {} does not stop",
+                container.service
+            ),
+            None if is_complete || began.elapsed() > grace + KILL => return Ok(()),
+            None => {}
+        }
+        sleep(POLL).await;
+    }
 }
 
 /// Whether a task has stopped, as far as the cluster will ever say. Nodes that are down or removed confirm nothing.

@@ -9,12 +9,13 @@ use weft_api::types::{Affinity, DRAIN_TIMEOUT_MS, NetworkCreateRequest};
 use weft_base::duration;
 use weft_model::command::ServiceSpec;
 use weft_model::name::is_alias;
+use weft_model::protocol::VOLUME_RECORDS;
 use weft_model::workload::{Definition, FileKind, Hidden};
 use weft_model::{
     FileId, LABEL_WORKLOAD, NetworkId, Protocol, PublishMode, PublishedPort, Revision, ServiceId,
     SourceMode, View, aliases_label, limits,
 };
-use weft_tasks::options::{self, label};
+use weft_tasks::options::{self, Reschedule, TaskOptions, label};
 use weft_tasks::spec::Spec;
 use weft_tasks::version::Version;
 use weft_tasks::{short_line, volumes};
@@ -45,6 +46,7 @@ pub(super) async fn define(
         spec.networks.clone_from(&spec.task_template.networks);
     }
     let files = resolve_files(cluster, &mut spec)?;
+    check_reschedule(&cluster.view, &spec)?;
     check_counts(cluster, &spec, &service)?;
     check_host_ports(cluster, &spec, id)?;
     warnings.extend(Version::ignored_preferences(&spec).chain(unknown_labels(&spec)));
@@ -224,6 +226,19 @@ fn resolve_files(cluster: &Cluster, spec: &mut Spec) -> Result<BTreeMap<FileId, 
         Ok((file.id, file.content))
     });
     files.collect()
+}
+
+/// A leader of 0.3.0 would no longer plan the service, and a worker would reject its tasks.
+fn check_reschedule(view: &View, spec: &Spec) -> Result<(), String> {
+    if TaskOptions::of(&spec.labels)?.reschedule == Reschedule::Always
+        && !view.is_at(VOLUME_RECORDS)
+    {
+        return Err(
+            "Labels: weft.reschedule=always needs weft 0.4.0 on all nodes; upgrade them first"
+                .to_owned(),
+        );
+    }
+    Ok(())
 }
 
 fn check_counts(cluster: &Cluster, spec: &Spec, service: &ServiceSpec) -> Result<(), String> {

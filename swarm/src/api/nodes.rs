@@ -5,7 +5,7 @@ use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use weft_api::types::NodeUpdateRequest;
-use weft_migrate::AnonymousVolumes;
+use weft_migrate::TaskContainers;
 use weft_model::protocol::SWARM_REPORTS;
 use weft_model::topic::Topic;
 use weft_model::{Availability, Labels, Node, NodeId, NodeStatus, Role};
@@ -53,11 +53,11 @@ pub(super) fn inspect(call: &Call, cluster: &Cluster, id: &str) -> Answer {
 }
 
 /// A route of weft's own. `weft migrate` cannot inspect the containers of other hosts.
-pub(super) async fn anonymous_volumes(call: &Call, cluster: &Cluster, id: &str) -> Answer {
+pub(super) async fn task_containers(call: &Call, cluster: &Cluster, id: &str) -> Answer {
     let (shared, node) = (&call.shared, cluster.node(id)?);
     let unavailable = |why: String| Failure::new(StatusCode::SERVICE_UNAVAILABLE, why);
-    let found: AnonymousVolumes = if shared.backend.local_node() == Some(node.id) {
-        let found = weft_migrate::anonymous_volumes(&shared.engine).await;
+    let found: TaskContainers = if shared.backend.local_node() == Some(node.id) {
+        let found = weft_migrate::task_containers(&shared.engine).await;
         found.map_err(|error| unavailable(error.to_string()))?
     } else if node.protocol < SWARM_REPORTS {
         return Err(unavailable(format!(
@@ -67,7 +67,7 @@ pub(super) async fn anonymous_volumes(call: &Call, cluster: &Cluster, id: &str) 
     } else {
         let answer = shared
             .backend
-            .call(node.id, Topic::AnonymousVolumes, Vec::new());
+            .call(node.id, Topic::TaskContainers, Vec::new());
         crate::feed::decode(&answer.await?).map_err(unavailable)?
     };
     ok(json!(found))

@@ -32,6 +32,13 @@ pub struct HostPaths<'a> {
     pub task_socket: &'a Path,
 }
 
+/// Whether a container is a task of weft or Swarm. Labels alone are no proof, because `docker commit` copies them into
+/// images.
+pub fn is_task(name: &str, labels: &Labels) -> bool {
+    let id = name.rsplit_once('.').map(|(_, id)| id);
+    id.is_some() && labels.get(TASK_ID).map(String::as_str) == id
+}
+
 /// Expands the templates of a spec.
 pub fn expand(spec: &ContainerSpec, context: &Context) -> Result<ContainerSpec, String> {
     let mut spec = spec.clone();

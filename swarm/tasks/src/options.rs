@@ -89,7 +89,8 @@ pub fn label<T, E: Display>(
 }
 
 impl TaskOptions {
-    pub(crate) fn of(labels: &Labels) -> Result<Self, String> {
+    /// Parses the labels of a service.
+    pub fn of(labels: &Labels) -> Result<Self, String> {
         let reschedule = |text: &str| match text {
             "always" => Ok(Reschedule::Always),
             "never" => Ok(Reschedule::Never),

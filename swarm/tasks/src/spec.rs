@@ -10,7 +10,7 @@ use weft_model::{EndpointMode, Labels, Protocol, PublishMode};
 /// Default of `Monitor`, and Swarm's of the restart delay.
 const FIVE_SECONDS: u64 = 5_000_000_000;
 /// Default of `StopGracePeriod`.
-pub(crate) const STOP_GRACE: u64 = 10_000_000_000;
+pub const STOP_GRACE: u64 = 10_000_000_000;
 
 /// Defines objects whose fields are all optional, and are omitted while they have their default.
 macro_rules! objects {

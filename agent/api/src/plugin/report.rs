@@ -13,6 +13,8 @@ pub struct DockerReport {
     pub conflicts: BTreeMap<String, String>,
     /// Networks whose names Swarm has in Docker, as during a migration.
     pub shadowed: BTreeSet<String>,
+    /// Networks whose names Swarm needs in Docker, while containers still use weft's.
+    pub held: BTreeSet<String>,
     /// Why Docker cannot use any network.
     pub error: Option<String>,
     /// Containers with findings, by id.
@@ -34,9 +36,12 @@ impl DockerReport {
     /// Returns the warnings about all networks and containers.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let networks = self.shadowed.iter().map(|name| format!("network {name}: 'docker run' gets Swarm's network of this name, while tasks get weft's; remove Swarm's, or leave Swarm"));
-        networks.chain(self.containers.values().flat_map(|findings| {
-            let warnings = findings.warnings.iter();
-            warnings.map(|warning| format!("container {}: {warning}", findings.name))
-        }))
+        let held = self.held.iter().map(|name| format!("network {name}: Swarm has a network of this name, and cannot start tasks on it here while containers use weft's; remove them, or replace tasks with 'docker service update --force'"));
+        networks
+            .chain(held)
+            .chain(self.containers.values().flat_map(|findings| {
+                let warnings = findings.warnings.iter();
+                warnings.map(|warning| format!("container {}: {warning}", findings.name))
+            }))
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_api::types::{InitRequest, JoinRequest, Role};
-use weft_migrate::AnonymousVolumes;
+use weft_migrate::TaskContainers;
 
 /// First answer of the program.
 pub(super) const READY: &str = "ready";
@@ -60,10 +60,10 @@ pub(super) enum Step {
     Activate,
     /// Moves all of Swarm's services. Returns the output of `weft migrate`, and its error or `null`.
     Migrate,
-    /// Returns the host's ID in Swarm with the anonymous volumes of its tasks, or `null`.
+    /// Returns the host's ID in Swarm with the containers of its tasks, or `null`.
     SurveyTasks,
     /// Like `Migrate`, but only prints the plan, given the answers of all hosts to `SurveyTasks`.
-    PreviewMigration(Vec<(String, AnonymousVolumes)>),
+    PreviewMigration(Vec<(String, TaskContainers)>),
 }
 
 impl Step {

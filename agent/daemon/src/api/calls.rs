@@ -75,8 +75,8 @@ impl Callees {
                 .swarm
                 .details(caller, &body)
                 .map_err(anyhow::Error::msg)?,
-            Topic::AnonymousVolumes => {
-                let found = self.swarm.anonymous_volumes().await;
+            Topic::TaskContainers => {
+                let found = self.swarm.task_containers().await;
                 found.map_err(anyhow::Error::msg)?
             }
             Topic::EventReasons => encode(&reasons(&daemon.events.history, decode(&body)?).await?)?,

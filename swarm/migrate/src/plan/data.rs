@@ -43,13 +43,14 @@ impl Plan<'_> {
 /// Both systems delete anonymous volumes with the container.
 fn losses(task: &Task, from: &Cluster) -> Vec<String> {
     let host = from.node_of(task).map_or("?", |node| node.name());
-    let Some(volumes) = from.anonymous.get(&task.id) else {
+    let Some(container) = from.containers.get(&task.id) else {
         return vec![format!(
             "cannot look for anonymous volumes on node {host}, which would be lost; start or upgrade weft there"
         )];
     };
     let mounts = items(&task.spec["ContainerSpec"]["Mounts"]);
-    let unnamed = volumes
+    let unnamed = container
+        .anonymous
         .iter()
         .filter(|(_, volume)| mounts.iter().all(|mount| mount["Source"] != **volume));
     let lines = unnamed.map(|(path, _)| {
