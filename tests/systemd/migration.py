@@ -43,11 +43,10 @@ PLACE='== h3' docker stack deploy --compose-file stack.yml shop
 this=$(docker info --format '{{.Swarm.NodeID}}')
 docker tag nginx weft-secret-reader
 docker service create --detach --name probe --network host --constraint node.id==$this nginx
-# Swarm forgets this task before it has stopped, and its copy fails for good if the port is still taken.
-docker service create --detach --name slow --publish published=8082,target=80,mode=host --restart-condition none \\
-    --stop-grace-period 8s nginx sleep 1000
+# Swarm forgets this task before it has stopped, and its copy fails if the port is still taken.
+docker service create --detach --name lazy --publish published=8082,target=80,mode=host --stop-grace-period 8s nginx sleep 1000
 """
-REPLICAS = {"shop_web": 2, "shop_db": 1, "probe": 1, "slow": 1}
+REPLICAS = {"shop_web": 2, "shop_db": 1, "probe": 1, "lazy": 1}
 # Commands that must print the same in both systems.
 COPIED = [
     "node inspect --format '{{.Spec.Labels}} {{.Spec.Availability}} {{.Spec.Role}}' h1 h2 h3",
@@ -74,7 +73,7 @@ def run(weft: Path) -> None:
     fresh.report("Swarm runs the stack; all hosts have a volume of its name")
 
     def require_moved(context: str, step: str) -> None:
-        replicas = REPLICAS | dict.fromkeys(["probe", "slow"], int(context == "weft"))
+        replicas = REPLICAS | dict.fromkeys(["probe", "lazy"], int(context == "weft"))
         eventually(step, lambda: require_replicas(h1, context, replicas))
         require_equal(step, eventually(step, lambda: observe(fresh)), before)
         if context == "weft":
@@ -85,6 +84,8 @@ def run(weft: Path) -> None:
     type_block(fresh, start)
     require_equal("one command", observe(fresh), before)
     require_port(fresh, 8080)
+    attempts = h1.sh("docker --host unix:///run/weft/docker.sock service ps --quiet lazy").split()
+    require_equal("tasks of lazy", len(attempts), 1)
     require_copied(h1)
     tasks = [containers(fresh, service) for service in REPLICAS]
     type_block(fresh, start)

@@ -73,7 +73,7 @@ pub(crate) async fn perform(
     moved.map_err(|error| CliError::failed(error_chain(&error)))
 }
 
-/// Returns what [`preview`] needs from this host; `None` unless it is in a Swarm.
+/// Returns this host's ID in Swarm and its tasks' containers, for [`preview`]; `None` unless it is in a Swarm.
 pub(crate) async fn survey(config: &Config) -> Option<(String, TaskContainers)> {
     let engine = Engine::new(config.docker.socket.clone());
     let node = engine.swarm().await.ok().filter(|it| it.is_member())?.node;

@@ -90,7 +90,7 @@ pub(crate) async fn await_containers(
     }
 }
 
-/// Whether a task has stopped, as far as the cluster will ever say. Nodes that are down or removed confirm nothing.
+/// Whether a task has stopped, or its node is down or removed and cannot confirm that.
 pub(crate) fn has_stopped(task: &Task, cluster: &Cluster) -> bool {
     let is_away = |id: &String| {
         cluster

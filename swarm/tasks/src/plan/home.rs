@@ -235,7 +235,14 @@ impl WorkloadPlanner<'_, '_> {
                 }),
             };
             new.left = former.filter(|name| is_real(&key) && *name != new.node_name);
-            self.round.records.claim(self.round.input, key, task, new);
+            // The data that it finds must not be forgotten if it never starts.
+            let finds_data =
+                records.get(&key).is_none() && new.left.is_none() && host.has(&key.volume);
+            if finds_data && self.is_held(slot.key) {
+                self.round.records.record(key, new);
+            } else {
+                self.round.records.claim(self.round.input, key, task, new);
+            }
             self.round.changes += 1;
         }
     }

@@ -150,6 +150,14 @@ impl<'a> Records<'a> {
             .collect()
     }
 
+    pub(super) fn record(&mut self, key: VolumeKey, used: VolumeUse) {
+        let record = VolumeRecord {
+            used: Some(used),
+            claim: None,
+        };
+        self.all.insert(key, Arc::new(record));
+    }
+
     /// Records that a task will use a volume, unless the record has that already.
     pub(super) fn claim(
         &mut self,
@@ -329,11 +337,7 @@ impl<'a> Records<'a> {
             .and_then(|home| Some(hosts.0.get(&home)?.node.name.clone()))
             .filter(|_| is_real(key));
         if task.status.has_started {
-            let record = VolumeRecord {
-                used: Some(new),
-                claim: None,
-            };
-            self.all.insert(key.clone(), Arc::new(record));
+            self.record(key.clone(), new);
         } else if !task.status.state.has_ended() {
             self.claim(input, key.clone(), task, new);
         }

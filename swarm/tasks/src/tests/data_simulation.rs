@@ -278,7 +278,10 @@ impl Simulation {
         }
     }
 
-    fn calm(&mut self) {
+    fn deploy_all(&mut self) {
+        for (number, _, most) in SERVICES {
+            self.deploy(number, "z", most);
+        }
         for _ in 0..120 {
             self.world.tick(1000);
             self.step();
@@ -288,20 +291,15 @@ impl Simulation {
     /// Repairs all hosts, and answers the tasks that wait for a decision. Then all must run.
     fn finish(&mut self) {
         HOSTS.into_iter().for_each(|host| self.repair(host));
-        self.calm();
+        self.homes.clear();
+        self.deploy_all();
         let host_of = |volume: &str| {
             let generation = |host: &u8| self.machines[host].volumes.get(volume);
             format!("h{}", HOSTS.into_iter().max_by_key(generation).unwrap())
         };
         let parts = ["part-1", "part-2", "part-3"].map(host_of).join(",");
-        let truth = [(1, host_of("data")), (2, parts), (3, host_of("log"))];
-        for homes in [BTreeMap::new(), truth.into()] {
-            self.homes = homes;
-            SERVICES
-                .into_iter()
-                .for_each(|(number, _, most)| self.deploy(number, "z", most));
-            self.calm();
-        }
+        self.homes = [(1, host_of("data")), (2, parts), (3, host_of("log"))].into();
+        self.deploy_all();
         let problems = crate::summary::all(self.world.all(), &self.world.versions);
         let problems: Vec<_> = problems.values().flat_map(|it| it.problems()).collect();
         assert_eq!(

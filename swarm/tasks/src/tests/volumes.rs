@@ -221,6 +221,16 @@ fn rejected_task_leaves_no_record() {
 }
 
 #[test]
+fn copy_is_remembered_before_a_task_has_started_on_it() {
+    let mut world = World::new(2);
+    world.set_volumes(2, &["data"]);
+    world.deploy("absent", 1, &[mount("data")]);
+    world.done(Command::RemoveNode { id: node_id(2) });
+    world.deploy("a", 1, &[mount("data")]);
+    says(&world, &["waits for node h2", "removed"]);
+}
+
+#[test]
 fn always_moves_with_a_lasting_warning() {
     let fields = [mount("data"), reschedule("always")];
     let mut world = database(World::new(3), &fields[1..]);
