@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use weft_model::ServiceId;
 use weft_model::workload::{Desired, Slot, Task, VolumeKey, VolumeRecord, VolumeUse, Workload};
+use weft_model::{NodeId, ServiceId};
 
 use super::Input;
 use super::hosts::{Host, Hosts};
@@ -329,12 +329,11 @@ impl<'a> Records<'a> {
             None if !task.is_wanted() && is_real(key) && !host.has(&key.volume) => return,
             _ => {}
         }
-        let former = task
-            .plan
-            .home
-            .filter(|home| *home != new.node && !task.plan.warning.is_empty());
+        let has_moved = |home: &NodeId| *home != new.node && !task.plan.warning.is_empty();
+        let former = self.get(key).map(|used| used.node);
         new.left = former
-            .and_then(|home| Some(hosts.0.get(&home)?.node.name.clone()))
+            .or(task.plan.home.filter(has_moved))
+            .and_then(|node| Some(hosts.0.get(&node)?.node.name.clone()))
             .filter(|_| is_real(key));
         if task.status.has_started {
             self.record(key.clone(), new);

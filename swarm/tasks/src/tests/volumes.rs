@@ -279,6 +279,16 @@ fn shared_and_remote_volumes_move() {
 }
 
 #[test]
+fn last_replica_on_another_copy_has_a_warning() {
+    let mut world = database(World::new(3), &[]);
+    world.deploy("a", 2, &[mount("data")]);
+    lose(&mut world, 2);
+    world.deploy("a", 1, &[mount("data")]);
+    world.deploy("b", 1, &[mount("data")]);
+    says(&world, &["volume data, which stays on node h2"]);
+}
+
+#[test]
 fn only_deletion_ends_a_record() {
     let mut world = database(World::new(3), &[]);
     world.deploy("a", 0, &[mount("data")]);
