@@ -44,7 +44,8 @@ this=$(docker info --format '{{.Swarm.NodeID}}')
 docker tag nginx weft-secret-reader
 docker service create --detach --name probe --network host --constraint node.id==$this nginx
 # Swarm forgets this task before it has stopped, and its copy fails if the port is still taken.
-docker service create --detach --name lazy --publish published=8082,target=80,mode=host --stop-grace-period 8s nginx sleep 1000
+docker service create --detach --name lazy -p published=8082,target=80,mode=host --stop-grace-period 8s \\
+    nginx sleep 1000
 """
 REPLICAS = {"shop_web": 2, "shop_db": 1, "probe": 1, "lazy": 1}
 # Commands that must print the same in both systems.
