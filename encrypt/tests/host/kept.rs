@@ -1,5 +1,7 @@
 //! The configuration is maintained, and standard tools show it.
 
+use std::time::{Duration, Instant};
+
 use serde_json::Value;
 use weft_encrypt::host::{HostError, Mode, TABLE};
 use weft_netns::nft::TableError;
@@ -115,6 +117,14 @@ fn state(ns: &Ns) -> Vec<Value> {
 
 fn removal_leaves_nothing() {
     let pair = Pair::new();
+    // The kernel notes a new link's carrier up to a second late, and then changes its routes.
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while Value::from(state(&pair.node))
+        .to_string()
+        .contains("linkdown")
+    {
+        assert!(Instant::now() < deadline, "the link has no carrier");
+    }
     let before = state(&pair.node);
     let mut host = pair.host();
     reconciled(&mut host, &userspace());
