@@ -86,7 +86,7 @@ async fn session(shared: &Shared) -> Result<(), EngineError> {
                 .map(|names| Arc::new(within_limit(names.unwrap_or_default())));
             let mut changes = shared.changed.subscribe();
             // The membership or the protocol may change, and with them what the cluster knows.
-            let publish = async {
+            let keep_published = async {
                 loop {
                     match &names {
                         Some(names) if !publish(shared, names).await => sleep(PAUSE).await,
@@ -99,7 +99,7 @@ async fn session(shared: &Shared) -> Result<(), EngineError> {
                 sleep(if is_manager { RESYNC } else { 30 * RESYNC }).await;
             };
             tokio::select! {
-                () = publish => {}
+                () = keep_published => {}
                 () = resync => {}
                 () = async { sleep(PAUSE).await; outdated.notified().await } => {}
             }

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_engine::Engine;
+use weft_engine::objects::Membership;
 use weft_host::config::Config;
 use weft_host::ports::DATA_PATH_PORT;
 
@@ -48,10 +49,10 @@ impl Swarm {
             list.as_array().into_iter().flatten()
         }
         let range = |text: &Value| text.as_str()?.parse().ok();
-        let state = info["Swarm"]["LocalNodeState"].as_str()?;
+        let membership = Membership::deserialize(&info["Swarm"]).ok()?;
         let cluster = &info["Swarm"]["Cluster"];
         let configs = items(networks).flat_map(|network| items(&network["IPAM"]["Config"]));
-        (!matches!(state, "" | "inactive")).then(|| Self {
+        membership.is_member().then(|| Self {
             is_manager: cluster.is_object(),
             port: { cluster["DataPathPort"].as_u64() }.and_then(|port| port.try_into().ok()),
             pools: items(&cluster["DefaultAddrPool"])

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use weft_model::workload::{Desired, EngineInfo, Task, VolumeKey, VolumeUse};
-use weft_model::{Node, NodeId, NodeStatus, Protocol, PublishMode};
+use weft_model::{Node, NodeId, Protocol, PublishMode};
 
-use super::{Input, LOST_AFTER};
+use super::{Input, LOST_AFTER, is_up};
 use crate::spec::PortConfig;
 use crate::version::Version;
 use crate::volumes::{self, is_real};
@@ -19,6 +19,8 @@ pub(super) struct Hosts<'a>(pub(super) BTreeMap<NodeId, Host<'a>>, BTreeSet<&'a 
 pub(super) struct Host<'a> {
     pub(super) node: &'a Node,
     pub(super) engine: &'a EngineInfo,
+    /// See [`is_up`].
+    pub(super) is_up: bool,
     /// Whether it has been down for [`LOST_AFTER`].
     pub(super) is_lost: bool,
     pub(super) usage: Usage,
@@ -52,10 +54,6 @@ impl Usage {
 }
 
 impl Host<'_> {
-    pub(super) fn is_up(&self) -> bool {
-        self.node.status == NodeStatus::Ready && self.engine.is_up
-    }
-
     /// Whether its last report lists a volume.
     pub(super) fn has(&self, volume: &str) -> bool {
         if volumes::is_per_node(volume) {
@@ -69,7 +67,7 @@ impl Host<'_> {
 
     /// Whether a current and complete report lacks a volume.
     pub(super) fn lacks(&self, volume: &str) -> bool {
-        self.is_up() && !self.engine.omits_volumes && !self.has(volume)
+        self.is_up && !self.engine.omits_volumes && !self.has(volume)
     }
 
     /// Counts those of these volumes that it has.
@@ -91,6 +89,7 @@ impl<'a> Hosts<'a> {
                     .engines
                     .get(id)
                     .map_or(&*NO_ENGINE, AsRef::as_ref),
+                is_up: is_up(input.workloads, node),
                 is_lost: input.down.get(id).is_some_and(|time| *time >= LOST_AFTER),
                 usage: Usage::default(),
                 closing: Vec::new(),

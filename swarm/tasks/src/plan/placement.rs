@@ -10,7 +10,6 @@ use weft_model::{Availability, NodeId, NodeStatus};
 
 use super::home::{hold_reason, left_behind};
 use super::hosts::{Host, Usage};
-use super::is_up;
 use super::slot::SlotTasks;
 use super::workload::WorkloadPlanner;
 use crate::options::Reschedule;
@@ -271,6 +270,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         let Host {
             node,
             engine,
+            is_up,
             is_lost,
             ..
         } = host?;
@@ -278,8 +278,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             || node.availability == Availability::Drain
             || self.version.violated(node, engine).is_some();
         // Otherwise the first node to return from a power failure would get all tasks.
-        if request.is_restart && !must_move && !is_lost && !is_up(self.round.input.workloads, node)
-        {
+        if request.is_restart && !must_move && !is_lost && !is_up {
             return Some((home, "it may be restarting".to_owned()));
         }
         let volume = request.volumes.first().filter(|_| !must_move)?;

@@ -312,7 +312,7 @@ impl<'a> Records<'a> {
         let Some(host) = hosts.of(task) else { return };
         match self.get(key) {
             Some(used) if used.node == new.node => {
-                let runs = task.is_serving() && host.is_up();
+                let runs = task.is_serving() && host.is_up;
                 if runs
                     && (used.is_doubtful || used.slot != new.slot)
                     && let Some(used) = self

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_model::workload::{Cause, Desired, Slot};
 use weft_model::{Availability, NodeId};
 
-use super::is_up;
 use super::slot::SlotTasks;
 use super::workload::WorkloadPlanner;
 use crate::volumes;
@@ -87,7 +86,7 @@ impl WorkloadPlanner<'_, '_> {
     /// Whether a global workload starts a task on a node.
     pub(super) fn is_eligible(&self, node: NodeId) -> bool {
         self.round.hosts.0.get(&node).is_some_and(|host| {
-            is_up(self.round.input.workloads, host.node)
+            host.is_up
                 && host.node.availability == Availability::Active
                 && self.version.violated(host.node, host.engine).is_none()
                 && self.version.runs_on(host.engine)
