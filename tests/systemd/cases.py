@@ -12,6 +12,7 @@ import migration
 import package
 import readme
 import running_tasks
+import tutorial
 import unusual
 from cluster import Cluster
 from engines import at_once
@@ -166,7 +167,13 @@ def restrictions(cluster):
 
 
 IN_CLUSTER = {case.__name__: case for case in (reboot, address, roles, clone, restart, remove, restrictions, slow_start)}
-WITH_DOCKER = {**readme.ALL, "migration": migration.run, "data": data.run, "running_tasks": running_tasks.run}
+WITH_DOCKER = {
+    **readme.ALL,
+    "tutorial": tutorial.run,
+    "migration": migration.run,
+    "data": data.run,
+    "running_tasks": running_tasks.run,
+}
 # Cases that install their hosts themselves.
 OWN_HOSTS = {**WITH_DOCKER, **package.ALL, **bootstrap.ALL, **failures.ALL, **unusual.ALL, "fast_path": fast.run}
 ALL = {**IN_CLUSTER, **OWN_HOSTS}

@@ -17,9 +17,15 @@ STATED = {
 }
 
 
+def blocks_without_docker():
+    """Returns the blocks that connect plain processes. They continue the README."""
+    return hosts.blocks(REPOSITORY / "docs/networks.md", "sh", "Without Docker")
+
+
 def readme_blocks():
-    """Returns the README's blocks that start with `# on h1` and the like, each with the name of its machine."""
-    blocks = [(re.match(r"# on (.*)\n", block), block) for block in hosts.blocks(REPOSITORY / "README.md", "sh")]
+    """Returns the blocks that start with `# on h1` and the like, each with the name of its machine."""
+    typed = hosts.blocks(REPOSITORY / "README.md", "sh") + blocks_without_docker()
+    blocks = [(re.match(r"# on (.*)\n", block), block) for block in typed]
     return [(name, block) for where, block in blocks if where for name in where[1].split(" and ")]
 
 
@@ -58,7 +64,7 @@ class Cluster:
         self.write_names()
 
     def type_readme(self):
-        """Types the README, except for the commands that need Docker's containers."""
+        """Types the README and its continuation, except for the commands that need Docker's containers."""
         machines = {"your machine": self.desk} | {host.name: host for host in self.hosts}
         for name, block in readme_blocks():
             if not re.search(r"^(curl|docker) ", block, re.MULTILINE):

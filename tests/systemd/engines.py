@@ -20,7 +20,10 @@ CLIENT = "192.168.77.254"
 IMAGES = r"""
 mkdir -p /root/image/bin /root/image/www/cgi-bin && cd /root/image
 cp /bin/busybox bin && for name in sh sleep ping httpd cat wget timeout; do ln -s busybox bin/$name; done
-printf '#!/bin/sh\nprintf "\\r\\nRemoteAddr: $REMOTE_ADDR:$REMOTE_PORT\\n"\n' >www/cgi-bin/index.cgi
+cat >www/cgi-bin/index.cgi <<'END'
+#!/bin/sh
+printf "\r\n${WHOAMI_NAME:+Name: $WHOAMI_NAME\n}RemoteAddr: $REMOTE_ADDR:$REMOTE_PORT\n"
+END
 printf '#!/bin/sh\n[ "$MYSQL_PWD" ]\n' >bin/mariadb
 chmod +x www/cgi-bin/index.cgi bin/mariadb
 server='trap exit TERM; httpd -f -p 0.0.0.0:80 -h /www & wait'
@@ -82,11 +85,11 @@ def start_swarm(fresh: Fresh, role: str = "manager") -> None:
         host.sh(f"docker swarm join --token {token} {first.address}")
 
 
-def type_block(fresh: Fresh, block: str) -> None:
-    """Types commands on the machines that their first line names."""
+def type_block(fresh: Fresh, block: str) -> str:
+    """Types commands on the machines that their first line names, and returns what a terminal would show."""
     places = {"your machine": [fresh.desk], "every host": fresh.hosts} | {host.name: [host] for host in fresh.hosts}
-    for machine in places[block.splitlines()[0].removeprefix("# on ")]:
-        machine.sh(f"cd /root\n{block}", login=True)
+    machines = places[block.splitlines()[0].removeprefix("# on ")]
+    return "".join(machine.sh(f"exec 2>&1; cd /root\n{block}", login=True) for machine in machines)
 
 
 def typed_blocks(page: str) -> list[str]:

@@ -202,6 +202,9 @@ class Host:
         return [json.loads(line)["MESSAGE"] for line in said.splitlines()]
 
 
-def blocks(page, language):
-    """Code blocks of a Markdown page."""
-    return re.findall(rf"^```{language}\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
+def blocks(page, language, section=None):
+    """Code blocks of a Markdown page, or of one of its sections."""
+    text = page.read_text()
+    if section:
+        text = text.split(f"\n## {section}\n")[1].split("\n## ")[0]
+    return re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)

@@ -4,8 +4,10 @@ import re
 from pathlib import Path
 
 import engines
+import shown
 import stacks
 from bootstrap import Fresh, require_nodes
+from cluster import blocks_without_docker
 from hosts import Failure, Host, eventually
 
 # The first container on Docker's default bridge.
@@ -56,15 +58,11 @@ def require_docker_stays_stopped(host: Host) -> None:
 
 
 def type_readme(fresh: Fresh) -> None:
-    for block in engines.typed_blocks("README.md"):
-        if re.search(r"^(curl|docker exec) ", block, re.MULTILINE):
-            # Names and ports reach the other hosts a moment after a container's start, before a user has typed this.
-            eventually("the container answers", lambda block=block: engines.type_block(fresh, block))
-        else:
-            engines.type_block(fresh, block)
-        if "weft bootstrap" in block:
+    for step in shown.steps("README.md") + [shown.Step(block, "") for block in blocks_without_docker()]:
+        shown.type_step(fresh, step)
+        if "weft bootstrap" in step.block:
             fresh.hosts[0].sh("weft node demote h3")
-        for network in re.findall(r"^weft network create (\S+)", block, re.MULTILINE):
+        for network in re.findall(r"^weft network create (\S+)", step.block, re.MULTILINE):
             eventually("every Docker has the network", lambda network=network: require_network(fresh, network))
 
 

@@ -101,23 +101,30 @@ def replace_agents(fresh: Fresh) -> None:
 def undisturbed(fresh: Fresh, step: str, services: list[str]) -> Iterator[None]:
     """Requires that no request to any host fails, and that these services keep their containers."""
     before = {service: containers(fresh, service) for service in services}
+    with requesting(fresh, step, [WEB_PORT, SHOP_PORT]):
+        yield
+        eventually(step, lambda: require_running(fresh))
+    require_equal(f"{step}: containers", {service: containers(fresh, service) for service in services}, before)
+
+
+@contextmanager
+def requesting(fresh: Fresh, step: str, ports: list[int]) -> Iterator[None]:
+    """Sends requests to these ports of all hosts, and requires that none fails."""
     done = threading.Event()
     with ThreadPoolExecutor() as pool:
-        clients = [pool.submit(send_requests, host, done) for host in fresh.hosts]
+        clients = [pool.submit(send_requests, host, ports, done) for host in fresh.hosts]
         try:
             yield
-            eventually(step, lambda: require_running(fresh))
         finally:
             done.set()
     sent = sum(client.result() for client in clients)
-    require_equal(f"{step}: containers", {service: containers(fresh, service) for service in services}, before)
     fresh.report(f"{step}: {sent} requests, none failed")
 
 
-def send_requests(host: Host, done: threading.Event) -> int:
+def send_requests(host: Host, ports: list[int], done: threading.Event) -> int:
     sent = 0
     while not done.wait(0.05):
-        port = (WEB_PORT, SHOP_PORT)[sent % 2]
+        port = ports[sent % len(ports)]
         connection = HTTPConnection(host.address, port, timeout=5)
         try:
             connection.request("GET", "/")
