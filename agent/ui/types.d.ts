@@ -45,6 +45,7 @@ declare namespace Api {
   type Endpoint = {
     id: string;
     name: string;
+    task?: string | null;
     network: string;
     node: string;
     node_id: string;
@@ -104,6 +105,7 @@ declare namespace Api {
     action: string;
     id: string;
     name: string | null;
+    task?: string | null;
     time: string;
     node: string | null;
     network: string | null;

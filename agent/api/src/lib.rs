@@ -3,6 +3,10 @@
 //! [`types`] defines requests and responses, [`ApiBackend`] the operations that the agent implements, and
 //! [`client`] the client for the command line.
 
+// For the file that the tests of another crate include.
+#[cfg(test)]
+extern crate self as weft_api;
+
 mod backend;
 pub mod client;
 pub mod exit;

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use weft_model::{Endpoint, EndpointId, Network, Node, NodeId, Service, ServiceId, View};
+use weft_model::{
+    BackendState, Endpoint, EndpointId, LABEL_TASK, Network, Node, NodeId, Service, ServiceId, View,
+};
 
 use crate::name::to_label;
 use crate::types::ApiError;
@@ -79,7 +81,8 @@ pub fn endpoint_by_id<'a>(view: &'a View, wanted: &str) -> Option<&'a Arc<Endpoi
     view.endpoints.get(&EndpointId(wanted.parse().ok()?))
 }
 
-/// Finds an endpoint by id, `NAME.NETWORK`, or a name that is unique across networks.
+/// Finds an endpoint by id, `NAME.NETWORK`, or a name that is unique across networks. A task's `SERVICE.SLOT` and its
+/// container's name are names too.
 pub fn endpoint<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Endpoint>, ApiError> {
     if let Some(endpoint) = endpoint_by_id(view, wanted) {
         return Ok(endpoint);
@@ -87,13 +90,11 @@ pub fn endpoint<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Endpoint>, A
     let full_name =
         |endpoint: &Endpoint| format!("{}.{}", endpoint.name, network_of(view, endpoint));
     let absent = || missing("endpoint", wanted, "weft endpoint ls");
-    let (name, network) = wanted
-        .split_once('.')
-        .map_or((wanted, None), |(name, network)| (name, Some(network)));
-    let rows = view.endpoints.values().filter(|endpoint| {
-        network.is_none_or(|network| network_of(view, endpoint).eq_ignore_ascii_case(network))
-    });
-    match named(rows, |endpoint| &endpoint.name, name).as_slice() {
+    let mut found = endpoints_named(view, wanted);
+    if found.is_empty() {
+        found = endpoints_of_task(view, wanted);
+    }
+    match found.as_slice() {
         [] => by_prefix(
             view.endpoints.values(),
             wanted,
@@ -104,6 +105,54 @@ pub fn endpoint<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Endpoint>, A
         [one] => Ok(one),
         several => Err(ambiguous(wanted, several.iter().map(|e| full_name(e)))),
     }
+}
+
+/// As [`endpoint`], for requests that change nothing: of a task with several networks, it returns the endpoint on the
+/// first one.
+pub fn container<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Endpoint>, ApiError> {
+    endpoint(view, wanted).or_else(|error| {
+        let order = |row: &&Arc<Endpoint>| {
+            let is_ingress = view.networks.get(&row.network).is_none_or(|it| it.ingress);
+            (is_ingress, network_of(view, row).to_ascii_lowercase())
+        };
+        let endpoints = endpoints_of_task(view, wanted).into_iter();
+        endpoints.min_by_key(order).ok_or(error)
+    })
+}
+
+/// Returns the endpoints that `NAME` or `NAME.NETWORK` selects.
+fn endpoints_named<'a>(view: &'a View, wanted: &str) -> Vec<&'a Arc<Endpoint>> {
+    let (name, network) = wanted
+        .split_once('.')
+        .map_or((wanted, None), |(name, network)| (name, Some(network)));
+    let rows = view.endpoints.values().filter(|endpoint| {
+        network.is_none_or(|network| network_of(view, endpoint).eq_ignore_ascii_case(network))
+    });
+    named(rows, |endpoint| &endpoint.name, name)
+}
+
+/// Returns the endpoints that `SERVICE.SLOT`, `SERVICE.SLOT.NETWORK` or `SERVICE.SLOT.TASK` selects. A slot has two tasks
+/// during an update and after the loss of a host; then it means the one that serves, else the newer one.
+fn endpoints_of_task<'a>(view: &'a View, wanted: &str) -> Vec<&'a Arc<Endpoint>> {
+    let task_id = |row: &'a Endpoint| row.labels.get(LABEL_TASK);
+    let is_meant = |row: &&'a Arc<Endpoint>| {
+        row.task_name().is_some_and(|name| {
+            let is_qualified = wanted.rsplit_once('.').is_some_and(|(start, end)| {
+                start.eq_ignore_ascii_case(name)
+                    && (task_id(row).is_some_and(|id| id == end)
+                        || network_of(view, row).eq_ignore_ascii_case(end))
+            });
+            is_qualified || name.eq_ignore_ascii_case(wanted)
+        })
+    };
+    let mut rows: Vec<_> = view.endpoints.values().filter(is_meant).collect();
+    let rank = |row: &&&Arc<Endpoint>| {
+        let is_serving = row.backend == BackendState::Ready;
+        (!view.is_down(row.node), is_serving, row.revision)
+    };
+    let current = rows.iter().max_by_key(rank).and_then(|row| task_id(row));
+    rows.retain(|row| task_id(row) == current);
+    rows
 }
 
 /// Returns the rows with a name. Without any, returns those to which version 0.2.0 gave it: `shop-db` for `shop_db`.

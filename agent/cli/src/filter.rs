@@ -139,7 +139,9 @@ impl Filtered for Service {
 impl Filtered for Endpoint {
     const KEYS: &'static [Key<Self>] = &[
         Key::text("id", |row, start| row.id.starts_with(start)),
-        Key::text("name", |row, part| contains(&row.name, part)),
+        Key::text("name", |row, part| {
+            contains(&row.name, part) || contains(row.display_name(), part)
+        }),
         Key::text("label", |row, label| has_label(&row.labels, label)),
         Key::text("network", |row, name| {
             is_called(&row.network, &row.network_id, name)

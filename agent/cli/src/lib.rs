@@ -5,6 +5,7 @@ pub mod docker_context;
 mod doctor;
 mod filter;
 mod fleet;
+mod habits;
 mod help;
 mod install;
 mod migrate;

@@ -1,2 +1,5 @@
+#[path = "../../api/src/server/fake.rs"]
+mod fake;
 mod output;
 mod parse;
+mod reference;

@@ -10,9 +10,12 @@ use weft_api::exit::{EXIT_REFUSED, EXIT_USAGE};
 use weft_base::terminal::tell_as;
 
 use crate::args::Cli;
+use crate::habits;
 
 /// Subcommands whose command line is often typed without the preceding `--`.
 const TAKE_COMMAND: [&str; 3] = ["weft run", "weft exec", "weft lab exec"];
+/// The only flag with a value that may precede a subcommand.
+const GLOBAL_FLAG: &str = "--socket";
 /// Flag whose value must not appear in logs.
 const SECRET_FLAG: &str = "--token";
 
@@ -37,28 +40,45 @@ pub(super) fn report(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
 /// Formats the error as one line that ends with a reference to the help. `arguments` exclude the program's
 /// name.
 pub(super) fn line(error: &clap::Error, arguments: &[OsString]) -> String {
-    let path = path(&Cli::command(), arguments);
-    let what = secret(error).unwrap_or_else(|| flattened(error));
-    let what = if error.kind() == ErrorKind::UnknownArgument && TAKE_COMMAND.contains(&&*path) {
-        format!("{what}; the command to run goes after '--'")
-    } else {
-        what
+    let (path, unknown) = path(&Cli::command(), arguments);
+    let mut what = secret(error).unwrap_or_else(|| flattened(error));
+    let advice = match error.kind() {
+        ErrorKind::InvalidSubcommand => habits::for_command(&path, &unknown),
+        ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument => {
+            habits::for_arguments(&path)
+        }
+        _ => None,
     };
+    if error.kind() == ErrorKind::UnknownArgument && TAKE_COMMAND.contains(&&*path) {
+        what += "; the command to run goes after '--'";
+    }
+    if let Some(advice) = advice {
+        if let (ErrorKind::InvalidSubcommand, [word, ..]) = (error.kind(), &unknown[..]) {
+            // clap would suggest a command with a similar spelling and another meaning.
+            what = format!("'{path}' has no command '{word}'");
+        }
+        what = format!("{what}; {advice}");
+    }
     format!("{what}; see '{path} --help'")
 }
 
-/// Returns the recognised subcommands, such as `weft network create`.
-fn path(root: &Command, arguments: &[OsString]) -> String {
+/// Returns the recognised subcommands, such as `weft network create`, and the words after them without options.
+fn path<'a>(root: &Command, arguments: &'a [OsString]) -> (String, Vec<&'a str>) {
     let mut path = root.get_name().to_owned();
     let mut command = root;
-    for argument in arguments {
-        let Some(next) = argument.to_str().and_then(|a| command.find_subcommand(a)) else {
-            continue;
-        };
-        command = next;
-        path = format!("{path} {}", next.get_name());
+    let mut unknown = Vec::new();
+    let mut words = arguments.iter().map(|word| word.to_str().unwrap_or("?"));
+    while let Some(word) = words.next() {
+        if word == GLOBAL_FLAG {
+            words.next();
+        } else if let Some(next) = command.find_subcommand(word).filter(|_| unknown.is_empty()) {
+            command = next;
+            path = format!("{path} {}", next.get_name());
+        } else if !word.starts_with('-') && word != "help" {
+            unknown.push(word);
+        }
     }
-    path
+    (path, unknown)
 }
 
 /// Describes an invalid secret without its value.

@@ -129,6 +129,7 @@ impl EventBroadcaster {
         };
         self.send_own(Event {
             name: Some(row.name.clone()),
+            task: endpoint.task.clone(),
             node: Some(endpoint.node.clone()),
             service: endpoint.service.clone(),
             network: Some(endpoint.network.clone()),

@@ -191,7 +191,7 @@ fn sources(
     for row in rows.iter().filter(|row| scope.includes(row.node)) {
         sources.entry(row.node).or_default().push(CaptureSource {
             endpoint: row.id,
-            name: containers::name(row).to_owned(),
+            name: row.display_name().to_owned(),
             address: row.addresses().next().filter(|_| is_network),
         });
     }
@@ -238,7 +238,7 @@ fn names(
     {
         names.extend(
             row.addresses()
-                .map(|ip| (ip, containers::name(row).to_owned())),
+                .map(|ip| (ip, row.display_name().to_owned())),
         );
     }
     names

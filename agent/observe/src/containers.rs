@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use weft_api::lookup;
 use weft_api::types::{ApiError, ErrorCode};
-use weft_model::{Endpoint, EndpointKind, LABEL_TASK, NodeId, View};
+use weft_model::{Endpoint, EndpointKind, NodeId, View};
 
 /// Identifies a container; its endpoints share the value.
 pub(crate) fn key(row: &Endpoint) -> (NodeId, u64) {
@@ -18,19 +18,9 @@ pub(crate) fn is_container(row: &Endpoint) -> bool {
     row.kind != EndpointKind::Host && !row.attachment.is_reserved()
 }
 
-/// Returns the name for output: `SERVICE.SLOT` for a task, as in `docker service ps`.
-pub(crate) fn name(row: &Endpoint) -> &str {
-    let task = row.labels.get(LABEL_TASK).filter(|_| row.is_of_task());
-    let slot = row
-        .aliases
-        .iter()
-        .find_map(|alias| alias.strip_suffix(task?)?.strip_suffix('.'));
-    slot.unwrap_or(&row.name)
-}
-
 /// Returns all names that select the endpoint.
 pub(crate) fn names(row: &Endpoint) -> impl Iterator<Item = &str> {
-    row.names().map(String::as_str).chain([name(row)])
+    row.names().map(String::as_str).chain(row.task_name())
 }
 
 /// Returns endpoints of the containers with a name, an alias, a task's `SERVICE.SLOT`, or an endpoint's ID.
@@ -57,7 +47,7 @@ pub(crate) fn find<'a>(view: &'a View, wanted: &str) -> Result<Vec<&'a Arc<Endpo
         });
     }
     let has_alias = |row: &Endpoint| names(row).any(|name| name.eq_ignore_ascii_case(wanted));
-    let row = lookup::endpoint(view, wanted).map(|row| row.id);
+    let row = lookup::container(view, wanted).map(|row| row.id);
     let found = matching(&|other| row == Ok(other.id)).or_else(|| matching(&has_alias));
     found.ok_or_else(|| {
         let absent =

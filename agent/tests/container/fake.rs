@@ -154,6 +154,7 @@ fn endpoint_for(request: &AttachRequest, book: &Book) -> Endpoint {
     let [a, b, c, d] = ipv4.octets();
     Endpoint {
         id: format!("endpoint{number}"),
+        task: None,
         name: request
             .name
             .clone()

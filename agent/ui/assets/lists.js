@@ -135,13 +135,14 @@ export function eventsView({ events, status }) {
       ? count(events.length, "event")
       : `The newest ${events.length} events; \`weft events --since 24h\` shows more`;
   /** @param {Api.Event} event */
-  const subject = ({ type, name }) => (name && /^(node|network|service)$/.test(type) ? link(`${type}:${name}`) : name);
+  const subject = ({ type, name, task }) =>
+    name && /^(node|network|service)$/.test(type) ? link(`${type}:${name}`) : (task ?? name);
   return [
     toolbar("Events", [prose(extent), status?.role === "worker" && ". A worker knows only its part of the cluster."]),
     table(events.toReversed(), (event) => [event.time, event.id, event.action].join(), [
       ["Time", (event) => time(new Date(event.time))],
       ["Type", ({ type }) => type],
-      ["Name", ({ name }) => name ?? "", subject],
+      ["Name", ({ name, task }) => task ?? name ?? "", subject],
       ["Action", ({ action }) => action, ({ action }) => badge(action === "resync" ? "gap" : action, toneOf(action))],
       ["Host", ({ node }) => node ?? "", hostLink],
       ["Network", ({ network }) => network ?? ""],

@@ -41,7 +41,9 @@ export function parseId(id) {
 
 /** @param {Api.Endpoint[]} endpoints @returns {Container} */
 function container(endpoints) {
-  const { name, node, service } = endpoints.find((endpoint) => endpoint.service) ?? endpoints[0];
+  const main = endpoints.find((endpoint) => endpoint.service) ?? endpoints[0];
+  const { node, service } = main;
+  const name = main.task ?? main.name;
   const states = endpoints.map(({ state, backend }) => (state === "ready" ? (backend ?? state) : state));
   const [state] = states.sort((a, b) => RANK[toneOf(a)] - RANK[toneOf(b)]);
   return { name, node, state, endpoints, unit: service ? `service:${service}` : `container:${name}` };
@@ -75,7 +77,7 @@ export function buildModel(data) {
   const ids = [...new Set([...services.keys(), ...members.keys()])].sort(compare);
   const units = new Map(ids.map((id) => [id, unit(id, members.get(id) ?? [], services.get(id))]));
   const owners = new Map(
-    containers.flatMap((item) => item.endpoints.map(({ name }) => [`container:${name}`, item.unit])),
+    containers.flatMap((item) => [item, ...item.endpoints].map(({ name }) => [`container:${name}`, item.unit])),
   );
   /** @param {Api.Peer} peer */
   const idOf = ({ kind, name }) => {

@@ -249,3 +249,64 @@ fn an_endpoint(byte: u8, name: &str, network: u8) -> Endpoint {
         revision: 1,
     }
 }
+
+/// Adds the endpoint of task `id` in slot `web.1`.
+fn add_task(view: &mut View, byte: u8, id: &str, network: u8) -> EndpointId {
+    let mut row = an_endpoint(byte, &format!("web-1-{id}"), network);
+    row.kind = EndpointKind::Docker {
+        endpoint: String::new(),
+    };
+    row.labels.insert(LABEL_TASK.to_owned(), id.to_owned());
+    row.aliases = vec![format!("web.1.{id}")];
+    row.backend = BackendState::Ready;
+    row.revision = byte.into();
+    let id = row.id;
+    view.endpoints.insert(id, Arc::new(row));
+    id
+}
+
+#[test]
+fn task_is_found_by_its_slot() {
+    let mut view = view();
+    let on_web = add_task(&mut view, 40, "old", 10);
+    for name in [
+        "web.1",
+        "WEB.1",
+        "web.1.web",
+        "web.1.old",
+        "web-1-old",
+        "web-1-old.web",
+    ] {
+        assert_eq!(endpoint(&view, name).unwrap().id, on_web, "{name}");
+    }
+    for name in ["web.2", "web.1.db", "web.1.other", "web"] {
+        assert_eq!(
+            container(&view, name).unwrap_err().code,
+            ErrorCode::NotFound,
+            "{name}"
+        );
+    }
+
+    // A change must name the network.
+    let on_db = add_task(&mut view, 41, "old", 11);
+    let refusal = endpoint(&view, "web.1").unwrap_err();
+    assert!(refusal.message.contains("web-1-old.db"), "{refusal}");
+    assert_eq!(container(&view, "web.1").unwrap().id, on_db);
+    assert_eq!(container(&view, "web.1.web").unwrap().id, on_web);
+}
+
+#[test]
+fn slot_means_the_task_that_serves() {
+    let mut view = view();
+    let [old, new] = [(40, "old"), (41, "new")].map(|(byte, id)| add_task(&mut view, byte, id, 10));
+    assert_eq!(endpoint(&view, "web.1").unwrap().id, new);
+    Arc::make_mut(view.endpoints.get_mut(&new).unwrap()).backend = BackendState::Starting;
+    assert_eq!(endpoint(&view, "web.1").unwrap().id, old);
+
+    let mut lost = a_node(3, "h3");
+    lost.status = NodeStatus::Down;
+    Arc::make_mut(view.endpoints.get_mut(&old).unwrap()).node = lost.id;
+    view.nodes.insert(lost.id, Arc::new(lost));
+    assert_eq!(endpoint(&view, "web.1").unwrap().id, new);
+    assert_eq!(endpoint(&view, "web.1.old").unwrap().id, old);
+}

@@ -1,5 +1,11 @@
-//! Fake backend for tests: returns constants, records requests and can reject them.
-#![allow(missing_docs, clippy::unwrap_used, reason = "test fixtures")]
+//! Fake backend for tests: returns constants, records requests and can reject them. The tests of `weft-cli` include
+//! this file too.
+#![allow(
+    dead_code,
+    unreachable_pub,
+    clippy::unwrap_used,
+    reason = "test fixtures"
+)]
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -13,14 +19,14 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use weft_model::BackupFile;
 
-use crate::client::Client;
-use crate::socket::ApiSocket;
-use crate::types::samples::{
+use weft_api::client::Client;
+use weft_api::socket::ApiSocket;
+use weft_api::types::samples::{
     a_ca, a_joined, a_network, a_node, a_service, a_service_answer, a_status, a_token, an_endpoint,
     some_events,
 };
-use crate::types::*;
-use crate::{ApiBackend, ApiFuture, EventStream, WaitFor, server};
+use weft_api::types::*;
+use weft_api::{ApiBackend, ApiFuture, EventStream, WaitFor, server};
 
 /// See the module documentation.
 #[derive(Default)]

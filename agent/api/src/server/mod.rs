@@ -1,8 +1,8 @@
 //! Serves an [`ApiBackend`] on an [`ApiSocket`].
 
 mod answer;
-#[cfg(any(test, feature = "testing"))]
-pub mod fake;
+#[cfg(test)]
+pub(crate) mod fake;
 mod limits;
 mod nodes;
 mod observe;

@@ -305,7 +305,7 @@ async fn endpoints(
 /// Get an endpoint
 #[utoipa::path(get, path = "/v1/endpoints/{endpoint}", tag = "endpoints",
     params(("endpoint" = String, Path,
-            description = "`NAME.NETWORK`, a unique name, id or unique id prefix")),
+            description = "`NAME.NETWORK`, a unique name, `SERVICE.SLOT`, id or unique id prefix")),
     responses(
         (status = 200, description = "success", body = Endpoint),
         (status = "default", description = "refused", body = ApiError)
@@ -337,7 +337,7 @@ async fn attach(
 /// Change an endpoint
 #[utoipa::path(patch, path = "/v1/endpoints/{endpoint}", tag = "endpoints",
     params(("endpoint" = String, Path,
-            description = "`NAME.NETWORK`, a unique name, id or unique id prefix")),
+            description = "`NAME.NETWORK`, a unique name, `SERVICE.SLOT`, id or unique id prefix")),
     request_body = EndpointUpdateRequest,
     responses(
         (status = 200, description = "success", body = Endpoint),
@@ -356,7 +356,7 @@ async fn endpoint_update(
 #[utoipa::path(delete, path = "/v1/endpoints/{endpoint}", tag = "endpoints",
     params(
         ("endpoint" = String, Path,
-         description = "`NAME.NETWORK`, a unique name, id or unique id prefix"),
+         description = "`NAME.NETWORK`, a unique name, `SERVICE.SLOT`, id or unique id prefix"),
         DetachQuery
     ),
     responses(

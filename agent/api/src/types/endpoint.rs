@@ -14,6 +14,9 @@ pub struct Endpoint {
     pub id: String,
     /// Unique in its network.
     pub name: String,
+    /// `SERVICE.SLOT` if it belongs to a task.
+    #[serde(default)]
+    pub task: Option<String>,
     /// Name of the network.
     pub network: String,
     /// Id of the network.
@@ -102,6 +105,11 @@ pub enum Kind {
 }
 
 impl Endpoint {
+    /// Returns the name for people: that of its task, else its own.
+    pub fn display_name(&self) -> &str {
+        self.task.as_ref().unwrap_or(&self.name)
+    }
+
     /// Returns the addresses, IPv4 first.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
         let v4 = self.ipv4.map(IpAddr::V4).into_iter();
@@ -128,6 +136,7 @@ impl Endpoint {
         Self {
             id: row.id.to_string(),
             name: row.name.clone(),
+            task: row.task_name().map(str::to_owned),
             network: network.unwrap_or_else(|| row.network.to_string()),
             network_id: row.network.to_string(),
             node: node.unwrap_or_else(|| row.node.to_string()),

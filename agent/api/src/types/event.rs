@@ -26,6 +26,9 @@ pub struct Event {
     pub node: Option<String>,
     /// Name of the service of an endpoint or task.
     pub service: Option<String>,
+    /// `SERVICE.SLOT` if the object is an endpoint of a task.
+    #[serde(default)]
+    pub task: Option<String>,
     /// Name of an endpoint's network.
     pub network: Option<String>,
     /// Changed fields. A created object has only new values, a removed one only old ones.
@@ -53,6 +56,7 @@ impl Event {
             time: None,
             node: None,
             service: None,
+            task: None,
             network: None,
             changes: Vec::new(),
             reason: None,

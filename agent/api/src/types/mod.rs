@@ -16,7 +16,7 @@ mod node;
 mod node_request;
 mod port;
 mod request;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod samples;
 mod service;
 mod service_request;

@@ -68,6 +68,7 @@ pub fn an_endpoint() -> Endpoint {
     Endpoint {
         id: "cccccccccccccccc".into(),
         name: "api".into(),
+        task: None,
         network: "web".into(),
         network_id: "bbbbbbbbbbbbbbbb".into(),
         node: "h1".into(),
@@ -126,6 +127,7 @@ pub fn a_service() -> Service {
         endpoints: vec![ServiceEndpoint {
             id: "cccccccccccccccc".into(),
             name: "api".into(),
+            task: None,
             network: "web".into(),
             node: "h1".into(),
             ipv4: Some("10.0.1.2".parse().unwrap()),

@@ -81,6 +81,9 @@ pub struct ServiceEndpoint {
     pub id: String,
     /// Name of the endpoint.
     pub name: String,
+    /// `SERVICE.SLOT` if it belongs to a task.
+    #[serde(default)]
+    pub task: Option<String>,
     /// Name of its network.
     pub network: String,
     /// Name of its node.
@@ -253,6 +256,11 @@ impl ServiceNetwork {
 }
 
 impl ServiceEndpoint {
+    /// Returns the name for people: that of its task, else its own.
+    pub fn display_name(&self) -> &str {
+        self.task.as_ref().unwrap_or(&self.name)
+    }
+
     /// Formats the addresses for display, IPv4 first.
     pub fn address_text(&self) -> String {
         let v4 = self.ipv4.map(|v4| v4.to_string());
@@ -270,6 +278,7 @@ impl ServiceEndpoint {
         Self {
             id: row.id.to_string(),
             name: row.name.clone(),
+            task: row.task_name().map(str::to_owned),
             network: network.unwrap_or_else(|| row.network.to_string()),
             node: node.unwrap_or_else(|| row.node.to_string()),
             ipv4: row.ipv4,

@@ -99,7 +99,7 @@ fn endpoint_has_documented_fields() {
     is(
         &an_endpoint(),
         json!({
-            "id": "cccccccccccccccc", "name": "api", "network": "web",
+            "id": "cccccccccccccccc", "name": "api", "task": null, "network": "web",
             "network_id": "bbbbbbbbbbbbbbbb", "node": "h1", "node_id": "aaaaaaaaaaaaaaaa",
             "ipv4": "10.0.1.2", "ipv6": null, "mac": "02:42:0a:00:01:02", "ifname": "eth0",
             "service": "front", "weight": 1, "backend": "ready", "backend_error": null, "state": "ready", "error": null, "notice": null,
@@ -136,7 +136,7 @@ fn service_has_documented_fields() {
                 "interval_ms": 1000, "timeout_ms": 1000, "retries": 3,
             },
             "endpoints": [{
-                "id": "cccccccccccccccc", "name": "api", "network": "web", "node": "h1",
+                "id": "cccccccccccccccc", "name": "api", "task": null, "network": "web", "node": "h1",
                 "ipv4": "10.0.1.2", "ipv6": null, "weight": 1, "state": "ready", "connections": 7,
                 "totals": totals, "numbers_error": null,
             }],
@@ -216,6 +216,7 @@ fn event_has_documented_fields() {
         json!({
             "revision": 10, "type": "network", "action": "removed", "id": "bbbbbbbbbbbbbbbb",
             "name": "web", "object": null, "time": null, "node": null, "service": null, "network": null,
+            "task": null,
             "changes": [], "reason": null,
         }),
     );

@@ -79,7 +79,7 @@ impl AttachArgs {
 /// `weft detach`.
 #[derive(Debug, Args)]
 pub struct DetachArgs {
-    /// ID, unique ID prefix, NAME.NETWORK, or a unique NAME
+    /// NAME[.NETWORK], a task's SERVICE.SLOT[.NETWORK], ID or ID prefix
     #[arg(value_parser = value::wanted)]
     pub endpoint: String,
     /// Also on another host or after its namespace has ended; skips draining
@@ -96,7 +96,7 @@ pub enum EndpointCommand {
     Ls(ListArgs<Endpoint>),
     /// Show one endpoint as JSON
     Inspect {
-        /// ID, unique ID prefix, NAME.NETWORK, or a unique NAME
+        /// NAME[.NETWORK], a task's SERVICE.SLOT[.NETWORK], ID or ID prefix
         #[arg(value_parser = value::wanted)]
         endpoint: String,
         /// Output format.
@@ -119,7 +119,7 @@ Examples:
 The container keeps its addresses and connections. It leaves a service like 'weft detach': new flows
 go to other endpoints, and open ones may finish within the service's drain timeout.")]
 pub struct EndpointUpdateArgs {
-    /// ID, unique ID prefix, NAME.NETWORK, or a unique NAME
+    /// NAME[.NETWORK], a task's SERVICE.SLOT[.NETWORK], ID or ID prefix
     #[arg(value_parser = value::wanted)]
     pub endpoint: String,
     /// New name, unique in the network
@@ -220,7 +220,7 @@ Examples:
   weft exec api.web -- ping -c 3 10.0.1.2
   weft exec api.web -- ss -tln")]
 pub struct ExecArgs {
-    /// Endpoint on this host: ID, unique ID prefix, NAME.NETWORK, or a unique NAME
+    /// Endpoint on this host: NAME[.NETWORK], a task's SERVICE.SLOT, or ID
     #[arg(value_parser = value::wanted)]
     pub endpoint: String,
     /// Command and its arguments

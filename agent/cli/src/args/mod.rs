@@ -36,7 +36,7 @@ pub use observe::{CaptureArgs, EventsArgs, FlowsArgs, Grouping, TraceArgs, UiArg
 pub use service::{Publish, ServiceCommand, ServiceCreateArgs, ServiceUpdateArgs, Unpublish};
 pub use weft_runtimes::netavark::NetavarkCommand;
 
-/// Networks, addresses and tunnels for containers on many hosts, without an external store.
+/// Run Swarm's stacks on many hosts, connect their containers, and find network faults.
 #[derive(Debug, Parser)]
 #[command(
     name = "weft",
@@ -49,9 +49,19 @@ Try weft on this machine, without root or a container runtime:
 
 Install weft on real hosts, and make them a cluster:
   weft bootstrap root@host1 root@host2
-  host2# weft network create web
-  host2# weft run --network web --name api -- ./server
-  host1# weft attach web --pid 4242           attaches a running container
+
+Run services and stacks with the docker command, on a manager:
+  docker context create weft --docker host=unix:///run/weft/docker.sock && docker context use weft
+  docker stack deploy --compose-file stack.yml shop
+  docker service ps shop_web
+
+Find a fault:
+  weft doctor
+  weft trace shop_web.1 shop_db:5432
+
+Connect programs without Docker:
+  weft network create web
+  weft run --network web --name api -- ./server
 
 Instead of --socket, you can set the environment variable WEFT_SOCKET.
 Exit status: 0 success, 1 refused or failed, 2 usage, 3 agent unreachable, 4 no leader or timeout."
@@ -116,7 +126,7 @@ pub enum Verb {
     /// Endpoints of the cluster
     #[command(subcommand)]
     Endpoint(EndpointCommand),
-    /// Groups of endpoints with common virtual IP addresses and published ports
+    /// Virtual IP addresses and published ports; 'docker service' runs the containers
     #[command(subcommand)]
     Service(ServiceCommand),
     /// Run a command in a new network namespace, attached to networks
@@ -249,7 +259,7 @@ struct WaitTarget {
     /// Until every ready node reflects it; 'weft status' shows revisions
     #[arg(long, value_name = "R")]
     revision: Option<u64>,
-    /// Until every ready node reflects it (ID, NAME or NAME.NETWORK)
+    /// Until every ready node reflects it (ID, NAME[.NETWORK] or SERVICE.SLOT)
     #[arg(long, value_name = "ENDPOINT", value_parser = value::wanted)]
     endpoint: Option<String>,
     /// Until every ready node reflects it and its endpoints (NAME or ID)

@@ -153,7 +153,7 @@ Examples:
 TIME is a duration before now, a time with its zone, a Unix time, or 'now'.
 Without --until, the command continues with new events.")]
 pub struct EventsArgs {
-    /// Only this object, with its endpoints and tasks
+    /// Only this node, network, service, endpoint or task (SERVICE.SLOT)
     #[arg(value_parser = value::wanted)]
     pub name: Option<String>,
     /// Begin with the recorded events since then

@@ -10,7 +10,7 @@ use super::{HealthTimingArgs, InspectArgs, ListArgs, value};
 #[derive(Debug, Subcommand)]
 #[command(arg_required_else_help = true)]
 pub enum ServiceCommand {
-    /// Create a service; prints its ID
+    /// Group containers behind one name and address; starts no containers
     Create(Box<ServiceCreateArgs>),
     /// List all services
     #[command(visible_alias = "list")]
@@ -46,6 +46,8 @@ pub struct Unpublish(pub Vec<PortKey>);
 /// `weft service create`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
+This command prints the service's ID. To run replicas of an image, use 'docker service create'.
+
 Examples:
   weft service create web --network front --publish 8080:80
   weft service create dns --network front --publish 53:53/udp --scheduler source-hash

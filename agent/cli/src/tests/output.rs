@@ -1,10 +1,10 @@
 use clap::Parser;
 use weft_api::exit::CliError;
 use weft_api::publish;
-use weft_api::server::fake::Served;
 use weft_api::types::samples::{a_network, a_node, a_service, an_endpoint};
 use weft_api::types::*;
 
+use super::fake::Served;
 use crate::args::Cli;
 use crate::verbs;
 

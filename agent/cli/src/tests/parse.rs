@@ -423,3 +423,48 @@ fn invalid_filter_names_accepted_form() {
         assert!(refusal.contains(hint), "{line}: {refusal}");
     }
 }
+
+#[test]
+fn dockers_commands_are_named() {
+    for (line, advice) in [
+        ("stack", "run 'docker stack',"),
+        (
+            "stack deploy -c stack.yml shop",
+            "run 'docker stack deploy',",
+        ),
+        ("--socket /run/node help stack", "run 'docker stack',"),
+        ("secret create key", "run 'docker secret create',"),
+        ("logs hunter2", "run 'docker logs',"),
+        ("scale web=2", "run 'docker service scale',"),
+        ("service ps web", "run 'docker service ps',"),
+        ("service logs -f ls", "run 'docker service logs',"),
+        ("service scale web=2", "run 'docker service scale',"),
+        ("node ps", "run 'docker node ps',"),
+        ("network connect app db", "run 'docker network connect',"),
+        ("swarm join-token worker", "run 'weft token'"),
+        ("service create nginx", "starts no containers"),
+        (
+            "service create --name web nginx",
+            "use 'docker service create'",
+        ),
+        (
+            "service update --image nginx:2 web",
+            "use 'docker service update'",
+        ),
+        ("exec -it web.1 sh", "use 'docker exec'"),
+    ] {
+        let said = refusal(line);
+        assert!(
+            said.contains(advice) && !said.contains("similar subcommand"),
+            "{line}: {said}"
+        );
+    }
+    assert!(!refusal("network tasks").contains("docker"));
+}
+
+#[test]
+fn unknown_command_points_to_its_parent() {
+    assert!(refusal("volume create data").ends_with("see 'weft --help'"));
+    assert!(refusal("netwrok create web").ends_with("see 'weft --help'"));
+    assert!(refusal("--socket /tmp/x node x ls").ends_with("see 'weft node --help'"));
+}

@@ -178,7 +178,7 @@ impl Listed for Endpoint {
     fn cells(&self) -> Vec<String> {
         vec![
             self.id.clone(),
-            self.name.clone(),
+            self.display_name().to_owned(),
             self.network.clone(),
             self.service.clone().unwrap_or_default(),
             self.node.clone(),

@@ -40,6 +40,11 @@ async fn create(
 ) -> Result<(), CliError> {
     let answer = client.service_create(&create_request(args)?).await?;
     writeln!(out, "{}", answer.service.id)?;
+    weft_base::terminal::tell(&format!(
+        "this command starts no containers: add them with the label weft.service={name} or with 'weft run --service \
+         {name}'; to run replicas of an image, use 'docker service create'",
+        name = answer.service.name
+    ));
     answer
         .warnings
         .iter()
@@ -216,7 +221,7 @@ fn endpoints(service: &Service) -> Table {
     for endpoint in &service.endpoints {
         table.row(vec![
             endpoint.id.clone(),
-            endpoint.name.clone(),
+            endpoint.display_name().to_owned(),
             endpoint.network.clone(),
             endpoint.node.clone(),
             endpoint.address_text(),
@@ -249,7 +254,7 @@ fn numbers(service: &Service) -> Table {
         ]
     };
     for endpoint in &service.endpoints {
-        let (id, name) = (endpoint.id.clone(), endpoint.name.clone());
+        let (id, name) = (endpoint.id.clone(), endpoint.display_name().to_owned());
         let mut row = vec![id, name, endpoint.node.clone()];
         row.extend(shown(endpoint.connections, endpoint.totals));
         row.push(endpoint.numbers_error.clone().unwrap_or_default());

@@ -4,7 +4,7 @@ use futures_util::StreamExt;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{
-    Event, EventAction, EventObject, EventType, HistoryQuery, Role, WaitRequest,
+    ErrorCode, Event, EventAction, EventObject, EventType, HistoryQuery, Role, Service, WaitRequest,
 };
 use weft_base::terminal;
 
@@ -27,6 +27,14 @@ pub(super) async fn events(
     args: EventsArgs,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
+    if let Some(name) = &args.name
+        && is_unknown(client, name).await
+    {
+        terminal::warn(&format!(
+            "no node, network, service, endpoint or task is called `{}` now; only a former or future one can match",
+            name.escape_debug()
+        ));
+    }
     let is_history = args.since.or(args.until).is_some();
     let mut events = if is_history {
         let query = HistoryQuery {
@@ -61,18 +69,45 @@ pub(super) async fn events(
     Err(CliError::failed("the agent stopped"))
 }
 
+/// Whether the cluster certainly has no object of this name or ID.
+async fn is_unknown(client: &Client, name: &str) -> bool {
+    fn is_absent<T>(answer: Result<T, CliError>) -> bool {
+        matches!(answer, Err(CliError::Api(error)) if error.code == ErrorCode::NotFound)
+    }
+    // A task without a container has no endpoint.
+    let has_task = |service: Service| {
+        let mut tasks = service.workload.iter().flat_map(|it| &it.tasks);
+        tasks.any(|task| task.id == name || task.name.eq_ignore_ascii_case(name))
+    };
+    is_absent(client.service(name).await)
+        && is_absent(client.node(name).await)
+        && is_absent(client.network(name).await)
+        && is_absent(client.endpoint(name).await)
+        && (client.services().await).is_ok_and(|all| !all.into_iter().any(has_task))
+}
+
 /// Gaps concern every selection.
 fn is_selected(args: &EventsArgs, event: &Event) -> bool {
-    let mut names = [&event.name, &event.node, &event.service, &event.network]
-        .into_iter()
-        .flatten()
-        .chain([&event.id]);
+    let on_network =
+        |name: &Option<String>| Some(format!("{}.{}", name.as_ref()?, event.network.as_ref()?));
+    let qualified = [on_network(&event.name), on_network(&event.task)];
+    let mut names = [
+        &event.name,
+        &event.task,
+        &event.node,
+        &event.service,
+        &event.network,
+    ]
+    .into_iter()
+    .chain(&qualified)
+    .flatten()
+    .chain([&event.id]);
     let has_name = args
         .name
         .as_ref()
         .is_none_or(|wanted| names.any(|name| name.eq_ignore_ascii_case(wanted)));
     event.action == EventAction::Resync
-        || has_name && (args.types.is_empty() || args.types.contains(&event.object_type))
+        || (has_name && (args.types.is_empty() || args.types.contains(&event.object_type)))
 }
 
 /// Formats a recorded event, for example `2026-01-31T08:00:00.000Z node h2 changed: status ready -> down`.
@@ -85,7 +120,8 @@ fn record(event: &Event) -> String {
         return format!("{time} gap: {details}");
     }
     let (kind, action) = words(event);
-    let mut name = event.name.as_ref().unwrap_or(&event.id).clone();
+    let name = event.task.as_ref().or(event.name.as_ref());
+    let mut name = name.unwrap_or(&event.id).clone();
     name.extend(event.network.iter().map(|network| format!(".{network}")));
     let mut text = format!("{time} {kind} {name} {action}");
     text.extend(

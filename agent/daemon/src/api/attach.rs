@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
+use weft_api::lookup;
 use weft_api::plugin::ContainerNames;
 use weft_api::types::{ApiError, AttachRequest, Endpoint, ErrorCode, Warning};
 use weft_base::backoff::Backoff;
@@ -192,7 +193,7 @@ pub(super) async fn detach(
     force: bool,
 ) -> Result<Endpoint, ApiError> {
     let this = daemon.this()?;
-    let row = daemon.endpoint_called(&wanted).await?;
+    let row = daemon.endpoint_called(&wanted, lookup::endpoint).await?;
     if row.node != this && !force {
         let node = daemon.control.with_view(|view| {
             view.nodes
@@ -203,7 +204,7 @@ pub(super) async fn detach(
             ErrorCode::Conflict,
             format!(
                 "endpoint `{}` is on node {node}; detach it there, or use --force",
-                row.name
+                row.display_name()
             ),
         ));
     }

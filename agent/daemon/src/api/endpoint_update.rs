@@ -16,7 +16,7 @@ pub(super) async fn update(
     request: EndpointUpdateRequest,
 ) -> Result<Endpoint, ApiError> {
     daemon.this()?;
-    let row = daemon.endpoint_called(&wanted).await?;
+    let row = daemon.endpoint_called(&wanted, lookup::endpoint).await?;
     let change = daemon.control.with_view(|view| change(view, request))?;
     let (leaves, joins) = match change.service {
         Some(next) if next != row.service => (row.service.is_some(), next.is_some()),

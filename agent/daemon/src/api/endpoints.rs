@@ -11,21 +11,23 @@ use super::wait;
 use crate::node::kernel_state::KernelState;
 use crate::node::liveness::is_running;
 
+type Find = for<'a> fn(&'a View, &str) -> Result<&'a Arc<weft_model::Endpoint>, ApiError>;
+
 impl Daemon {
-    /// Finds an endpoint by id or name.
+    /// Finds an endpoint by id or name, with a function of [`lookup`].
     pub(super) async fn endpoint_called(
         &self,
         wanted: &str,
+        find: Find,
     ) -> Result<Arc<weft_model::Endpoint>, ApiError> {
         // Full ids and `NAME.NETWORK` are unique, so a match in the local view is sufficient.
         let known = |view: &View| match wanted.contains('.') {
-            true => lookup::endpoint(view, wanted).ok().cloned(),
+            true => find(view, wanted).ok().cloned(),
             false => lookup::endpoint_by_id(view, wanted).cloned(),
         };
         match self.control.with_view(known) {
             Some(row) => Ok(row),
-            None => { self.everything().await? }
-                .with_view(|view| lookup::endpoint(view, wanted).cloned()),
+            None => { self.everything().await? }.with_view(|view| find(view, wanted).cloned()),
         }
     }
 
@@ -55,7 +57,7 @@ impl Daemon {
     pub(super) async fn one_endpoint(&self, wanted: &str) -> Result<Endpoint, ApiError> {
         let this = self.this()?;
         self.refuse_unregistered(wanted)?;
-        let row = self.endpoint_called(wanted).await?;
+        let row = self.endpoint_called(wanted, lookup::container).await?;
         let applied = match row.node == this {
             true => None,
             false => self.control.applied(ASK_LEADER).await.ok(),

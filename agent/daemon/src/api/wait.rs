@@ -38,7 +38,10 @@ pub(super) async fn wait(
         let mut own = target.endpoints.iter().filter(|row| row.node == this);
         own.find_map(|row| {
             let why = daemon.describe(row, None).error?;
-            Some(format!("endpoint `{}` cannot be attached: {why}", row.name))
+            Some(format!(
+                "endpoint `{}` cannot be attached: {why}",
+                row.display_name()
+            ))
         })
     };
     let deadline = Instant::now() + timeout;
@@ -80,7 +83,7 @@ impl WaitCondition {
     fn of(view: &View, what: WaitFor) -> Result<Self, ApiError> {
         let (own, endpoints) = match what {
             WaitFor::Revision(revision) => (revision, Vec::new()),
-            WaitFor::Endpoint(name) => (0, vec![lookup::endpoint(view, &name)?.clone()]),
+            WaitFor::Endpoint(name) => (0, vec![lookup::container(view, &name)?.clone()]),
             WaitFor::Service(name) => {
                 let service = lookup::service(view, &name)?;
                 let members = lookup::members(view, service.id).cloned();

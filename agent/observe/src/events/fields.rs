@@ -72,6 +72,7 @@ pub fn event(view: &View, revision: Revision, change: &Change, all: &[Change]) -
     }
     .map(str::to_owned);
     if let Some(row) = endpoint(view, change) {
+        event.task = row.task_name().map(str::to_owned);
         event.node = name(&view.nodes, row.node);
         event.network = name(&view.networks, row.network);
         let created = |id| {

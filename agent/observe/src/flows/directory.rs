@@ -215,7 +215,7 @@ fn party(view: &View, rows: &[&Endpoint]) -> Party {
         .nodes
         .get(&first.node)
         .filter(|_| first.kind == EndpointKind::Host);
-    let (kind, name) = host.map_or((PeerKind::Container, containers::name(first)), |row| {
+    let (kind, name) = host.map_or((PeerKind::Container, first.display_name()), |row| {
         (PeerKind::Node, &row.name)
     });
     Party {

@@ -54,12 +54,12 @@ pub(super) fn source(
     let rank = |row: &&Arc<Endpoint>| (row.node != scope.this, view.is_down(row.node));
     if let Some(first) = candidates.into_iter().min_by_key(rank) {
         let origin = Origin::Inside(
-            permitted(scope, first.node, &first.name)?,
+            permitted(scope, first.node, first.display_name())?,
             Place::Container(first.id),
         );
         let own = rows.filter(|row| containers::key(row) == containers::key(first));
         return Ok((
-            containers::name(first).to_owned(),
+            first.display_name().to_owned(),
             origin,
             own.cloned().collect(),
         ));

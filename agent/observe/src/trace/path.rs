@@ -16,8 +16,8 @@ use weft_overlay::names::{TAP, VXLAN};
 use super::plan::TracePlan;
 use super::rules::PacketKind;
 use super::visit::Visit;
+use crate::Scope;
 use crate::place::Place;
-use crate::{Scope, containers};
 
 pub(super) type PathStep<'a> = (NodeId, &'a Visit);
 
@@ -150,7 +150,7 @@ impl<'a> Topology<'a> {
             ),
             Place::Container(_) => format!(
                 "container {}",
-                self.container(place).map_or("", containers::name)
+                self.container(place).map_or("", |row| row.display_name())
             ),
         }
     }
@@ -172,7 +172,7 @@ impl<'a> Topology<'a> {
     fn address(self, address: SocketAddr) -> String {
         let container = self
             .endpoint_at(address.ip())
-            .map(|row| containers::name(row).to_owned());
+            .map(|row| row.display_name().to_owned());
         match container.or(self.node_at(address.ip()).map(|node| self.scope.name(node))) {
             Some(name) => format!("{name} ({address})"),
             None => address.to_string(),

@@ -287,7 +287,7 @@ impl TracePlan {
                 self.keep_ready(&scope.view, service, &mut endpoints)?,
             ),
             None => (
-                format!("container {}", containers::name(endpoints[0])),
+                format!("container {}", endpoints[0].display_name()),
                 format!("on {}", scope.name(endpoints[0].node)),
             ),
         };

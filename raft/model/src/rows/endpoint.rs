@@ -105,6 +105,18 @@ impl Endpoint {
         matches!(self.kind, EndpointKind::Docker { .. }) && self.labels.contains_key(LABEL_TASK)
     }
 
+    /// Returns `SERVICE.SLOT` if it belongs to a task, as `docker service ps` prints it.
+    pub fn task_name(&self) -> Option<&str> {
+        let task = self.labels.get(LABEL_TASK).filter(|_| self.is_of_task())?;
+        let mut aliases = self.aliases.iter();
+        aliases.find_map(|alias| alias.strip_suffix(task)?.strip_suffix('.'))
+    }
+
+    /// Returns the name for people: that of its task, else its own.
+    pub fn display_name(&self) -> &str {
+        self.task_name().unwrap_or(&self.name)
+    }
+
     /// Whether it belongs to a [`REPLICA_SET`]. Pods that release 0.2.0 has attached lack that label.
     pub fn is_replica_of(&self, set: &str) -> bool {
         match (self.labels.get(REPLICA_SET), self.labels.get(POD_NAMESPACE)) {

@@ -211,7 +211,7 @@ impl Evidence<'_> {
         let prefix = self.topology.container(visit.place).map(|row| {
             format!(
                 "weft exec {}.{} -- ",
-                row.name,
+                row.display_name(),
                 containers::network_name(&scope.view, row)
             )
         });

@@ -53,7 +53,45 @@ fn example(swarm: &Swarm) -> Result<()> {
         swarm.until_serves(3, "8080/", &task.container[..12])?;
         swarm.until_serves(task.host, "8080/cgi-bin/client", &client)?;
     }
+    check_task_names(swarm)?;
     swarm.fails(1, "docker network rm app", "web")
+}
+
+/// weft's commands accept and show `web.1`, a task with a published port.
+fn check_task_names(swarm: &Swarm) -> Result<()> {
+    let endpoint = swarm.json(1, "endpoint inspect web.1")?;
+    let name = text(&endpoint["name"]);
+    ensure!(
+        name.starts_with("web-1-") && endpoint["task"] == "web.1",
+        "{endpoint}"
+    );
+    let host = text(&endpoint["node"]).trim_start_matches('h').parse()?;
+    let address = text(&endpoint["ipv4"]);
+    for wanted in ["web.1", "web.1.app", &format!("{name}.app")] {
+        let addresses = swarm.weft(host, &format!("exec {wanted} -- ip address"))?;
+        ensure!(
+            addresses.contains(&format!("inet {address}/")),
+            "{wanted}: {addresses}"
+        );
+    }
+    swarm.weft(1, "wait --endpoint web.1")?;
+    for command in [
+        "endpoint ls --filter name=web.1",
+        "service inspect web --format table",
+        "events --since 1h --until now --type endpoint web.1",
+    ] {
+        let ran = swarm.try_weft(1, command)?;
+        let is_shown = ran.stdout.contains(" web.1") && !ran.stdout.contains(&format!(" {name}"));
+        ensure!(is_shown && ran.stderr.is_empty(), "{command}: {ran:?}");
+    }
+    let typo = swarm.try_weft(1, "events --since 1h --until now wbe")?;
+    ensure!(
+        typo.status == 0 && typo.stderr.contains("`wbe`"),
+        "{typo:?}"
+    );
+    let group = swarm.try_weft(1, "service create --network app group")?;
+    ensure!(group.stderr.contains("starts no containers"), "{group:?}");
+    swarm.weft(1, "service rm group").map(drop)
 }
 
 fn logs(swarm: &Swarm) -> Result<()> {

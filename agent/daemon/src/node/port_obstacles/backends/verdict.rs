@@ -34,7 +34,11 @@ pub(super) fn faults(row: &Endpoint, service: &Service, sockets: &Sockets) -> Ve
             ports.insert((port.protocol, port.target));
         }
     }
-    let backend = format!("container {} of service {}", row.name, service.name);
+    let backend = format!(
+        "container {} of service {}",
+        row.display_name(),
+        service.name
+    );
     let everywhere = "configure its server to listen on all addresses (0.0.0.0)";
     let lines = found.into_iter().filter_map(|(fault, ports)| {
         let ports = port_list(&ports)?;

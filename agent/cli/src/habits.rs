@@ -1,0 +1,107 @@
+//! Sends people who type Docker's commands after `weft` to the command that they mean.
+
+/// Commands of Docker that `weft` lacks, by the command that precedes them.
+const DOCKERS: [(&str, &[&str]); 4] = [
+    (
+        "weft",
+        &[
+            "build",
+            "compose",
+            "config",
+            "container",
+            "context",
+            "cp",
+            "image",
+            "images",
+            "inspect",
+            "kill",
+            "login",
+            "logs",
+            "ps",
+            "pull",
+            "push",
+            "restart",
+            "rm",
+            "secret",
+            "stack",
+            "start",
+            "stats",
+            "stop",
+            "system",
+            "top",
+            "volume",
+        ],
+    ),
+    ("weft service", &["logs", "ps", "rollback", "scale"]),
+    ("weft network", &["connect", "disconnect", "prune"]),
+    ("weft node", &["ps"]),
+];
+
+/// Subcommands of Docker's that the advice repeats. Other words may be secrets, or very long.
+const VERBS: [&str; 11] = [
+    "config", "create", "deploy", "down", "inspect", "list", "ls", "ps", "rm", "services", "up",
+];
+
+/// Guesses with another name in Docker.
+const RENAMED: [(&str, &str); 6] = [
+    ("deploy", "stack deploy"),
+    ("rollback", "service rollback"),
+    ("scale", "service scale"),
+    ("stacks", "stack ls"),
+    ("task", "service ps"),
+    ("tasks", "service ps"),
+];
+
+/// Subcommands of `docker swarm`, and weft's commands for them.
+const SWARMS: [(&str, &str); 7] = [
+    ("ca", "ca"),
+    ("init", "init"),
+    ("join", "join"),
+    ("join-token", "token"),
+    ("leave", "leave"),
+    ("unlock", "unlock"),
+    ("unlock-key", "unlock-key"),
+];
+
+/// Returns advice for the unknown `words` after the recognised subcommands in `path`.
+pub(crate) fn for_command(path: &str, words: &[&str]) -> Option<String> {
+    let (&word, next) = (words.first()?, words.get(1).copied().unwrap_or_default());
+    let find = |table: &[(&str, &'static str)], wanted: &str| {
+        let row = table.iter().find(|(name, _)| *name == wanted);
+        row.map(|(_, meant)| *meant)
+    };
+    if (path, word) == ("weft", "swarm") {
+        let meant = find(&SWARMS, next).unwrap_or("bootstrap");
+        return Some(format!("run 'weft {meant}'"));
+    }
+    let is_dockers = |(parent, names): &(&str, &[&str])| *parent == path && names.contains(&word);
+    let command = if DOCKERS.iter().any(is_dockers) {
+        let parents = path.split(' ').skip(1);
+        let verb = (path == "weft" && VERBS.contains(&next)).then_some(next);
+        parents
+            .chain([word])
+            .chain(verb)
+            .collect::<Vec<_>>()
+            .join(" ")
+    } else {
+        find(&RENAMED, word).filter(|_| path == "weft")?.to_owned()
+    };
+    Some(format!(
+        "run 'docker {command}', with Docker pointed at weft as 'weft --help' shows"
+    ))
+}
+
+/// Returns advice for wrong arguments of a command that Docker has too, with another meaning.
+pub(crate) fn for_arguments(path: &str) -> Option<String> {
+    let purpose = match path {
+        "weft service create" => "this command starts no containers: to run replicas of an image",
+        "weft service update" => "to change the image, the replicas or other settings of tasks",
+        "weft run" => "to run an image",
+        "weft exec" => "to run a program of the container's image",
+        _ => return None,
+    };
+    Some(format!(
+        "{purpose}, use '{}'",
+        path.replacen("weft", "docker", 1)
+    ))
+}
