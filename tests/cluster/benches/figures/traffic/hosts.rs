@@ -137,10 +137,30 @@ impl Hosts {
         Ok(measured)
     }
 
+    pub(super) fn start_docker(&self, host: usize) -> Result<()> {
+        self.sh(host, &["sh", "-c", DAEMON, "docker", "start"])
+            .map(drop)
+    }
+
+    /// Starts a container of Docker in the network `web`.
+    pub(super) fn docker_run(&self, host: usize, flags: &str) -> Result<Place> {
+        let format = "{{.State.Pid}} {{.NetworkSettings.Networks.web.IPAddress}}";
+        let run = format!("docker run --detach --network web {flags} box sleep infinity");
+        let said = self.script(
+            host,
+            &format!("docker inspect --format '{format}' $({run})"),
+        )?;
+        let (pid, address) = said.split_once(' ').context("no container")?;
+        Ok(Place {
+            pid: pid.parse()?,
+            address: address.parse()?,
+        })
+    }
+
     /// Forms a Swarm with a container on each host, in one overlay network.
     pub(super) fn swarm(&self, [manager, worker]: Pair) -> Result<[Place; 2]> {
         for host in [manager, worker] {
-            self.sh(host, &["sh", "-c", DAEMON, "docker", "start"])?;
+            self.start_docker(host)?;
         }
         let init = "docker swarm init --advertise-addr eth0 >/dev/null
                     docker network create --driver overlay --attachable web >/dev/null
@@ -148,17 +168,7 @@ impl Hosts {
         let token = self.script(manager, init)?;
         let join = format!("docker swarm join --token {token} h{manager}");
         self.script(worker, &join)?;
-        let start = |host| {
-            let run = "docker inspect --format '{{.State.Pid}} {{.NetworkSettings.Networks.web.IPAddress}}' \
-                       $(docker run --detach --network web box sleep infinity)";
-            let said = self.script(host, run)?;
-            let (pid, address) = said.split_once(' ').context("no container")?;
-            anyhow::Ok(Place {
-                pid: pid.parse()?,
-                address: address.parse()?,
-            })
-        };
-        let [from, to] = [start(manager)?, start(worker)?];
+        let [from, to] = [self.docker_run(manager, "")?, self.docker_run(worker, "")?];
         let ping = format!("nsenter -t {} -n ping -c 1 -W 1 {}", from.pid, to.address);
         eventually("Swarm connects its containers", || {
             self.script(manager, &ping)

@@ -1,5 +1,6 @@
 //! Traffic through weft beside its peers. Each path has hosts of its own kind: weft's tables also slow down a host's
-//! other traffic, so a baseline on weft's hosts would flatter weft.
+//! other traffic, so a baseline on weft's hosts would flatter weft. So would bare namespaces beside
+//! Swarm's containers: Docker makes each of its containers track connections.
 
 mod chart;
 mod comparison;
@@ -10,7 +11,7 @@ mod work;
 
 use std::{env, fs};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::OUTSIDE;
 use weft_cluster_tests::eventually;
 
@@ -71,30 +72,44 @@ pub(crate) fn flows(table: &mut Table) -> Result<()> {
 }
 
 fn overlays(is_wire: bool) -> Result<Comparison> {
-    let hosts = Hosts::up(10, is_wire)?;
-    let [plain, weft, fast, swarm, routed] = [[1, 2], [3, 4], [5, 6], [7, 8], [9, 10]];
-    hosts.cluster(weft)?;
-    hosts.cluster(fast)?;
+    let hosts = Hosts::up(14, is_wire)?;
+    let [plain, weft, fast, swarm] = [[1, 2], [3, 4], [5, 6], [7, 8]];
+    let [bare, bare_fast, routed] = [[9, 10], [11, 12], [13, 14]];
+    for pair in [weft, fast, bare, bare_fast] {
+        hosts.cluster(pair)?;
+    }
     let own = |[from, to]: Pair| anyhow::Ok(Path::new(hosts.itself(from)?, hosts.itself(to)?));
     let between = |[from, to]: [Place; 2]| Path::new(from, to);
+    let [to_container, to_service] = with_docker(&hosts, weft, "")?;
+    let [fast_to_container, fast_to_service] = with_docker(&hosts, fast, FAST)?;
     #[rustfmt::skip]
     let rows = [
         ("hosts without weft", Role::Baseline, own(plain)?),
-        ("weft, `--fast-path`", Role::Fast, overlay(&hosts, fast, FAST)?),
-        ("weft", Role::Weft, overlay(&hosts, weft, "")?),
+        ("weft, `--fast-path`", Role::Fast, fast_to_container),
+        ("weft", Role::Weft, to_container),
         ("Docker Swarm", Role::Peer, between(hosts.swarm(swarm)?)),
-        ("routed VXLAN, as in flannel", Role::Peer, between(hosts.routed(routed)?)),
-        ("to a virtual IP, `--fast-path`", Role::Detail, virtual_ip(&hosts, fast, FAST)?),
-        ("to a virtual IP", Role::Detail, virtual_ip(&hosts, weft, "")?),
-        ("own traffic of weft's hosts, `--fast-path`", Role::Detail, own(fast)?),
-        ("own traffic of weft's hosts", Role::Detail, own(weft)?),
+        ("to a virtual IP, `--fast-path`", Role::Detail, fast_to_service),
+        ("to a virtual IP", Role::Detail, to_service),
+        ("bare namespaces, `--fast-path`", Role::Detail, overlay(&hosts, bare_fast, FAST)?),
+        ("bare namespaces", Role::Detail, overlay(&hosts, bare, "")?),
+        ("bare namespaces, routed VXLAN as in flannel", Role::Detail, between(hosts.routed(routed)?)),
+        ("own traffic of weft's hosts, `--fast-path`", Role::Detail, own(bare_fast)?),
+        ("own traffic of weft's hosts", Role::Detail, own(bare)?),
     ];
-    hosts.on_fast_path(fast, &["web", "shop"], || {
-        Comparison::measure(&hosts, "containers on two hosts", OVERLAY_WORK, &rows)
+    let measure = || {
+        Comparison::measure(
+            &hosts,
+            "Docker's containers on two hosts",
+            OVERLAY_WORK,
+            &rows,
+        )
+    };
+    hosts.on_fast_path(fast, &["web"], || {
+        hosts.on_fast_path(bare_fast, &["web"], measure)
     })
 }
 
-/// Creates the network `web` with a container on each host.
+/// Creates the network `web` with a bare namespace on each host.
 fn overlay(hosts: &Hosts, [first, second]: Pair, flags: &str) -> Result<Path> {
     hosts.weft(first, &format!("network create web {flags}"))?;
     let client = hosts.attach(first, "web", "client", "")?;
@@ -103,20 +118,28 @@ fn overlay(hosts: &Hosts, [first, second]: Pair, flags: &str) -> Result<Path> {
     Ok(Path::new(client, server))
 }
 
-/// Creates the network `shop` with a client, and a service on the other host.
-fn virtual_ip(hosts: &Hosts, [first, second]: Pair, flags: &str) -> Result<Path> {
-    hosts.weft(first, &format!("network create shop {flags}"))?;
-    hosts.weft(first, "service create api --network shop")?;
-    let client = hosts.attach(first, "shop", "client", "")?;
-    let server = hosts.attach(second, "shop", "server", "--service api")?;
+/// Creates the network `web` with a container of Docker on each host. The second one forms a service, as in a stack.
+/// Returns the paths to its address and to its virtual IP.
+fn with_docker(hosts: &Hosts, [first, second]: Pair, flags: &str) -> Result<[Path; 2]> {
+    hosts.weft(first, &format!("network create web {flags}"))?;
+    hosts.weft(first, "service create api --network web")?;
+    for host in [first, second] {
+        hosts.start_docker(host)?;
+        eventually("Docker knows the network", || {
+            hosts.script(host, "docker network inspect web")
+        })?;
+    }
+    let client = hosts.docker_run(first, "")?;
+    let server = hosts.docker_run(second, "--label weft.service=api")?;
+    let address = eventually("the container serves", || {
+        let service = hosts.json(first, "service inspect api")?;
+        ensure!(service["endpoints"][0]["state"] == "ready", "{service}");
+        let address = service["networks"][0]["vip"].as_str();
+        Ok(address.context("the service has no virtual IP")?.parse()?)
+    })?;
     hosts.settle(first)?;
-    let service = hosts.json(first, "service inspect api")?;
-    let address = service["networks"][0]["vip"].as_str();
-    let address = address.context("the service has no virtual IP")?;
-    Ok(Path {
-        address: address.parse()?,
-        ..Path::new(client, server)
-    })
+    let direct = Path::new(client, server);
+    Ok([direct, Path { address, ..direct }])
 }
 
 /// Compares published ports with the backend on the entry host, and on another one.
