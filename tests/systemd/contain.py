@@ -21,24 +21,28 @@ RUN = Path(__file__).resolve().parent.parent / "run"
 
 
 class Suite:
-    """The cases of a script. `prepare` gets the names of the selected ones, `run` a name and the program."""
+    """The cases of a script. `prepare` gets the names of the selected ones, `run` a name and the program.
 
-    def __init__(self, script, description, names, prepare, run):
+    `groups` has names for several cases.
+    """
+
+    def __init__(self, script, description, names, prepare, run, groups=None):
         self.script, self.description, self.names = script, description, names
-        self.prepare, self.run = prepare, run
+        self.prepare, self.run, self.groups = prepare, run, groups or {}
 
     def main(self):
         shape = argparse.RawDescriptionHelpFormatter
         parser = argparse.ArgumentParser(description=self.description, formatter_class=shape)
-        quick = Path(os.environ.get("CARGO_TARGET_DIR", "target")) / "quick/weft"
-        parser.add_argument("--weft", metavar="FILE", type=Path, default=quick)
+        built = Path(os.environ.get("CARGO_TARGET_DIR", "target")) / "debug/weft"
+        parser.add_argument("--weft", metavar="FILE", type=Path, default=built)
         parser.add_argument("--stage", choices=["start", "contain", "case"], default="start", help=argparse.SUPPRESS)
-        parser.add_argument("cases", metavar="CASE", nargs="*", help=", ".join(self.names))
+        parser.add_argument("cases", metavar="CASE", nargs="*", help=", ".join([*self.names, *self.groups]))
         options = parser.parse_args()
-        for name in options.cases:
+        names = [case for name in options.cases for case in self.groups.get(name, [name])]
+        for name in names:
             if name not in self.names:
                 parser.error(f"no case is called `{name}`; there are: {', '.join(self.names)}")
-        names = options.cases or list(self.names)
+        names = names or list(self.names)
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, lambda number, _: sys.exit(128 + number))
         {"start": self.start, "contain": self.contain, "case": self.run_case}[options.stage](options.weft, names)
@@ -50,7 +54,7 @@ class Suite:
         if subprocess.run([RUN, "--install", "systemd"], check=False).returncode:
             sys.exit(1)
         if not weft.is_file():
-            sys.exit(f"{self.script}: {weft} does not exist: run cargo build --profile quick")
+            sys.exit(f"{self.script}: {weft} does not exist: run cargo build")
         self.prepare(names)
         again = self.again("contain", weft, names)
         os.execvp("unshare", ["unshare", "--mount", "--propagation", "private", *again])

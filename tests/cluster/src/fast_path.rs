@@ -13,6 +13,11 @@ thread_local! {
 /// Runs a case whose labs use the fast path.
 pub fn everywhere(case: fn() -> Result<()>) -> Result<()> {
     may_load_programs()?;
+    // `tests/vm` includes the ignored cases, to show that an older kernel falls back to the ordinary path.
+    let is_forced = std::env::args().any(|argument| argument == "--include-ignored");
+    if !has_tcx()? && !is_forced {
+        return Err(tools::ignore("the fast path needs Linux 6.6").into());
+    }
     IS_WANTED.set(true);
     let outcome = case();
     IS_WANTED.set(false);

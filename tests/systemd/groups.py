@@ -1,0 +1,12 @@
+"""The cases of each stage of .ci/run. The longest come first."""
+
+import cases
+
+ALL = {
+    "hosts": ["docker", "tutorial"],
+    "previous": ["running_tasks", "earlier"],
+    "swarm": ["migration", "data"],
+    "lifecycle": [*cases.IN_CLUSTER, "fast_path"],
+}
+# The remaining ones, so that no case is without a stage.
+ALL["install"] = [name for name in cases.ALL if not any(name in group for group in ALL.values())]
