@@ -16,9 +16,10 @@ use crate::rows::{
     PublishedPort, Role, Route, Scheduler, ServiceNetwork, SourceMode, Vlan, Vni,
 };
 use crate::state::State;
+use crate::state::strategies::any_command;
 use crate::state::testing::{
-    any_command, endpoint_id, endpoint_spec, init_cluster, network_id, network_spec, node_id,
-    node_spec, port, proposal, service_id, service_spec, settings, settings_change,
+    endpoint_id, endpoint_spec, init_cluster, network_id, network_spec, node_id, node_spec, port,
+    proposal, service_id, service_spec, settings, settings_change,
 };
 
 /// Name and bytes in hexadecimal, one per line: a proposal with each command, then the changes and

@@ -4,6 +4,10 @@
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, reason = "replicas must agree")]
 
+// For the file that the tests of another crate include.
+#[cfg(test)]
+extern crate self as weft_model;
+
 pub mod base32;
 pub mod codec;
 pub mod command;
@@ -13,7 +17,7 @@ pub mod error;
 pub mod limits;
 pub mod protocol;
 mod rows;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod samples;
 pub mod state;
 pub mod timing;

@@ -1,4 +1,6 @@
 mod parts;
+#[path = "../../model/src/state/strategies.rs"]
+mod strategies;
 
 use std::time::Duration;
 
@@ -7,9 +9,10 @@ use weft_model::EndpointKind;
 use weft_model::command::{Command, EndpointSpec, NetworkSpec, Proposal};
 use weft_model::state::State;
 use weft_model::state::testing::{
-    any_command, endpoint_spec, init_cluster, network_spec, proposal, small_cluster, subnet,
+    endpoint_spec, init_cluster, network_spec, proposal, small_cluster, subnet,
 };
 
+use self::strategies::any_command;
 use super::*;
 
 const WIDE: WatchLimits = WatchLimits {

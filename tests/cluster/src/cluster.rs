@@ -308,7 +308,7 @@ impl Drop for Cluster {
             return;
         }
         let name = self.lab.name();
-        eprintln!("lab {name} is held: target/quick/weft lab exec --name {name} h1 -- bash");
+        eprintln!("lab {name} is held: target/debug/weft lab exec --name {name} h1 -- bash");
         eprintln!(
             "its logs are in {}; press Enter to end it",
             self.lab.dir().display()

@@ -13,7 +13,7 @@ use serde_json::Value;
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// Profile of the program under test. Only benchmarks are built without debug assertions.
 const PROFILE: &str = if cfg!(debug_assertions) {
-    "quick"
+    "dev"
 } else {
     "release"
 };
@@ -30,7 +30,6 @@ pub(crate) fn on_host(lab: &str, host: &str) -> Result<Command> {
 }
 
 /// Returns the program under test: the file in `WEFT_PROGRAM`, else a build that is brought up to date first.
-/// Unoptimised agents would need several times the processor time.
 pub fn weft_exe() -> Result<PathBuf> {
     static PROGRAM: LazyLock<Result<PathBuf>> =
         LazyLock::new(

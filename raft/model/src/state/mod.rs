@@ -306,7 +306,9 @@ impl<'de> Deserialize<'de> for State {
     }
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(test)]
+pub(crate) mod strategies;
+#[doc(hidden)]
 pub mod testing;
 #[cfg(test)]
 mod tests;

@@ -1,3 +1,4 @@
+use super::strategies::any_command;
 use super::testing::*;
 use super::*;
 use crate::codec::{decode, encode};
