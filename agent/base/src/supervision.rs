@@ -77,7 +77,7 @@ mod tests {
         timeout(Duration::from_secs(60), found).await.is_ok()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn failed_task_is_named() {
         let (mut failures, mut tasks) = (Failures::subscribe(), Tasks::default());
         tasks.spawn("stuck", pending());
