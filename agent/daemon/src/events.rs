@@ -18,9 +18,9 @@ use weft_base::mutex::lock;
 use weft_model::{Change, EndpointId, NetworkId, NodeId, Revision, View};
 use weft_observe::events::{BACKLOG, History, fields, resync, stamped};
 use weft_raft::control::ControlPlane;
+use weft_translate::EndpointIndex;
 
 use crate::health_reasons::Reasons;
-use crate::translate::{self, EndpointIndex};
 
 /// Reasons of removals that await their events.
 const REMOVALS: usize = 1024;
@@ -83,9 +83,9 @@ impl EventBroadcaster {
                 self.send(warning);
             }
         }
-        let news = translate::shortage_changes(before, changes)
+        let news = weft_translate::shortage_changes(before, changes)
             .into_iter()
-            .chain(translate::overlap_changes(before, changes));
+            .chain(weft_translate::overlap_changes(before, changes));
         for warning in warnings::of_networks(before, revision, news) {
             self.send(warning);
         }
@@ -221,7 +221,7 @@ fn object(
     Some(match change {
         Change::Node(row) => EventObject::Node(Box::new(Node::from_row(row, None, local))),
         Change::Network(row) => {
-            let mtu = translate::network_mtu(before, index, row, local);
+            let mtu = weft_translate::network_mtu(before, index, row, local);
             EventObject::Network(Box::new(Network::from_row(row, mtu, before)))
         }
         Change::Endpoint(row) => EventObject::Endpoint(Box::new(Endpoint::from_row(

@@ -10,7 +10,6 @@ mod node;
 mod problem_events;
 mod removal;
 mod task_report;
-mod translate;
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;

@@ -10,7 +10,7 @@ use weft_model::{Change, IpFamily, Network, NetworkId, ServiceNetwork, View};
 const SHORT_PERCENT: u64 = 80;
 
 /// Returns a warning for each address family that is short of addresses while `held` are in use.
-pub(crate) fn shortage(network: &Network, held: &BTreeSet<IpAddr>) -> BTreeMap<IpFamily, String> {
+pub fn shortage(network: &Network, held: &BTreeSet<IpAddr>) -> BTreeMap<IpFamily, String> {
     let mut found = BTreeMap::new();
     for family in [IpFamily::V4, IpFamily::V6] {
         let (mut used, mut total) = (0u64, 0u64);
@@ -34,10 +34,7 @@ pub(crate) fn shortage(network: &Network, held: &BTreeSet<IpAddr>) -> BTreeMap<I
 }
 
 /// Returns the shortages that some changes have caused (`true`) or ended (`false`).
-pub(crate) fn shortage_changes(
-    before: &View,
-    changes: &[Change],
-) -> Vec<(NetworkId, bool, String)> {
+pub fn shortage_changes(before: &View, changes: &[Change]) -> Vec<(NetworkId, bool, String)> {
     let mut news = Vec::new();
     for id in affected_networks(before, changes) {
         let row = changes.iter().rev().find_map(|change| match change {
@@ -57,7 +54,7 @@ pub(crate) fn shortage_changes(
 }
 
 /// Compares two results of [`shortage`].
-pub(crate) fn shortage_news(
+pub fn shortage_news(
     id: NetworkId,
     was: &BTreeMap<IpFamily, String>,
     is: &BTreeMap<IpFamily, String>,
@@ -70,7 +67,7 @@ pub(crate) fn shortage_news(
 
 /// Returns the networks whose subnets or used addresses may have changed. Changes of nodes are ignored: they
 /// are too rare to exhaust a network between two other changes.
-pub(crate) fn affected_networks(before: &View, changes: &[Change]) -> BTreeSet<NetworkId> {
+pub fn affected_networks(before: &View, changes: &[Change]) -> BTreeSet<NetworkId> {
     let mut found = BTreeSet::new();
     for change in changes {
         match change {

@@ -19,7 +19,7 @@ use weft_netns::NamespaceIdentity;
 use super::services::{LocalNode, weight, weights};
 use super::{EndpointIndex, netns};
 
-pub(crate) use self::current::{ContainerDns, ExpectedEndpoints, container_key};
+pub use self::current::{ContainerDns, ExpectedEndpoints, container_key};
 
 /// Returns the networks whose whole zones may be affected by a change to `before`.
 fn affected_networks(before: &View, index: &EndpointIndex, change: &Change) -> Vec<NetworkId> {

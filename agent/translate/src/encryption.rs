@@ -14,19 +14,19 @@ use super::services::published;
 
 /// Desired encryption of a node that has encrypted networks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NodeEncryption {
+pub struct NodeEncryption {
     /// Data path specification. It may have no peers: a network on a single node is protected, too.
-    pub(crate) path: PathSpec,
+    pub path: PathSpec,
     /// Nodes with a shared encrypted network, and their VTEPs. All VTEPs differ.
-    pub(crate) peers: BTreeMap<NodeId, IpAddr>,
+    pub peers: BTreeMap<NodeId, IpAddr>,
     /// Nodes that claim the same VTEP as another peer or as this node. They are excluded, because the key of
     /// one would be used for the other.
-    pub(crate) clashing: BTreeMap<NodeId, IpAddr>,
+    pub clashing: BTreeMap<NodeId, IpAddr>,
 }
 
 impl NodeEncryption {
     /// Removes all peers. The host stays closed for cleartext traffic.
-    pub(crate) fn without_peers(mut self) -> Self {
+    pub fn without_peers(mut self) -> Self {
         self.path.peers.clear();
         self.path.ports.clear();
         self.peers.clear();
@@ -36,11 +36,7 @@ impl NodeEncryption {
 }
 
 /// Returns the desired encryption of `local`; `None` if it has no encrypted network.
-pub(crate) fn encryption(
-    view: &View,
-    index: &EndpointIndex,
-    local: NodeId,
-) -> Option<NodeEncryption> {
+pub fn encryption(view: &View, index: &EndpointIndex, local: NodeId) -> Option<NodeEncryption> {
     let (cluster, here) = (view.cluster.as_ref()?, view.nodes.get(&local)?);
     let mut path = PathSpec {
         local: here.data_path_addr,
@@ -90,7 +86,7 @@ pub(crate) fn encryption(
 
 /// Returns the data path's configuration of a network whose frames it exchanges through a port in the
 /// sandbox.
-pub(crate) fn port(sandbox: &SandboxSpec, netns: PathBuf) -> PortSpec {
+pub fn port(sandbox: &SandboxSpec, netns: PathBuf) -> PortSpec {
     let locals: BTreeSet<Mac> = sandbox.locals.values().map(|local| local.mac).collect();
     let remotes = { sandbox.remotes.iter() }
         // An endpoint that has moved here is local.

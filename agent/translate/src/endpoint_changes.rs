@@ -10,7 +10,7 @@ use super::{Dirty, device, has_interface, hosts, local_endpoint, mac, remote};
 
 /// Returns the changes of each [`sandbox`](super::sandbox) in which only endpoints differ. Adds networks that must be
 /// translated as a whole to `dirty`.
-pub(crate) fn endpoint_changes(
+pub fn endpoint_changes(
     view: &View,
     dirty: &mut Dirty,
     here: LocalNode<'_>,
@@ -56,8 +56,8 @@ mod tests {
     use weft_model::{Change, Endpoint, EndpointId};
 
     use super::*;
-    use crate::translate::services::testing::HERE;
-    use crate::translate::{EndpointIndex, sandbox};
+    use crate::services::testing::HERE;
+    use crate::{EndpointIndex, sandbox};
 
     const NETWORK: NetworkId = NetworkId::new([1; 10]);
 

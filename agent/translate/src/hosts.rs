@@ -17,7 +17,7 @@ pub(super) fn is_routed(network: &Network) -> bool {
 }
 
 /// Whether this node routes packets for endpoints on networks without tunnels.
-pub(crate) fn forwards<'a>(view: &View, mut here: impl Iterator<Item = &'a Endpoint>) -> bool {
+pub fn forwards<'a>(view: &View, mut here: impl Iterator<Item = &'a Endpoint>) -> bool {
     here.any(|row| {
         view.networks
             .get(&row.network)
@@ -26,7 +26,7 @@ pub(crate) fn forwards<'a>(view: &View, mut here: impl Iterator<Item = &'a Endpo
 }
 
 /// Returns the routing configuration of this node's host.
-pub(crate) fn router(view: &View, index: &EndpointIndex, local: NodeId) -> RouterSpec {
+pub fn router(view: &View, index: &EndpointIndex, local: NodeId) -> RouterSpec {
     let mut spec = RouterSpec {
         local: view.nodes.get(&local).map(|node| node.data_path_addr),
         ..RouterSpec::default()
@@ -64,7 +64,7 @@ pub(crate) fn router(view: &View, index: &EndpointIndex, local: NodeId) -> Route
 
 /// Returns why endpoints on `local` are cut off from nodes outside their network segment: one line per node,
 /// by network. `apart` contains the addresses of these nodes.
-pub(crate) fn blocked(
+pub fn blocked(
     view: &View,
     index: &EndpointIndex,
     local: NodeId,
@@ -173,7 +173,7 @@ mod tests {
     use weft_model::{Change, Route};
 
     use super::*;
-    use crate::translate::sandbox;
+    use crate::sandbox;
 
     const HERE: NodeId = NodeId::new([1; 10]);
     const NETWORK: NetworkId = NetworkId::new([1; 10]);

@@ -3,24 +3,24 @@ use std::sync::Arc;
 
 use weft_model::{Change, Endpoint, EndpointId, NetworkId, Node, View};
 
-pub(crate) use weft_model::EndpointIndex;
+pub use weft_model::EndpointIndex;
 
 /// Parts of this node's configuration that a change may affect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Dirty {
+pub struct Dirty {
     /// Everything: cluster settings or tunnel parameters have changed.
-    pub(crate) all: bool,
+    pub all: bool,
     /// Networks whose settings or nodes have changed.
-    pub(crate) networks: BTreeSet<NetworkId>,
+    pub networks: BTreeSet<NetworkId>,
     /// Endpoints whose interfaces have changed, each with its row before the first change.
-    pub(crate) endpoints: BTreeMap<EndpointId, Option<Arc<Endpoint>>>,
+    pub endpoints: BTreeMap<EndpointId, Option<Arc<Endpoint>>>,
     /// Whether the set of nodes or their data-path addresses have changed.
-    pub(crate) members: bool,
+    pub members: bool,
 }
 
 impl Dirty {
     /// Marks everything as affected.
-    pub(crate) fn everything() -> Self {
+    pub fn everything() -> Self {
         Self {
             all: true,
             members: true,
@@ -29,12 +29,12 @@ impl Dirty {
     }
 
     /// Whether nothing is affected.
-    pub(crate) fn is_clean(&self) -> bool {
+    pub fn is_clean(&self) -> bool {
         !self.all && !self.members && self.networks.is_empty() && self.endpoints.is_empty()
     }
 
     /// Adds the effects of another change.
-    pub(crate) fn merge(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         self.all |= other.all;
         self.members |= other.members;
         self.networks.extend(other.networks);
@@ -44,7 +44,7 @@ impl Dirty {
     }
 
     /// Updates an index for changes to the view `before`, and returns what they affect.
-    pub(crate) fn of(index: &mut EndpointIndex, before: &View, changes: &[Change]) -> Self {
+    pub fn of(index: &mut EndpointIndex, before: &View, changes: &[Change]) -> Self {
         let mut dirty = Self::default();
         for change in changes {
             match change {

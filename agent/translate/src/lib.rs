@@ -1,17 +1,16 @@
 //! Translates the cluster's state into this node's desired kernel state. All functions are pure: they depend
 //! only on the state and the local node's id.
-#![deny(clippy::disallowed_methods, reason = "a pure module")]
+#![deny(clippy::disallowed_methods, reason = "a pure crate")]
 
 mod address_usage;
-pub(crate) mod dns;
+pub mod dns;
 mod encryption;
 mod endpoint_changes;
-mod health;
-pub(crate) mod hosts;
+pub mod hosts;
 mod index;
 mod ranges;
 mod segment;
-pub(crate) mod services;
+pub mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -28,14 +27,13 @@ use weft_overlay::handover::Handover;
 use weft_overlay::plan::names;
 use weft_overlay::{LocalEndpoint, Mac, Remote, SandboxSpec, StaticRoute, Tunnel, Vtep};
 
-pub(crate) use address_usage::{affected_networks, shortage, shortage_changes, shortage_news};
-pub(crate) use encryption::{NodeEncryption, encryption, port};
-pub(crate) use endpoint_changes::endpoint_changes;
-pub(crate) use health::{health_changes, health_targets};
-pub(crate) use index::{Dirty, EndpointIndex};
-pub(crate) use ranges::{hidden_by, hidden_from, overlap_changes};
-pub(crate) use segment::{device, segment};
-pub(crate) use weft_runtimes::container::netns;
+pub use address_usage::{affected_networks, shortage, shortage_changes, shortage_news};
+pub use encryption::{NodeEncryption, encryption, port};
+pub use endpoint_changes::endpoint_changes;
+pub use index::{Dirty, EndpointIndex};
+pub use ranges::{hidden_by, hidden_from, overlap_changes};
+pub use segment::{device, segment};
+pub use weft_runtimes::container::netns;
 
 /// VXLAN overhead over IPv6, whose header has 40 bytes.
 pub(crate) const VXLAN_OVERHEAD_V6: u32 = 70;
@@ -44,7 +42,7 @@ pub(crate) const MIN_MTU: u32 = 576;
 
 /// Marks the local node as up. Its agent runs, although the managers may not have noticed yet. If the node
 /// counted as down, its containers would lose connections that survived the agent's absence.
-pub(crate) fn mark_up(view: &mut View, local: NodeId) {
+pub fn mark_up(view: &mut View, local: NodeId) {
     let row = view.nodes.get_mut(&local);
     if let Some(row) = row.filter(|row| row.status == NodeStatus::Down) {
         Arc::make_mut(row).status = NodeStatus::Ready;
@@ -53,7 +51,7 @@ pub(crate) fn mark_up(view: &mut View, local: NodeId) {
 
 /// Desired sandbox of a network on `local`. `None` if the network is gone, has no endpoint on this node, or
 /// is a [`segment`].
-pub(crate) fn sandbox(
+pub fn sandbox(
     view: &View,
     index: &EndpointIndex,
     network: NetworkId,
@@ -112,7 +110,7 @@ fn remote(view: &View, network: &Network, endpoint: &Endpoint) -> Option<Remote>
 }
 
 /// Underlay addresses that may send to this node's data-path port: those of all nodes, including this one.
-pub(crate) fn members(view: &View) -> BTreeSet<IpAddr> {
+pub fn members(view: &View) -> BTreeSet<IpAddr> {
     view.nodes
         .values()
         .map(|node| node.data_path_addr)
@@ -133,7 +131,7 @@ fn vtep(cluster: &Cluster, network: &Network, here: &Node) -> Vtep {
 
 /// MTU of a network's endpoints in bytes: configured by the operator, or the smallest underlay MTU among the
 /// participating nodes minus the tunnel overhead.
-pub(crate) fn network_mtu(
+pub fn network_mtu(
     view: &View,
     index: &EndpointIndex,
     network: &Network,
@@ -157,7 +155,7 @@ pub(crate) fn network_mtu(
 
 /// Warning if the endpoints' MTU is too large for an encrypted network: packets that exceed the underlay's
 /// MTU after encryption are dropped. (Without encryption the kernel fragments them.)
-pub(crate) fn mtu_warning(
+pub fn mtu_warning(
     view: &View,
     index: &EndpointIndex,
     network: &Network,
@@ -269,7 +267,7 @@ fn local_endpoint(
 }
 
 /// Addresses of an endpoint's interface, with their prefix lengths.
-pub(crate) fn interface_addresses(network: &Network, endpoint: &Endpoint) -> Vec<IpNet> {
+pub fn interface_addresses(network: &Network, endpoint: &Endpoint) -> Vec<IpNet> {
     if hosts::is_routed(network) {
         return hosts::addresses(endpoint);
     }
@@ -287,7 +285,7 @@ fn handover(endpoint: &Endpoint) -> Handover {
 }
 
 /// Whether a local endpoint has an interface: in a namespace of this boot, or one that waits for its container.
-pub(crate) fn has_interface(endpoint: &Endpoint, boot_id: &str) -> bool {
+pub fn has_interface(endpoint: &Endpoint, boot_id: &str) -> bool {
     endpoint.attachment.boot_id == boot_id || handover(endpoint) == Handover::Offered
 }
 

@@ -6,13 +6,13 @@ use weft_model::state::overlap;
 use weft_model::{Change, Network, NetworkId, Node, View};
 
 /// Describes the addresses that a network's subnets hide from its hosts, one line per host.
-pub(crate) fn hidden_by(view: &View, network: &Network) -> Vec<String> {
+pub fn hidden_by(view: &View, network: &Network) -> Vec<String> {
     let nodes = view.nodes.values();
     nodes.filter_map(|node| hidden(node, network)).collect()
 }
 
 /// Describes the addresses that networks hide from a host, one line per network.
-pub(crate) fn hidden_from(view: &View, node: &Node) -> Vec<String> {
+pub fn hidden_from(view: &View, node: &Node) -> Vec<String> {
     let networks = view.networks.values();
     networks
         .filter_map(|network| hidden(node, network))
@@ -20,7 +20,7 @@ pub(crate) fn hidden_from(view: &View, node: &Node) -> Vec<String> {
 }
 
 /// Returns the lines that changes of hosts added (`true`) or removed.
-pub(crate) fn overlap_changes(before: &View, changes: &[Change]) -> Vec<(NetworkId, bool, String)> {
+pub fn overlap_changes(before: &View, changes: &[Change]) -> Vec<(NetworkId, bool, String)> {
     let mut news = Vec::new();
     for change in changes {
         let Change::Node(now) = change else { continue };

@@ -11,7 +11,7 @@ use super::{EndpointIndex, local_endpoint, network_mtu};
 
 /// Returns the desired configuration of a network on `local`. `None` if the network does not exist, has no
 /// endpoint there or uses another kind of driver.
-pub(crate) fn segment(
+pub fn segment(
     view: &View,
     index: &EndpointIndex,
     network: NetworkId,
@@ -43,7 +43,7 @@ pub(crate) fn segment(
 }
 
 /// Returns the type of the endpoints' devices on the host interface; `None` for drivers with sandboxes.
-pub(crate) fn device(driver: &Driver) -> Option<SegmentDevice> {
+pub fn device(driver: &Driver) -> Option<SegmentDevice> {
     match driver {
         Driver::Macvlan(options) => Some(SegmentDevice::Macvlan(match options.mode {
             MacvlanMode::Bridge => MacVlanMode::Bridge,

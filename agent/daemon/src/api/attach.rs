@@ -19,7 +19,6 @@ use super::endpoint_spec::spec;
 use super::services::{self, PriorState};
 use super::{drain, host_ports, idle_services, runtime_containers};
 use crate::node::kernel_state::KernelState;
-use crate::translate;
 
 /// Timeout for this node's kernel to apply a change.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(15);
@@ -128,7 +127,7 @@ pub(crate) async fn remove_predecessor(
 
 /// Whether the container of a local endpoint has ended.
 pub(super) async fn has_ended(row: &weft_model::Endpoint, boot_id: &str) -> bool {
-    let place = translate::netns(&row.attachment);
+    let place = weft_translate::netns(&row.attachment);
     // The path may be on a file system that does not respond.
     let is_gone = || tokio::task::spawn_blocking(move || place.is_gone());
     !row.attachment.is_reserved()

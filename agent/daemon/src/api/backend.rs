@@ -17,6 +17,7 @@ use weft_model::BackupFile;
 use weft_model::command::Command;
 use weft_overlay::guard::Guard;
 use weft_raft::identity::UnlockKeyError;
+use weft_translate::EndpointIndex;
 
 use super::daemon::{ASK_LEADER, Daemon, PROPOSE_TIMEOUT};
 use super::{
@@ -28,7 +29,6 @@ use crate::events::replay::replay;
 use crate::node::kernel_state::GuardDrops;
 use crate::node::reconcile::GUARD_TABLE;
 use crate::task_report;
-use crate::translate::EndpointIndex;
 
 /// Time for the other managers to rebuild this one; below the timeout of a request.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(45);

@@ -19,6 +19,7 @@ use weft_overlay::IPV6;
 use weft_overlay::fast::FastPath;
 use weft_raft::control::{ControlPlane, Everything};
 use weft_runtimes::runtime::records::Records;
+use weft_translate::dns::ExpectedEndpoints;
 
 use super::former::FormerAddresses;
 use super::numbers::GATHERINGS;
@@ -34,7 +35,6 @@ use crate::node::reconcile_stats::Passes;
 use crate::node::service_plane;
 use crate::node::tunnels::Tunnels;
 use crate::task_report::TaskReader;
-use crate::translate::dns::ExpectedEndpoints;
 
 /// Timeout for committing a change.
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);

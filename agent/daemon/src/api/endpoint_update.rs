@@ -104,9 +104,9 @@ pub(super) fn change(
 #[cfg(test)]
 mod tests {
     use weft_model::samples::service;
+    use weft_translate::services::testing::IndexedView;
 
     use super::*;
-    use crate::translate::services::testing::IndexedView;
 
     #[test]
     fn service_is_named_or_left() {

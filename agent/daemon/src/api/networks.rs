@@ -8,11 +8,11 @@ use weft_api::types::{ApiError, Network, NetworkCreateRequest, NetworkUpdateRequ
 use weft_model::command::{Command, Object};
 use weft_model::{Driver, NetworkId, NodeId, Revision, View};
 use weft_overlay::segment;
+use weft_translate::EndpointIndex;
 
 use super::daemon::Daemon;
 use super::{network_spec, own_ports};
 use crate::node::encryption::Protection;
-use crate::translate::{self, EndpointIndex};
 
 /// Timeout for this host's Docker to have a new network.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,18 +79,22 @@ impl Daemon {
             .get(&row.id.to_string())
             .cloned();
         let apart = self.kernel.borrow().apart.get(&row.id).cloned();
-        let warning = translate::mtu_warning(view, index, row, this);
+        let warning = weft_translate::mtu_warning(view, index, row, this);
         let blocked = self.blocked(view, index, row);
         let held: BTreeSet<_> = view.held_addresses(row.id).collect();
-        let short = translate::shortage(row, &held).into_values();
+        let short = weft_translate::shortage(row, &held).into_values();
         Network {
             error,
             warnings: { warning.into_iter().chain(blocked).chain(short) }
                 .chain(apart.into_iter().flatten())
-                .chain(translate::hidden_by(view, row))
+                .chain(weft_translate::hidden_by(view, row))
                 .chain(super::fast_path::warning(row))
                 .collect(),
-            ..Network::from_row(row, translate::network_mtu(view, index, row, this), view)
+            ..Network::from_row(
+                row,
+                weft_translate::network_mtu(view, index, row, this),
+                view,
+            )
         }
     }
 
@@ -143,7 +147,7 @@ impl Daemon {
 
 /// Rejects a driver whose parent interface is unusable on this node: a wrong name is likely wrong on all nodes.
 async fn check_parent(driver: &Driver) -> Result<(), ApiError> {
-    let (Some(parent), Some(device)) = (driver.parent(), translate::device(driver)) else {
+    let (Some(parent), Some(device)) = (driver.parent(), weft_translate::device(driver)) else {
         return Ok(());
     };
     let (name, tagged) = (parent.to_owned(), matches!(driver, Driver::Vlan(_)));

@@ -22,7 +22,6 @@ use super::idle_services::make_room;
 use super::service_spec::check_ports;
 use super::services::with_endpoint;
 use super::{attach, endpoint_update, reserve};
-use crate::translate;
 
 impl Daemon {
     pub(super) fn as_plugin(&self) -> &dyn PluginBackend {
@@ -73,7 +72,7 @@ impl PluginBackend for Daemon {
     }
 
     fn interface_addresses(&self, network: &Network, row: &Endpoint) -> Vec<IpNet> {
-        translate::interface_addresses(network, row)
+        weft_translate::interface_addresses(network, row)
     }
 
     fn programmed<'a>(&'a self, row: &'a Arc<Endpoint>) -> ApiFuture<'a, ()> {

@@ -6,11 +6,11 @@ use weft_model::{NodeId, View};
 use weft_overlay::gateway::layout;
 use weft_overlay::plan::names;
 use weft_overlay::sources::{self, ForgedFrames};
+use weft_translate::services::container_of;
+use weft_translate::services::published::leg_key;
 
 use super::daemon::Daemon;
 use crate::metrics::{MetricKind, MetricsPage};
-use crate::translate::services::container_of;
-use crate::translate::services::published::leg_key;
 
 /// Frames that the source filters have dropped.
 #[derive(Default)]

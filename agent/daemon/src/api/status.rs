@@ -27,7 +27,6 @@ use crate::node::dataplane::DataplaneReport;
 use crate::node::encryption::{EncryptionReport, PeerReport, Protection};
 use crate::node::kernel_state::KernelState;
 use crate::node::names::NamesReport;
-use crate::translate;
 
 /// The agent's local state, which the view does not contain.
 pub(super) struct LocalState<'a> {
@@ -89,7 +88,7 @@ pub(super) fn status(known: &LocalState<'_>, view: &View) -> Status {
 
 fn warnings(node: &Node, view: &View) -> Vec<String> {
     let mut warnings = host_wide(node);
-    warnings.extend(translate::hidden_from(view, node));
+    warnings.extend(weft_translate::hidden_from(view, node));
     let own = BTreeSet::from([node.addr.ip(), node.data_path_addr]);
     let lost = own.into_iter().filter(|ip| !node.addresses.contains(ip));
     warnings.extend(lost.filter_map(|ip| {

@@ -4,10 +4,10 @@ use tokio::time::{MissedTickBehavior, interval};
 use weft_model::{View, WatchItem};
 use weft_raft::control::{ControlPlane, Everything};
 use weft_raft::watch::Subscription;
+use weft_translate::EndpointIndex;
 
 use super::EventBroadcaster;
 use super::tasks::{self, TaskEvents};
-use crate::translate::EndpointIndex;
 
 /// Maximum wait for a manager that sends a worker the complete state.
 const ASK_MANAGER: Duration = Duration::from_secs(1);

@@ -12,7 +12,6 @@ use weft_raft::control::ControlPlane;
 
 use super::tasks::{INTERVAL, TaskEvents};
 use super::{EventBroadcaster, REPLACED, warnings};
-use crate::translate;
 
 struct ChangeRecorder {
     events: EventBroadcaster,
@@ -118,11 +117,15 @@ impl ChangeRecorder {
                 .filter(is_news)
                 .for_each(|it| history.add(it));
         }
-        warnings::of_networks(view, revision, translate::overlap_changes(view, changes))
-            .for_each(|it| history.add(it));
+        warnings::of_networks(
+            view,
+            revision,
+            weft_translate::overlap_changes(view, changes),
+        )
+        .for_each(|it| history.add(it));
         if worker.is_none() {
             self.unchecked
-                .extend(translate::affected_networks(view, changes));
+                .extend(weft_translate::affected_networks(view, changes));
         }
     }
 
@@ -185,9 +188,13 @@ impl ChangeRecorder {
         let Some(network) = view.networks.get(&id) else {
             return;
         };
-        let is = translate::shortage(network, &view.held_addresses(id).collect());
-        warnings::of_networks(view, view.revision, translate::shortage_news(id, &was, &is))
-            .for_each(|it| history.add(it));
+        let is = weft_translate::shortage(network, &view.held_addresses(id).collect());
+        warnings::of_networks(
+            view,
+            view.revision,
+            weft_translate::shortage_news(id, &was, &is),
+        )
+        .for_each(|it| history.add(it));
         self.shortages.insert(id, is);
     }
 }

@@ -13,8 +13,6 @@ use weft_overlay::NetnsRef;
 use weft_overlay::drift::{DriftLocation, DriftMonitor, HOST_PROTOCOLS};
 use weft_overlay::gateway::{self, ForwardingWatch};
 
-use crate::translate;
-
 /// Interval between checks of the host's sysctls, which have no change notifications: about 20 small files.
 const SYSCTL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -162,7 +160,7 @@ impl Drift {
                 continue;
             }
             let container = DriftLocation::Container(row.id.to_string());
-            places.insert(container, translate::netns(&row.attachment));
+            places.insert(container, weft_translate::netns(&row.attachment));
         }
         for network in networks {
             let network = network.to_string();

@@ -1,5 +1,7 @@
 //! Runs the health checks of this node's backends and records the results in the cluster state.
 
+mod targets;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::pin::Pin;
@@ -14,9 +16,9 @@ use weft_model::command::Command;
 use weft_model::{Endpoint, EndpointId, NodeId, Revision, View, limits};
 use weft_raft::control::ControlPlane;
 
+use self::targets::{health_changes, health_targets};
 use crate::health::{HealthChange, ProbeCounters, ProbeTarget, Prober};
 use crate::health_reasons::{HealthResults, Reasons};
-use crate::translate;
 
 /// Timeout for updating the cluster state, before another attempt.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,7 +83,7 @@ impl Health {
         let now = Some((view.revision, local));
         if self.seen != now {
             self.seen = now;
-            self.set(translate::health_targets(view, rows, boot_id));
+            self.set(health_targets(view, rows, boot_id));
         }
     }
 
@@ -165,7 +167,7 @@ impl HealthCheckTask {
     fn propose_results(&self) -> Option<PendingUpdate> {
         let states = |found: &HealthResults| found.iter().map(|(id, v)| (*id, v.healthy)).collect();
         let found: Vec<(EndpointId, bool)> = states(&self.found.borrow());
-        let look = |view: &View| translate::health_changes(view, found.into_iter());
+        let look = |view: &View| health_changes(view, found.into_iter());
         let mut news = self.control.with_view(look);
         // The next comparison finds the rest.
         news.truncate(limits::BACKENDS_PER_COMMAND);

@@ -12,8 +12,6 @@ use tracing::debug;
 use weft_model::{Endpoint, EndpointId};
 use weft_overlay::{NetnsRef, diff};
 
-use crate::translate;
-
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of unhandled reports.
@@ -52,7 +50,7 @@ impl Liveness {
     /// Monitors exactly these endpoints.
     pub(super) fn watch<'a>(&self, rows: impl Iterator<Item = &'a Endpoint>) {
         let rows = rows.filter(|row| !row.attachment.is_reserved());
-        self.set(rows.map(|row| (row.id, translate::netns(&row.attachment))));
+        self.set(rows.map(|row| (row.id, weft_translate::netns(&row.attachment))));
     }
 
     /// Monitors an endpoint, or with `None` no longer does.
@@ -122,7 +120,7 @@ async fn watch_namespaces(
 
 /// Whether the namespace of a local endpoint exists.
 pub(crate) fn is_running(row: &Endpoint) -> bool {
-    !row.attachment.is_reserved() && !translate::netns(&row.attachment).is_gone()
+    !row.attachment.is_reserved() && !weft_translate::netns(&row.attachment).is_gone()
 }
 
 fn ended_containers(watched: &Watched) -> BTreeSet<EndpointId> {

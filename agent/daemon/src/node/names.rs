@@ -19,11 +19,11 @@ use weft_dataplane::client::DataplaneClient;
 use weft_dataplane::dns::{self as dns_server, DnsSpec, DnsState, PlaceSpec};
 use weft_host::config::Config;
 use weft_model::{Change, EndpointId, View};
+use weft_translate::EndpointIndex;
+use weft_translate::dns::{ContainerDns, ExpectedEndpoints, container_key};
+use weft_translate::services::{LocalNode, ServiceIndex, container_of};
 
 use super::dataplane::{Dataplane, DataplaneReport, ProcessNeed};
-use crate::translate::EndpointIndex;
-use crate::translate::dns::{ContainerDns, ExpectedEndpoints, container_key};
-use crate::translate::services::{LocalNode, ServiceIndex, container_of};
 
 /// Lists the host's DNS servers, to which external names are forwarded.
 const RESOLV_CONF: &str = "/etc/resolv.conf";

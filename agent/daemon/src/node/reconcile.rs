@@ -28,6 +28,7 @@ use weft_overlay::gateway::Forwarding;
 use weft_overlay::host::{HostError, HostMonitor};
 use weft_raft::control::{ControlPlane, ViewCheck};
 use weft_raft::watch::Subscription;
+use weft_translate::{Dirty, EndpointIndex};
 
 use self::desired::Desired;
 use self::encryption::EncryptionPlane;
@@ -44,7 +45,6 @@ use super::liveness::is_running;
 use super::names::Names;
 use super::reconcile_stats::Passes;
 use super::service_plane::ServicePlane;
-use crate::translate::{self, Dirty, EndpointIndex};
 
 pub(crate) use self::guard::GUARD_TABLE;
 pub(crate) use self::parts::ReconcilerParts;
@@ -237,7 +237,7 @@ impl Reconciler {
 
     /// Completes the desired state, and determines the scope of a pass.
     async fn begin(&mut self, node: NodeId, now: Instant) -> Pass {
-        translate::mark_up(&mut self.desired.view, node);
+        weft_translate::mark_up(&mut self.desired.view, node);
         // Record the revision before any kernel change, even if some changes fail: an agent that restarts
         // with an older state must not revert those that succeeded.
         if let Some(cluster) = &self.desired.view.cluster {

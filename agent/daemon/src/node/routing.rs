@@ -4,9 +4,9 @@
 use tracing::warn;
 use weft_model::{NodeId, View};
 use weft_overlay::router::{Router, RouterSpec};
+use weft_translate::{EndpointIndex, hosts};
 
 use super::kernel_state::KernelState;
-use crate::translate::{EndpointIndex, hosts};
 
 /// State of the host's routes.
 #[derive(Debug)]

@@ -10,18 +10,18 @@ use weft_netns::NamespaceIdentity;
 
 use super::records::{ChangedRows, IndexedZone, ZoneSource};
 use super::{affected_networks, places};
-use crate::translate::EndpointIndex;
-use crate::translate::services::{ContainerKey, LocalNode, ServiceIndex, container_of};
+use crate::EndpointIndex;
+use crate::services::{ContainerKey, LocalNode, ServiceIndex, container_of};
 
 /// Reserved endpoints of this node as they will be once the cluster has recorded their namespaces.
-pub(crate) type ExpectedEndpoints = BTreeMap<EndpointId, Arc<Endpoint>>;
+pub type ExpectedEndpoints = BTreeMap<EndpointId, Arc<Endpoint>>;
 
 /// The containers of this node and their zones.
 #[derive(Debug, Default)]
-pub(crate) struct ContainerDns {
+pub struct ContainerDns {
     zones: BTreeMap<NetworkId, IndexedZone>,
     /// By [`container_key`].
-    pub(crate) places: Records<String, Arc<PlaceSpec>>,
+    pub places: Records<String, Arc<PlaceSpec>>,
     /// Number of containers that use each zone.
     users: BTreeMap<String, usize>,
     expected: ExpectedEndpoints,
@@ -60,17 +60,17 @@ impl PendingChanges {
 
 impl ContainerDns {
     /// Returns the zones that the containers use.
-    pub(crate) fn zones(&self) -> impl Iterator<Item = (NetworkId, &Arc<Zone>)> {
+    pub fn zones(&self) -> impl Iterator<Item = (NetworkId, &Arc<Zone>)> {
         self.zones.iter().map(|(id, indexed)| (*id, &indexed.zone))
     }
 
     /// Marks everything as changed, after the view was replaced.
-    pub(crate) fn snapshot(&mut self) {
+    pub fn snapshot(&mut self) {
         self.pending = None;
     }
 
     /// Marks what these changes of the view `before` affect.
-    pub(crate) fn changes(&mut self, before: &View, index: &EndpointIndex, changes: &[Change]) {
+    pub fn changes(&mut self, before: &View, index: &EndpointIndex, changes: &[Change]) {
         let Some(pending) = &mut self.pending else {
             return;
         };
@@ -90,7 +90,7 @@ impl ContainerDns {
     }
 
     /// Serves the containers of these endpoints too.
-    pub(crate) fn expect(&mut self, rows: ExpectedEndpoints) {
+    pub fn expect(&mut self, rows: ExpectedEndpoints) {
         let former = std::mem::replace(&mut self.expected, rows);
         if let Some(pending) = &mut self.pending {
             let rows = former.values().chain(self.expected.values());
@@ -99,12 +99,12 @@ impl ContainerDns {
     }
 
     /// Whether nothing has changed since the last update.
-    pub(crate) fn is_clean(&self) -> bool {
+    pub fn is_clean(&self) -> bool {
         self.pending == Some(PendingChanges::default())
     }
 
     /// Derives the marked parts from the view. Returns whether there are new containers.
-    pub(crate) fn update(
+    pub fn update(
         &mut self,
         view: &View,
         (networks, containers): (&EndpointIndex, &ServiceIndex),
@@ -195,7 +195,7 @@ impl ContainerDns {
 }
 
 /// Returns the key of a container in the configuration of the data-plane process.
-pub(crate) fn container_key(place: NamespaceIdentity) -> String {
+pub fn container_key(place: NamespaceIdentity) -> String {
     format!("{}-{}", place.device, place.inode)
 }
 
@@ -206,7 +206,7 @@ mod tests {
     use weft_model::{Attachment, BackendState, EndpointMode, LABEL_WORKLOAD, aliases_label};
 
     use super::*;
-    use crate::translate::services::testing::{HERE, IndexedView};
+    use crate::services::testing::{HERE, IndexedView};
 
     /// Returns a change of an endpoint or, from kind 12, of a service.
     fn change(number: u8, kind: u8) -> Change {

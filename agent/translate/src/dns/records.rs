@@ -8,8 +8,8 @@ use weft_model::{Endpoint, EndpointId, Network, NodeId, Service, ServiceId, View
 use weft_netns::fnv1a;
 
 use super::{is_listed, names_of, service, set_name, zone};
-use crate::translate::EndpointIndex;
-use crate::translate::services::ServiceIndex;
+use crate::EndpointIndex;
+use crate::services::ServiceIndex;
 
 /// A zone, with the owners of its names.
 #[derive(Debug, PartialEq)]

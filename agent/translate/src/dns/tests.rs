@@ -5,7 +5,7 @@ use weft_model::samples::{PORT, client, member, network, node, on, service};
 use weft_model::*;
 
 use super::*;
-use crate::translate::services::testing::{HERE, IndexedView};
+use crate::services::testing::{HERE, IndexedView};
 
 fn names(known: &IndexedView, network: u8) -> Zone {
     let index = EndpointIndex::of(&known.view);

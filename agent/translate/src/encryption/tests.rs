@@ -5,7 +5,7 @@ use weft_model::samples::{PORT, endpoint, network, node, service, view};
 use weft_model::{Change, Network, Node, NodeStatus, Service};
 
 use super::*;
-use crate::translate::tests::encrypted_settings;
+use crate::tests::encrypted_settings;
 
 fn id(number: u8) -> NodeId {
     NodeId::new([number; 10])
@@ -74,7 +74,7 @@ fn port_lists_remote_endpoints() {
     view.apply(6, &[encrypted(1)]);
     let index = EndpointIndex::of(&view);
     let network = *view.networks.keys().next().unwrap();
-    let mut sandbox = crate::translate::sandbox(&view, &index, network, id(1)).unwrap();
+    let mut sandbox = crate::sandbox(&view, &index, network, id(1)).unwrap();
     let made = port(&sandbox, "/run/weft/netns/x".into());
     assert_eq!(made.netns, PathBuf::from("/run/weft/netns/x"));
     assert!(!made.multicast && made.flood == BTreeSet::from([vtep(3)]));

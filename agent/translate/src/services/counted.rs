@@ -12,28 +12,28 @@ use weft_overlay::NetnsRef;
 use weft_overlay::gateway::layout::{LEG, MARK_LEG};
 
 use super::index::identity;
-use crate::translate::netns;
+use crate::netns;
 
 /// A container of this node with backends, and their counters' keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CountedContainer {
+pub struct CountedContainer {
     /// References to its namespace.
-    pub(crate) netns: BTreeSet<NetnsRef>,
+    pub netns: BTreeSet<NetnsRef>,
     /// Addresses of all its endpoints.
-    pub(crate) own: BTreeSet<IpAddr>,
+    pub own: BTreeSet<IpAddr>,
     /// Its endpoints that are backends, by address. Networks may overlap.
-    pub(crate) addresses: BTreeMap<IpAddr, BTreeSet<EndpointId>>,
+    pub addresses: BTreeMap<IpAddr, BTreeSet<EndpointId>>,
     /// Its backends behind published ports, by target port. A container with several endpoints in a service
     /// is one backend there, represented by the first endpoint. If two services share a target port, their
     /// connections cannot be distinguished and count for both.
-    pub(crate) ports: BTreeMap<TargetPort, BTreeSet<EndpointId>>,
+    pub ports: BTreeMap<TargetPort, BTreeSet<EndpointId>>,
 }
 
 /// Target port of a published port in a container.
-pub(crate) type TargetPort = (lb::Protocol, NonZeroU16);
+pub type TargetPort = (lb::Protocol, NonZeroU16);
 
 /// Returns the containers of these endpoints whose traffic is counted. Skips those of an earlier boot.
-pub(crate) fn counted(
+pub fn counted(
     view: &View,
     mut rows: Vec<&Endpoint>,
     boot_id: &str,
@@ -43,7 +43,7 @@ pub(crate) fn counted(
 }
 
 /// Returns the counted containers of a node.
-pub(crate) fn counted_on(
+pub fn counted_on(
     view: &View,
     index: &EndpointIndex,
     node: NodeId,
@@ -100,7 +100,7 @@ fn of_rows(view: &View, rows: &[&Endpoint]) -> BTreeMap<NamespaceIdentity, Count
 
 impl CountedContainer {
     /// Returns the specification of the namespace's counters.
-    pub(crate) fn spec(&self) -> StatsSpec {
+    pub fn spec(&self) -> StatsSpec {
         StatsSpec {
             addresses: self.addresses.keys().copied().collect(),
             leg: LEG.to_owned(),
@@ -110,7 +110,7 @@ impl CountedContainer {
     }
 
     /// Returns the traffic of each backend, without backends that the namespace does not count yet.
-    pub(crate) fn share(&self, totals: &NamespaceTotals) -> BTreeMap<EndpointId, TrafficCounts> {
+    pub fn share(&self, totals: &NamespaceTotals) -> BTreeMap<EndpointId, TrafficCounts> {
         let addresses = self.addresses.iter();
         let addresses = addresses.map(|(address, ids)| (ids, totals.addresses.get(address)));
         let ports = self.ports.iter();
@@ -133,7 +133,7 @@ impl CountedContainer {
     }
 
     /// Returns the backends that receive connections to an address and port of the container.
-    pub(crate) fn backends_at(
+    pub fn backends_at(
         &self,
         address: IpAddr,
         target: Option<TargetPort>,
@@ -161,7 +161,7 @@ mod tests {
     use weft_model::samples::{PORT, client, member, service};
 
     use super::*;
-    use crate::translate::services::testing::{HERE, IndexedView, place};
+    use crate::services::testing::{HERE, IndexedView, place};
 
     fn published(target: u16) -> PublishedPort {
         PublishedPort {

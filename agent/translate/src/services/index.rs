@@ -9,14 +9,14 @@ use weft_model::{
 use weft_netns::NamespaceIdentity;
 
 /// A virtual IP address and its network.
-pub(crate) type Vip = (NetworkId, IpAddr);
+pub type Vip = (NetworkId, IpAddr);
 /// A container: its node and network namespace. After a reboot, another container may have the same identity.
-pub(crate) type ContainerKey = (NodeId, NamespaceIdentity);
+pub type ContainerKey = (NodeId, NamespaceIdentity);
 
 /// Index of services, endpoints and containers by their relations. A change costs time only for the rows that it
 /// affects. Updated with the changes of a [`View`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ServiceIndex {
+pub struct ServiceIndex {
     rows: BTreeMap<EndpointId, Arc<Endpoint>>,
     members: BTreeMap<ServiceId, BTreeSet<EndpointId>>,
     members_on: BTreeSet<(NodeId, EndpointId)>,
@@ -30,19 +30,19 @@ pub(crate) struct ServiceIndex {
 
 /// Parts of the services' configuration that a change may affect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ServicesDirty {
+pub struct ServicesDirty {
     /// Everything.
-    pub(crate) all: bool,
+    pub all: bool,
     /// Affected virtual IP addresses.
-    pub(crate) vips: BTreeSet<Vip>,
+    pub vips: BTreeSet<Vip>,
     /// Virtual IP addresses that gained a backend. Their tables remain usable without it.
-    pub(crate) grown: BTreeSet<Vip>,
+    pub grown: BTreeSet<Vip>,
     /// Containers whose endpoints have changed.
-    pub(crate) places: BTreeSet<ContainerKey>,
+    pub places: BTreeSet<ContainerKey>,
     /// Containers of this node from which the backends' loads have changed.
-    pub(crate) loads: BTreeSet<NamespaceIdentity>,
+    pub loads: BTreeSet<NamespaceIdentity>,
     /// Removed backends, each with a virtual IP address that led to it.
-    pub(crate) departed: BTreeSet<(Vip, IpAddr)>,
+    pub departed: BTreeSet<(Vip, IpAddr)>,
 }
 
 const FIRST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -58,7 +58,7 @@ const LAST_PLACE: NamespaceIdentity = NamespaceIdentity {
 
 impl ServicesDirty {
     /// Marks everything as affected.
-    pub(crate) fn everything() -> Self {
+    pub fn everything() -> Self {
         Self {
             all: true,
             ..Self::default()
@@ -66,13 +66,13 @@ impl ServicesDirty {
     }
 
     /// Whether nothing is affected.
-    pub(crate) fn is_clean(&self) -> bool {
+    pub fn is_clean(&self) -> bool {
         let has_vips = !self.vips.is_empty() || !self.grown.is_empty();
         !self.all && !has_vips && self.places.is_empty() && self.loads.is_empty()
     }
 
     /// Adds the effects of another change.
-    pub(crate) fn merge(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         self.all |= other.all;
         self.vips.extend(other.vips);
         self.grown.extend(other.grown);
@@ -84,7 +84,7 @@ impl ServicesDirty {
 
 impl ServiceIndex {
     /// Builds the index of a view.
-    pub(crate) fn of(view: &View) -> Self {
+    pub fn of(view: &View) -> Self {
         let mut index = Self::default();
         for service in view.services.values() {
             index.insert_service(service);
@@ -96,7 +96,7 @@ impl ServiceIndex {
     }
 
     /// Updates the index for changes to the view `before`, and returns what they affect.
-    pub(crate) fn apply(&mut self, before: &View, changes: &[Change]) -> ServicesDirty {
+    pub fn apply(&mut self, before: &View, changes: &[Change]) -> ServicesDirty {
         let mut dirty = ServicesDirty::default();
         for change in changes {
             match change {
@@ -136,7 +136,7 @@ impl ServiceIndex {
     }
 
     /// Whether a service has this address.
-    pub(crate) fn is_service(&self, vip: Vip) -> bool {
+    pub fn is_service(&self, vip: Vip) -> bool {
         self.vips.contains_key(&vip)
     }
 
@@ -149,14 +149,14 @@ impl ServiceIndex {
     }
 
     /// Returns the virtual IP addresses of services with least-connection scheduling.
-    pub(crate) fn vips_by_load(&self) -> impl Iterator<Item = Vip> {
+    pub fn vips_by_load(&self) -> impl Iterator<Item = Vip> {
         self.by_load
             .iter()
             .flat_map(|service| self.vips_of(*service))
     }
 
     /// Returns the endpoints of a service.
-    pub(crate) fn members(&self, service: ServiceId) -> impl Iterator<Item = EndpointId> {
+    pub fn members(&self, service: ServiceId) -> impl Iterator<Item = EndpointId> {
         self.members.get(&service).into_iter().flatten().copied()
     }
 
@@ -177,7 +177,7 @@ impl ServiceIndex {
     }
 
     /// Returns the containers of a node.
-    pub(crate) fn places_on(&self, node: NodeId) -> BTreeSet<NamespaceIdentity> {
+    pub fn places_on(&self, node: NodeId) -> BTreeSet<NamespaceIdentity> {
         let first = (node, FIRST_PLACE, EndpointId::MIN);
         let last = (node, LAST_PLACE, EndpointId::MAX);
         let range = self.at_place.range(first..=last);
@@ -185,7 +185,7 @@ impl ServiceIndex {
     }
 
     /// Returns the containers of a node that are on a network.
-    pub(crate) fn places_on_network(
+    pub fn places_on_network(
         &self,
         node: NodeId,
         network: NetworkId,
@@ -199,24 +199,21 @@ impl ServiceIndex {
     }
 
     /// Returns the endpoints of a container.
-    pub(crate) fn endpoints_at(
-        &self,
-        (node, netns): ContainerKey,
-    ) -> impl Iterator<Item = &Endpoint> {
+    pub fn endpoints_at(&self, (node, netns): ContainerKey) -> impl Iterator<Item = &Endpoint> {
         let first = (node, netns, EndpointId::MIN);
         let last = (node, netns, EndpointId::MAX);
         self.at_place.range(first..=last).map(|(_, row)| &**row)
     }
 
     /// Returns the endpoints of a node.
-    pub(crate) fn endpoints_on(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
+    pub fn endpoints_on(&self, node: NodeId) -> impl Iterator<Item = &Endpoint> {
         let first = (node, FIRST_PLACE, EndpointId::MIN);
         let last = (node, LAST_PLACE, EndpointId::MAX);
         self.at_place.range(first..=last).map(|(_, row)| &**row)
     }
 
     /// Returns the container of an endpoint.
-    pub(crate) fn place_of(&self, endpoint: EndpointId) -> Option<ContainerKey> {
+    pub fn place_of(&self, endpoint: EndpointId) -> Option<ContainerKey> {
         self.rows.get(&endpoint).map(|row| container_of(row))
     }
 
@@ -328,7 +325,7 @@ impl ServiceIndex {
 }
 
 /// Returns the container of an endpoint.
-pub(crate) fn container_of(row: &Endpoint) -> ContainerKey {
+pub fn container_of(row: &Endpoint) -> ContainerKey {
     (row.node, identity(&row.attachment))
 }
 

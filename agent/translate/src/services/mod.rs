@@ -1,8 +1,8 @@
 //! Derives load balancing from the cluster state: the virtual IP addresses and backends of each container.
 
-pub(crate) mod counted;
+pub mod counted;
 mod index;
-pub(crate) mod published;
+pub mod published;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,40 +18,40 @@ use weft_overlay::NetnsRef;
 use super::netns;
 use index::address_behind;
 
-pub(crate) use index::{ContainerKey, ServiceIndex, ServicesDirty, Vip, container_of};
+pub use index::{ContainerKey, ServiceIndex, ServicesDirty, Vip, container_of};
 
 /// Identity of this node and its current boot.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LocalNode<'a> {
+pub struct LocalNode<'a> {
     /// The node.
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     /// Boot ID. Namespaces of an earlier boot no longer exist, even if their numbers are in use again.
-    pub(crate) boot_id: &'a str,
+    pub boot_id: &'a str,
     /// The host's own namespace, which may have endpoints, too.
-    pub(crate) host: NamespaceIdentity,
+    pub host: NamespaceIdentity,
     /// Whether its kernel supports IPv6.
-    pub(crate) ipv6: bool,
+    pub ipv6: bool,
 }
 
 /// A container of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LocalContainer {
+pub struct LocalContainer {
     /// Its endpoints.
-    pub(crate) endpoints: BTreeSet<EndpointId>,
+    pub endpoints: BTreeSet<EndpointId>,
     /// Its networks.
-    pub(crate) networks: BTreeSet<NetworkId>,
+    pub networks: BTreeSet<NetworkId>,
     /// References to its namespace. Its endpoints may have been attached through different paths.
-    pub(crate) netns: BTreeSet<NetnsRef>,
+    pub netns: BTreeSet<NetnsRef>,
 }
 
 /// Backend addresses of virtual IP addresses.
-pub(crate) type VipBackends = BTreeMap<ServiceKey, BTreeSet<IpAddr>>;
+pub type VipBackends = BTreeMap<ServiceKey, BTreeSet<IpAddr>>;
 
 /// Backends on nodes that are down, each with whether it receives new flows because its service has no other.
-pub(crate) type DownBackends = BTreeMap<(ServiceKey, Backend), bool>;
+pub type DownBackends = BTreeMap<(ServiceKey, Backend), bool>;
 
 /// Returns the container with this namespace; `None` if it has no endpoint of the current boot.
-pub(crate) fn container(
+pub fn container(
     index: &ServiceIndex,
     here: LocalNode<'_>,
     place: NamespaceIdentity,
@@ -71,11 +71,7 @@ pub(crate) fn container(
 ///
 /// If networks overlap and two services have the same address, the one on the container's first network is
 /// used. The container could not distinguish them either.
-pub(crate) fn container_services(
-    view: &View,
-    index: &ServiceIndex,
-    container: &LocalContainer,
-) -> Spec {
+pub fn container_services(view: &View, index: &ServiceIndex, container: &LocalContainer) -> Spec {
     let mut spec = Spec::new();
     for network in &container.networks {
         for vip in index.vips_on(*network) {
@@ -91,7 +87,7 @@ pub(crate) fn container_services(
 }
 
 /// Returns the load balancing of a container for one address; a part of [`container_services`].
-pub(crate) fn container_service(
+pub fn container_service(
     view: &View,
     index: &ServiceIndex,
     container: &LocalContainer,
@@ -105,7 +101,7 @@ pub(crate) fn container_service(
 
 /// Returns all existing backends of each address that a container balances, including those that are draining
 /// or on a node that is down. Any other backend has been removed.
-pub(crate) fn container_members(
+pub fn container_members(
     view: &View,
     index: &ServiceIndex,
     container: &LocalContainer,
@@ -125,13 +121,13 @@ pub(crate) fn container_members(
 }
 
 /// Whether the container's networks have any virtual IP addresses.
-pub(crate) fn has_services(index: &ServiceIndex, container: &LocalContainer) -> bool {
+pub fn has_services(index: &ServiceIndex, container: &LocalContainer) -> bool {
     let mut networks = container.networks.iter();
     networks.any(|network| index.vips_on(*network).next().is_some())
 }
 
 /// Returns the key of a virtual IP address in a container's table: all ports and protocols.
-pub(crate) fn key((_, address): Vip) -> ServiceKey {
+pub fn key((_, address): Vip) -> ServiceKey {
     ServiceKey {
         address: Address::Vip(address),
         ports: ServicePorts::All,
@@ -139,7 +135,7 @@ pub(crate) fn key((_, address): Vip) -> ServiceKey {
 }
 
 /// Returns the backend for an address in a container's table: all ports and protocols.
-pub(crate) fn backend(address: IpAddr) -> Backend {
+pub fn backend(address: IpAddr) -> Backend {
     Backend {
         address,
         port: None,
@@ -147,10 +143,7 @@ pub(crate) fn backend(address: IpAddr) -> Backend {
 }
 
 /// Returns the backends on nodes that are down, by network, each with whether it receives new flows.
-pub(crate) fn on_down_nodes(
-    view: &View,
-    index: &ServiceIndex,
-) -> BTreeMap<NetworkId, DownBackends> {
+pub fn on_down_nodes(view: &View, index: &ServiceIndex) -> BTreeMap<NetworkId, DownBackends> {
     let mut found: BTreeMap<NetworkId, DownBackends> = BTreeMap::new();
     let mut balanced = BTreeMap::new();
     let down = view.nodes.values();
@@ -175,7 +168,7 @@ pub(crate) fn on_down_nodes(
 
 /// Returns this node's endpoints that become ready once the kernel is programmed: members of services that
 /// have no health check, or no longer have one.
-pub(crate) fn ready_once_there<'a>(
+pub fn ready_once_there<'a>(
     view: &'a View,
     index: &'a ServiceIndex,
     here: LocalNode<'a>,
@@ -267,7 +260,7 @@ fn maglev_size(backends: usize) -> MaglevSize {
     }
 }
 
-#[cfg(test)]
-pub(crate) mod testing;
+#[doc(hidden)]
+pub mod testing;
 #[cfg(test)]
 mod tests;

@@ -26,7 +26,7 @@ use weft_overlay::{LocalEndpoint, NetnsRef, Remote, SandboxSpec, Tunnel};
 use self::backends::Backends;
 use super::index::identity;
 use super::{DownBackends, LocalNode, ServiceIndex};
-use crate::translate::{fitting_mtu, mac, netns, vtep, with_prefix};
+use crate::{fitting_mtu, mac, netns, vtep, with_prefix};
 
 /// Addresses of nodes on the ingress network over IPv6, with the node's IPv4 address in the low bits. A
 /// unique local prefix (RFC 4193) with one random identifier for all clusters, because the network is never
@@ -44,23 +44,23 @@ const _: () = assert!(
 
 /// This node's configuration for published ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Published {
+pub struct Published {
     /// Services balanced at this node's addresses.
-    pub(crate) balance: Spec,
+    pub balance: Spec,
     /// Ingress rules.
-    pub(crate) rules: IngressSpec,
+    pub rules: IngressSpec,
     /// Ports relayed by the data-plane process.
-    pub(crate) relay: RelaySpec,
+    pub relay: RelaySpec,
     /// Nodes that are down and have members of a service, as the backends that they would be if they were up.
-    pub(crate) down: DownBackends,
+    pub down: DownBackends,
     /// Keys of `balance` that yield to programs of this host.
-    pub(crate) yielding: BTreeSet<ServiceKey>,
+    pub yielding: BTreeSet<ServiceKey>,
     /// Those of `yielding` that yield only single addresses, because a runtime may listen on all to reserve the port.
-    pub(crate) reserved: BTreeSet<ServiceKey>,
+    pub reserved: BTreeSet<ServiceKey>,
 }
 
 /// Whether the cluster has any published port, so that this node must answer on it.
-pub(crate) fn is_used(view: &View) -> bool {
+pub fn is_used(view: &View) -> bool {
     view.services
         .values()
         .any(|service| !service.ports.is_empty())
@@ -73,23 +73,23 @@ fn is_meshed(view: &View) -> bool {
 
 /// A container of this node with a gateway interface (leg).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct GatewayContainer {
+pub struct GatewayContainer {
     /// References to its namespace; endpoints may have been attached through different ones.
-    pub(crate) netns: BTreeSet<NetnsRef>,
+    pub netns: BTreeSet<NetnsRef>,
     /// Whether published ports lead to it.
-    pub(crate) published: bool,
+    pub published: bool,
     /// Address families for which it has egress.
-    pub(crate) egress: BTreeSet<Family>,
+    pub egress: BTreeSet<Family>,
     /// Its addresses on networks where only the gateway interface connects it to the host.
-    pub(crate) access: BTreeSet<IpAddr>,
+    pub access: BTreeSet<IpAddr>,
     /// Its addresses on the networks from which it has published ports.
-    pub(crate) listening: BTreeSet<IpAddr>,
+    pub listening: BTreeSet<IpAddr>,
     /// Its own ports that are published over UDP.
-    pub(crate) udp_ports: BTreeSet<u16>,
+    pub udp_ports: BTreeSet<u16>,
 }
 
 /// Returns the address families for which an endpoint gives its container egress.
-pub(crate) fn egress(view: &View, row: &Endpoint) -> &'static [Family] {
+pub fn egress(view: &View, row: &Endpoint) -> &'static [Family] {
     let network = view.networks.get(&row.network);
     // Shared networks have external routers.
     let is_open = network.is_some_and(|network| {
@@ -105,12 +105,12 @@ pub(crate) fn egress(view: &View, row: &Endpoint) -> &'static [Family] {
 }
 
 /// Returns the key of a container's leg.
-pub(crate) fn leg_key(place: NamespaceIdentity) -> String {
+pub fn leg_key(place: NamespaceIdentity) -> String {
     format!("{:x}-{:x}", place.device, place.inode)
 }
 
 /// Containers of these local endpoints that need a gateway interface: for published ports, egress or host access.
-pub(crate) fn targets<'a>(
+pub fn targets<'a>(
     view: &View,
     rows: impl Iterator<Item = &'a Endpoint>,
     here: LocalNode<'_>,
@@ -160,7 +160,7 @@ fn needs_marks(view: &View, index: &ServiceIndex, here: LocalNode<'_>) -> bool {
 }
 
 /// Subnets that this host routes to weft's interfaces. Outside clients may use them too. None without packet marks.
-pub(crate) fn shadowed(
+pub fn shadowed(
     view: &View,
     index: &ServiceIndex,
     here: LocalNode<'_>,
@@ -181,7 +181,7 @@ pub(crate) fn shadowed(
 }
 
 /// Return routes to the entry nodes.
-pub(crate) fn mesh(view: &View, local: NodeId) -> Option<MeshSpec> {
+pub fn mesh(view: &View, local: NodeId) -> Option<MeshSpec> {
     let network = ingress_network(view)?;
     own(view, local).filter(|_| is_meshed(view))?;
     let entries = others(view, local).filter_map(|node| {
@@ -199,11 +199,7 @@ pub(crate) fn mesh(view: &View, local: NodeId) -> Option<MeshSpec> {
 }
 
 /// The ingress network's sandbox on this node: it has one endpoint, the host itself.
-pub(crate) fn mesh_sandbox(
-    view: &View,
-    here: LocalNode<'_>,
-    host: &NetnsRef,
-) -> Option<SandboxSpec> {
+pub fn mesh_sandbox(view: &View, here: LocalNode<'_>, host: &NetnsRef) -> Option<SandboxSpec> {
     let (local, ipv6) = (here.node, here.ipv6);
     let network = ingress_network(view)?;
     let (cluster, row) = (view.cluster.as_ref()?, view.nodes.get(&local)?);
@@ -248,7 +244,7 @@ pub(crate) fn mesh_sandbox(
 
 /// Tables in the host's namespace. `legs` are the gateway interface addresses of containers, within
 /// `gateway4`; a backend without one is not ready yet.
-pub(crate) fn published(
+pub fn published(
     view: &View,
     index: &ServiceIndex,
     here: LocalNode<'_>,
@@ -404,7 +400,7 @@ fn on_mesh(address: Ipv4Addr, family: Family) -> IpAddr {
 
 /// MTU of the ingress network in bytes: configured by the operator, or the largest that the tunnels
 /// between all nodes carry.
-pub(crate) fn mesh_mtu(view: &View) -> u32 {
+pub fn mesh_mtu(view: &View) -> u32 {
     let network = ingress_network(view);
     let encrypted = network.is_some_and(|network| network.settings.encrypted);
     let nodes: Vec<&Node> = view.nodes.values().map(AsRef::as_ref).collect();
@@ -413,8 +409,8 @@ pub(crate) fn mesh_mtu(view: &View) -> u32 {
 }
 
 /// Whether published ports use the fast path.
-pub(crate) fn has_fast_path(view: &View) -> bool {
-    ingress_network(view).is_some_and(crate::translate::has_fast_path)
+pub fn has_fast_path(view: &View) -> bool {
+    ingress_network(view).is_some_and(crate::has_fast_path)
 }
 
 /// The nodes at the other ends of the ingress network's tunnels; `None` if this node has none.

@@ -1,4 +1,5 @@
 //! Views with services, for tests.
+#![allow(missing_docs, clippy::unwrap_used, reason = "test fixtures")]
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use weft_model::*;
 
 use super::*;
 
-pub(crate) const HERE: LocalNode<'static> = LocalNode {
+pub const HERE: LocalNode<'static> = LocalNode {
     node: NodeId::new([1; 10]),
     boot_id: BOOT,
     host: NamespaceIdentity {
@@ -18,12 +19,12 @@ pub(crate) const HERE: LocalNode<'static> = LocalNode {
     ipv6: true,
 };
 
-pub(crate) fn vip(network: u8, service: u8) -> Vip {
+pub fn vip(network: u8, service: u8) -> Vip {
     let address = address(network, service).into();
     (NetworkId::new([network; 10]), address)
 }
 
-pub(crate) fn place(number: u8) -> NamespaceIdentity {
+pub fn place(number: u8) -> NamespaceIdentity {
     NamespaceIdentity {
         device: 4,
         inode: number.into(),
@@ -31,14 +32,14 @@ pub(crate) fn place(number: u8) -> NamespaceIdentity {
 }
 
 /// A view with its index.
-pub(crate) struct IndexedView {
-    pub(crate) view: View,
-    pub(crate) index: ServiceIndex,
+pub struct IndexedView {
+    pub view: View,
+    pub index: ServiceIndex,
 }
 
 impl IndexedView {
     /// Creates three nodes, networks 1 and 2, and the given services and endpoints.
-    pub(crate) fn of(services: &[Service], endpoints: &[Endpoint]) -> Self {
+    pub fn of(services: &[Service], endpoints: &[Endpoint]) -> Self {
         let mut known = Self {
             view: View::default(),
             index: ServiceIndex::default(),
@@ -56,11 +57,11 @@ impl IndexedView {
         known
     }
 
-    pub(crate) fn put(&mut self, endpoint: Endpoint) -> ServicesDirty {
+    pub fn put(&mut self, endpoint: Endpoint) -> ServicesDirty {
         self.apply(&[Change::Endpoint(Arc::new(endpoint))])
     }
 
-    pub(crate) fn mark_down(&mut self, node: u8) -> ServicesDirty {
+    pub fn mark_down(&mut self, node: u8) -> ServicesDirty {
         let row = Node {
             status: NodeStatus::Down,
             ..(*self.view.nodes[&NodeId::new([node; 10])]).clone()
@@ -68,19 +69,19 @@ impl IndexedView {
         self.apply(&[Change::Node(Arc::new(row))])
     }
 
-    pub(crate) fn apply(&mut self, changes: &[Change]) -> ServicesDirty {
+    pub fn apply(&mut self, changes: &[Change]) -> ServicesDirty {
         let dirty = self.index.apply(&self.view, changes);
         self.view.apply(self.view.revision + 1, changes);
         dirty
     }
 
-    pub(crate) fn spec(&self, number: u8) -> Spec {
+    pub fn spec(&self, number: u8) -> Spec {
         let container = container(&self.index, HERE, place(number)).unwrap();
         container_services(&self.view, &self.index, &container)
     }
 
     /// Returns the last byte of each backend's address, and its weight.
-    pub(crate) fn backends(&self, number: u8, vip: Vip) -> Vec<(u8, u16)> {
+    pub fn backends(&self, number: u8, vip: Vip) -> Vec<(u8, u16)> {
         let backends = &self.spec(number)[&key(vip)].backends;
         let last = |address: IpAddr| match address {
             IpAddr::V4(ip) => ip.octets()[3],
@@ -93,7 +94,7 @@ impl IndexedView {
     }
 }
 
-pub(crate) fn dirty(vips: &[Vip], places: &[(u8, u8)]) -> ServicesDirty {
+pub fn dirty(vips: &[Vip], places: &[(u8, u8)]) -> ServicesDirty {
     ServicesDirty {
         all: false,
         departed: BTreeSet::new(),

@@ -34,9 +34,9 @@ use weft_encrypt::datapath::PathSpec;
 use weft_host::config::Config;
 use weft_model::NodeId;
 use weft_raft::control::ControlPlane;
+use weft_translate::NodeEncryption;
 
 use super::dataplane::Dataplane;
-use crate::translate::NodeEncryption;
 use choice::DatapathSelector;
 use esp_test::EspTester;
 use reconciler::{EncryptionTask, TaskChannels};

@@ -6,13 +6,13 @@ use std::time::Duration;
 use weft_model::{
     BackendState, Endpoint, EndpointId, HealthCheck, Probe, Service, SourceMode, View,
 };
+use weft_translate::netns;
 
-use super::netns;
 use crate::health::{self, Check, ProbeTarget};
 
 /// Returns the health checks of these endpoints: for members of services with a health check, unless they are
 /// draining, are held or were attached before this boot.
-pub(crate) fn health_targets<'a>(
+pub(super) fn health_targets<'a>(
     view: &View,
     rows: impl Iterator<Item = &'a Endpoint>,
     boot_id: &str,
@@ -37,7 +37,7 @@ pub(crate) fn health_targets<'a>(
 
 /// Returns the health changes to report: results that differ from the endpoint's row, except for draining
 /// members.
-pub(crate) fn health_changes(
+pub(super) fn health_changes(
     view: &View,
     found: impl Iterator<Item = (EndpointId, bool)>,
 ) -> Vec<(EndpointId, BackendState)> {
@@ -155,7 +155,7 @@ mod tests {
             stranger,
             member(16, 1, 2, BackendState::Starting),
         ]);
-        let index = crate::translate::services::ServiceIndex::of(&view);
+        let index = weft_translate::services::ServiceIndex::of(&view);
         let targets = health_targets(&view, index.endpoints_on(NodeId::new([1; 10])), BOOT);
         assert_eq!(
             targets.keys().copied().collect::<Vec<_>>(),

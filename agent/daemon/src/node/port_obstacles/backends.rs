@@ -12,7 +12,6 @@ use weft_netns::listeners::{IPPROTO_TCP, IPPROTO_UDP, listeners};
 
 use self::verdict::Sockets;
 use crate::node::service_plane::namespace;
-use crate::translate;
 
 /// Consecutive checks that must find a fault before it is published, so that a server has time to start.
 const SIGHTINGS: u32 = 3;
@@ -121,7 +120,7 @@ fn should_listen(row: &Endpoint) -> bool {
 
 /// Reads a backend's sockets for the protocols of its service. Blocks.
 pub(super) fn sockets(row: &Endpoint, service: &Service) -> Option<Sockets> {
-    let netns = namespace::open(&[translate::netns(&row.attachment)].into()).ok()?;
+    let netns = namespace::open(&[weft_translate::netns(&row.attachment)].into()).ok()?;
     let read = || {
         let all = [(Protocol::Tcp, IPPROTO_TCP), (Protocol::Udp, IPPROTO_UDP)].into_iter();
         let used = all.filter(|(it, _)| service.ports.iter().any(|port| port.protocol == *it));
@@ -134,9 +133,9 @@ pub(super) fn sockets(row: &Endpoint, service: &Service) -> Option<Sockets> {
 #[cfg(test)]
 mod tests {
     use weft_model::samples::{PORT, member, service};
+    use weft_translate::services::testing::{HERE, IndexedView};
 
     use super::*;
-    use crate::translate::services::testing::{HERE, IndexedView};
 
     fn checks(members: &[Endpoint]) -> BackendChecks {
         let mut service = service(1, &[1]);

@@ -2,9 +2,9 @@ use std::net::TcpListener;
 
 use weft_model::samples::{member, service};
 use weft_model::{Endpoint, Protocol, PublishedPort, SourceMode};
+use weft_translate::services::testing::{HERE, IndexedView};
 
 use super::*;
-use crate::translate::services::testing::{HERE, IndexedView};
 
 fn port(published: u16, mode: PublishMode, ip: Option<&str>) -> PublishedPort {
     PublishedPort {

@@ -3,9 +3,8 @@
 use weft_model::{NetworkId, NodeId, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::{NetnsRef, SandboxSpec};
-
-use crate::translate::services::{LocalNode, published};
-use crate::translate::{self, Dirty, EndpointIndex};
+use weft_translate::services::{LocalNode, published};
+use weft_translate::{Dirty, EndpointIndex};
 
 /// The state that this node must reflect, and the parts that it may not reflect yet.
 pub(super) struct Desired {
@@ -49,7 +48,7 @@ impl Desired {
     pub(super) fn sandbox(&self, network: NetworkId, node: NodeId) -> Option<SandboxSpec> {
         match self.view.networks.get(&network)?.ingress {
             true => self.mesh.clone(),
-            false => translate::sandbox(&self.view, &self.index, network, node),
+            false => weft_translate::sandbox(&self.view, &self.index, network, node),
         }
     }
 

@@ -6,10 +6,10 @@ use tracing::{debug, warn};
 use weft_encrypt::datapath::{DeviceForm, PathSpec};
 use weft_model::NodeId;
 use weft_overlay::Tunnel;
+use weft_translate::NodeEncryption;
 
 use super::desired::Desired;
 use crate::node::encryption::{EncryptionSpec, Encryptor, SelectedDatapath};
-use crate::translate::{self, NodeEncryption};
 
 /// Error while an encrypted network must not send any frame.
 const UNPREPARED: &str = "encrypted networks are not ready on this node";
@@ -57,7 +57,7 @@ impl EncryptionPlane {
     /// Applies this node's encryption configuration. Must precede the programming of encrypted networks.
     /// Returns whether their tunnels must change.
     pub(super) async fn prepare(&mut self, desired: &Desired, node: NodeId) -> bool {
-        let mut encryption = translate::encryption(&desired.view, &desired.index, node);
+        let mut encryption = weft_translate::encryption(&desired.view, &desired.index, node);
         let mut path = Err(UNPREPARED.to_owned());
         if let Some(encryption) = &mut encryption {
             path = self.encryptor.choose(encryption.path.local).await;
@@ -97,7 +97,7 @@ impl EncryptionPlane {
             if let Some(sandbox) = desired.sandbox(network.id, node) {
                 let netns = self.netns_dir.join(network.id.to_string());
                 path.ports
-                    .insert(sandbox.vni, translate::port(&sandbox, netns));
+                    .insert(sandbox.vni, weft_translate::port(&sandbox, netns));
             }
         }
     }

@@ -10,7 +10,6 @@ use weft_overlay::guard::{Guard, GuardError, GuardReport, GuardSpec};
 use weft_overlay::reach::TEST_VNI;
 
 use crate::node::kernel_state::KernelState;
-use crate::translate;
 
 /// Name of the guard's nftables table.
 pub(crate) const GUARD_TABLE: &str = "weft";
@@ -85,7 +84,7 @@ impl GuardKeeper {
             port: cluster.data_path_port,
             inner_port: cluster.inner_port(),
             esp_port: is_encrypted.then_some(ESP_PORT),
-            members: translate::members(view),
+            members: weft_translate::members(view),
             local: view.nodes.get(&node).map(|row| row.data_path_addr),
             networks: networks.map(Vni::get).chain([TEST_VNI]).collect(),
             unprivileged_from: self.unprivileged_from,

@@ -6,7 +6,6 @@ use crate::node::drift::Drift;
 use crate::node::health::Health;
 use crate::node::liveness::Liveness;
 use crate::node::service_plane::ServicePlane;
-use crate::translate;
 
 /// Monitors that follow the local endpoints.
 pub(super) struct Monitors {
@@ -30,7 +29,7 @@ impl Monitors {
         for id in desired.dirty.endpoints.keys() {
             let row = desired.view.endpoints.get(id);
             let row = row.filter(|row| row.node == node && !row.attachment.is_reserved());
-            let netns = row.map(|row| translate::netns(&row.attachment));
+            let netns = row.map(|row| weft_translate::netns(&row.attachment));
             self.drift.watch_one(*id, netns.as_ref());
             self.liveness.watch_one(*id, netns);
         }

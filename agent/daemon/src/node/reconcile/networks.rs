@@ -16,7 +16,6 @@ use super::removals::Removals;
 use crate::events::EventBroadcaster;
 use crate::node::kernel_state::KernelState;
 use crate::node::routing::Routing;
-use crate::translate;
 
 /// Kernel state of this node's networks.
 pub(super) struct NetworkPlane {
@@ -160,7 +159,7 @@ impl NetworkPlane {
         let node = pass.node;
         let here = desired.host.as_node(node);
         for (network, changes) in
-            translate::endpoint_changes(&desired.view, &mut desired.dirty, here)
+            weft_translate::endpoint_changes(&desired.view, &mut desired.dirty, here)
         {
             if !desired.index.nodes(network).any(|other| other == node) {
                 continue;
@@ -193,7 +192,7 @@ impl NetworkPlane {
         let mut segments = SegmentsSpec::new();
         let mut closed = BTreeMap::new();
         for network in networks {
-            let segment = translate::segment(&desired.view, &desired.index, network, node);
+            let segment = weft_translate::segment(&desired.view, &desired.index, network, node);
             if let Some(mut segment) = segment {
                 self.removals
                     .drop_without_namespace(desired, &mut segment.locals);

@@ -11,7 +11,6 @@ use weft_raft::control::ControlPlane;
 
 use super::desired::Desired;
 use crate::events::EventBroadcaster;
-use crate::translate;
 
 /// Time after which the removal of an endpoint without a namespace is proposed again.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,7 +71,8 @@ impl Removals {
                 .parse()
                 .ok()
                 .and_then(|id: EndpointId| desired.view.endpoints.get(&id));
-            let fresh = row.is_none_or(|row| translate::has_interface(row, &desired.host.boot_id));
+            let fresh =
+                row.is_none_or(|row| weft_translate::has_interface(row, &desired.host.boot_id));
             if !fresh {
                 let ended = row.filter(|row| !row.attachment.is_reserved());
                 stale.extend(ended.map(|row| row.id));

@@ -7,8 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_model::NodeId;
 use weft_netns::NamespaceIdentity;
-
-use crate::translate::services::{ServiceIndex, ServicesDirty, Vip};
+use weft_translate::services::{ServiceIndex, ServicesDirty, Vip};
 
 /// Maximum delay of a new backend while other changes keep the agent busy.
 const DELAY_MAX: Duration = Duration::from_millis(500);
@@ -88,9 +87,9 @@ impl Backlog {
 mod tests {
     use weft_model::samples::{client, member, service};
     use weft_model::{BackendState, Endpoint};
+    use weft_translate::services::testing::{HERE, IndexedView, place, vip};
 
     use super::*;
-    use crate::translate::services::testing::{HERE, IndexedView, place, vip};
 
     fn left(backlog: &mut Backlog) -> Vec<(u64, usize)> {
         let next = std::iter::from_fn(|| backlog.pop());

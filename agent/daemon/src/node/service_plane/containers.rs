@@ -9,6 +9,7 @@ use tracing::warn;
 use weft_lb::Balancer;
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
+use weft_translate::services::{self, ServicesDirty, Vip};
 
 use super::backlog::Backlog;
 use super::dead_backends::{FlowNamespace, Suspect, Suspects};
@@ -17,7 +18,6 @@ use super::loads::{BalancingNamespace, CountedServices};
 use super::namespace::{NamespaceUnavailable, open};
 use super::plan::{ContainerPlan, PlanScope, TableInputs, plan};
 use super::table::{self, TableChange, TableJob, TableOutcome, TableResult};
-use crate::translate::services::{self, ServicesDirty, Vip};
 
 /// Maximum number of containers processed concurrently; most of the time is spent waiting for the kernel.
 const AT_A_TIME: usize = 4;

@@ -6,11 +6,11 @@ use weft_lb::stats::{Stats, StatsError, StatsSpec};
 use weft_model::{Change, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
+use weft_translate::services::counted::{self, CountedContainer};
+use weft_translate::services::{ContainerKey, container_of};
 
 use super::namespace::{NamespaceUnavailable, open};
 use super::plan::TableInputs;
-use crate::translate::services::counted::{self, CountedContainer};
-use crate::translate::services::{ContainerKey, container_of};
 
 /// Name of the nftables table with the counters of a container.
 pub(super) const TABLE: &str = "weft-stats";
@@ -187,7 +187,7 @@ fn sweeps(
     let places = index.places_on(here.node).into_iter();
     let others = places.filter(|place| !counted.contains_key(place));
     let job = |place| {
-        let container = crate::translate::services::container(index, here, place)?;
+        let container = weft_translate::services::container(index, here, place)?;
         Some(CountingJob {
             place,
             netns: container.netns,

@@ -25,11 +25,11 @@ use weft_base::backoff::Backoff;
 use weft_lb::spec::{Backend, ServiceKey};
 use weft_netns::Netns;
 use weft_overlay::NetnsRef;
+use weft_translate::services::DownBackends;
 
 use self::silence::{Removal, Silences};
 use super::flows;
 use super::namespace::{NamespaceUnavailable, open};
-use crate::translate::services::DownBackends;
 
 /// Timeout of a probe.
 const ANSWER: Duration = Duration::from_millis(500);

@@ -10,10 +10,10 @@ use weft_netns::conntrack::{Conntrack, Flow};
 use weft_netns::listeners::IPPROTO_TCP;
 use weft_netns::nft::NftError;
 use weft_overlay::NetnsRef;
+use weft_translate::services::VipBackends;
 
 use super::dead_backends::Suspect;
 use super::namespace::{NamespaceUnavailable, open};
-use crate::translate::services::VipBackends;
 
 /// `IPPROTO_ICMP`, `IPPROTO_ICMPV6`.
 const ICMP: [u8; 2] = [1, 58];

@@ -33,6 +33,7 @@ use weft_model::{Change, Endpoint, EndpointId, NodeId, View};
 use weft_overlay::Overlay;
 use weft_overlay::gateway::Family;
 use weft_raft::control::ControlPlane;
+use weft_translate::services::{self, LocalNode, ServiceIndex, ServicesDirty};
 
 use self::containers::Containers;
 use self::counting::Counting;
@@ -43,7 +44,6 @@ use self::published::PublishedPorts;
 use self::ready::Readiness;
 use super::dataplane::Dataplane;
 use super::kernel_state::KernelState;
-use crate::translate::services::{self, LocalNode, ServiceIndex, ServicesDirty};
 
 pub(crate) use self::port_tables::RULES_TABLE as INGRESS_TABLE;
 pub(crate) use self::statistics::numbers;

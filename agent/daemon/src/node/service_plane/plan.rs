@@ -7,12 +7,12 @@ use weft_lb::spec::{Changes, Spec};
 use weft_model::{NetworkId, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
+use weft_translate::services::{
+    self, LocalContainer, LocalNode, ServiceIndex, ServicesDirty, Vip, VipBackends,
+};
 
 use super::loads::{self, BalancingNamespace, ByPlace};
 use super::table::TableChange;
-use crate::translate::services::{
-    self, LocalContainer, LocalNode, ServiceIndex, ServicesDirty, Vip, VipBackends,
-};
 
 /// Input for the desired tables.
 #[derive(Clone, Copy, Debug)]
@@ -206,9 +206,9 @@ impl ContainerPlanner<'_> {
 mod tests {
     use weft_model::samples::{client, member, service};
     use weft_model::{BackendState, Change, Endpoint, EndpointId, ServiceId};
+    use weft_translate::services::testing::{HERE, IndexedView, place, vip};
 
     use super::*;
-    use crate::translate::services::testing::{HERE, IndexedView, place, vip};
 
     /// Containers 2 and 3 are on this node, on one network each; the backends are on another node.
     fn known() -> IndexedView {

@@ -9,11 +9,11 @@ use weft_lb::flows::Flows;
 use weft_lb::ingress::Ingress;
 use weft_lb::spec::{Changes, ServiceKey, Spec};
 use weft_netns::Netns;
+use weft_translate::services::published::Published;
 
 use super::programs::Programs;
 use crate::node::host_ports::HostPorts;
 use crate::node::this_host::addresses_on;
-use crate::translate::services::published::Published;
 
 /// Name of the nftables table that balances published ports. It differs from the table of a container's
 /// service addresses, because the host's namespace may also be a container's.

@@ -17,9 +17,9 @@ use weft_lb::ingress::IngressSpec;
 use weft_lb::spec::{
     self as lb, Address, Backend, Family, Scheduler, ServiceKey, ServicePorts, Spec,
 };
+use weft_translate::services::published::Published;
 
 use crate::node::host_ports::HostPorts;
-use crate::translate::services::published::Published;
 
 /// How long a program may be absent, for example during an upgrade, before it loses its port.
 const RESTART: Duration = Duration::from_secs(600);
@@ -216,10 +216,10 @@ mod tests {
 
     use weft_model::samples::{member, service};
     use weft_model::{Endpoint, PublishMode, PublishedPort, Service, SourceMode};
+    use weft_translate::services::published::published;
+    use weft_translate::services::testing::{HERE, IndexedView};
 
     use super::*;
-    use crate::translate::services::published::published;
-    use crate::translate::services::testing::{HERE, IndexedView};
 
     const PORT: NonZeroU16 = NonZeroU16::new(5432).unwrap();
 

@@ -19,15 +19,15 @@ use weft_netns::NamespaceIdentity;
 use weft_overlay::fast::FastPath;
 use weft_overlay::gateway::{Family, Gateway, GatewaySpec, LegAddresses, SourceRoutes};
 use weft_overlay::{Overlay, SOURCE_FILTER};
+use weft_translate::hosts;
+use weft_translate::services::published::{self, Published};
+use weft_translate::services::{DownBackends, LocalNode, ServiceIndex};
 
 use super::loads::{self, BackendLoad};
 use super::plan::TableInputs;
 use super::port_tables::{PortTables, make_tables, open_tables, remove_tables};
 use crate::node::dataplane::Dataplane;
 use crate::node::host_ports::HostPorts;
-use crate::translate::hosts;
-use crate::translate::services::published::{self, Published};
-use crate::translate::services::{DownBackends, LocalNode, ServiceIndex};
 
 /// Interval between checks for programs that listen on published ports.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,7 +9,6 @@ use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
 
 use super::flows;
-use crate::translate;
 
 /// A container of this node with its backends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +47,7 @@ fn places(
     }
     for row in local() {
         if let Some(found) = places.get_mut(&place(row)) {
-            found.netns.insert(translate::netns(&row.attachment));
+            found.netns.insert(weft_translate::netns(&row.attachment));
             found.own.extend(row.addresses());
         }
     }

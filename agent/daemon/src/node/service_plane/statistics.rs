@@ -10,12 +10,12 @@ use weft_lb::stats::{Stats, TrafficCounts};
 use weft_model::{BackendNumbers, EndpointId, NumbersOf, ServiceId, View};
 use weft_netns::conntrack::Flow;
 use weft_raft::control::ControlPlane;
+use weft_translate::services::counted::{CountedContainer, TargetPort, counted_on};
 
 use super::counting::TABLE;
 use super::flows::each_begun_by_others;
 use super::namespace::{NamespaceUnavailable, open};
 use crate::node::kernel_state::KernelState;
-use crate::translate::services::counted::{CountedContainer, TargetPort, counted_on};
 
 /// The requested backends, each with the reason if its endpoint has failed.
 type RequestedBackends = BTreeMap<EndpointId, Option<String>>;

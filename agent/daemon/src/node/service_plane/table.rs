@@ -8,10 +8,10 @@ use weft_lb::spec::{Changes, Spec};
 use weft_lb::{Balancer, BalancerError};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
+use weft_translate::services::VipBackends;
 
 use super::flows;
 use super::namespace::{NamespaceUnavailable, open};
-use crate::translate::services::VipBackends;
 
 /// Name of the nftables table with a namespace's virtual IP addresses.
 pub(super) const TABLE: &str = "weft-lb";

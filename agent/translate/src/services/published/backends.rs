@@ -12,8 +12,8 @@ use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::LegAddresses;
 
 use super::{addresses, on_mesh, own, protocol};
-use crate::translate::services::index::{container_of, identity};
-use crate::translate::services::{DownBackends, ServiceIndex, affinity, idle, scheduler, weights};
+use crate::services::index::{container_of, identity};
+use crate::services::{DownBackends, ServiceIndex, affinity, idle, scheduler, weights};
 
 /// Backends of a service's published ports.
 pub(super) struct Backends {

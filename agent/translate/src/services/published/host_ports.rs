@@ -9,8 +9,8 @@ use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::LegAddresses;
 
 use super::backends::{by_leg, port_key};
-use crate::translate::services::index::identity;
-use crate::translate::services::{LocalNode, ServiceIndex};
+use crate::services::index::identity;
+use crate::services::{LocalNode, ServiceIndex};
 
 /// Returns a service with one backend for each host port. A container that has ended has no leg, and so no ports.
 pub(super) fn services(

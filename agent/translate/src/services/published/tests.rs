@@ -5,7 +5,7 @@ use weft_model::samples::{client, member, network, node, on, service, view};
 use weft_model::*;
 
 use super::*;
-use crate::translate::services::testing::{HERE, IndexedView, place};
+use crate::services::testing::{HERE, IndexedView, place};
 
 const WEB: NonZeroU16 = NonZeroU16::new(8080).unwrap();
 const TARGET: NonZeroU16 = NonZeroU16::new(80).unwrap();
@@ -147,7 +147,7 @@ fn local_backends_stay_while_marked_down() {
     let mut known = known(&service, &[member(2, 1, 1, 1)]);
     let before = made(&known, &legs(&[2]));
     known.mark_down(1);
-    crate::translate::mark_up(&mut known.view, HERE.node);
+    crate::mark_up(&mut known.view, HERE.node);
     assert_eq!(made(&known, &legs(&[2])), before);
 }
 

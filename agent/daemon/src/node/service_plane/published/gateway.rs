@@ -6,12 +6,12 @@ use tracing::warn;
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
 use weft_overlay::gateway::{Gateway, GatewayReport, GatewaySpec, SUBNET6};
+use weft_translate::services::ContainerKey;
+use weft_translate::services::published::{self, GatewayContainer, leg_key};
 
 use super::PublishedPorts;
 use crate::node::service_plane::plan::TableInputs;
 use crate::node::service_plane::range;
-use crate::translate::services::ContainerKey;
-use crate::translate::services::published::{self, GatewayContainer, leg_key};
 
 /// Smallest MTU of legs, in bytes: IPv6's (RFC 8200 section 5). A mesh with a smaller MTU reports it by ICMP.
 const LEG_MTU_MIN: u32 = 1280;

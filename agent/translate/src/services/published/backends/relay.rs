@@ -15,7 +15,7 @@ use weft_model::{Protocol, PublishMode, PublishedPort, Scheduler, Service, Sourc
 use weft_overlay::gateway::LegAddresses;
 
 use super::Backends;
-use crate::translate::services::published::mesh_mtu;
+use crate::services::published::mesh_mtu;
 
 /// Header bytes per segment: IP without options (RFC 791, RFC 8200) and TCP (RFC 9293).
 const HEADERS4: u32 = 20 + 20;
@@ -50,7 +50,7 @@ impl Backends {
     }
 
     /// Returns the listener of a relayed port if this node has containers of its service.
-    pub(in crate::translate::services::published) fn listener(
+    pub(in crate::services::published) fn listener(
         &self,
         view: &View,
         service: &Service,
