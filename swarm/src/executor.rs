@@ -1,6 +1,6 @@
 //! Runs this node's tasks.
 //!
-//! Level-triggered: a [`worker`] for each task compares it with its container, so a restarted agent adopts what runs.
+//! Level-triggered: a [`runner`] for each task compares it with its container, so a restarted agent adopts what runs.
 //! Nothing is stopped without a current assignment from a manager.
 
 mod docker;
@@ -8,8 +8,8 @@ mod endpoints;
 mod engine;
 mod files;
 mod link;
+mod runner;
 mod sweep;
-mod worker;
 mod writers;
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use weft_model::TaskId;
 use weft_model::workload::EngineInfo;
 
 use self::docker::Docker;
-use self::worker::{Statuses, Worker};
+use self::runner::{Statuses, Worker};
 use crate::feed::{Assigned, Assignment};
 use crate::shared::Shared;
 

@@ -17,7 +17,7 @@ use weft_tasks::container::{self, HostPaths};
 use weft_tasks::template::Context;
 use weft_tasks::version::Version;
 
-use super::worker::{Fault, Runtime, Step};
+use super::runner::{Fault, Runtime, Step};
 use super::{endpoints, files, writers};
 use crate::feed::{self, Assigned, Assignment, FileContent, Question};
 use crate::shared::Shared;

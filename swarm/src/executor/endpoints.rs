@@ -22,7 +22,7 @@ use weft_tasks::plan::LOST_AFTER;
 use weft_tasks::spec::Spec;
 
 use super::docker::passing;
-use super::worker::{Fault, Step};
+use super::runner::{Fault, Step};
 use crate::feed::Assigned;
 use crate::shared::Shared;
 

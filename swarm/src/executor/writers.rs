@@ -11,7 +11,7 @@ use weft_tasks::container::{SERVICE_NAME, TASK_ID, is_task};
 use weft_tasks::writers::{Origin, Storage, contested};
 
 use super::docker::passing;
-use super::worker::Step;
+use super::runner::Step;
 use crate::feed::{Assigned, Assignment};
 use crate::shared::Shared;
 
