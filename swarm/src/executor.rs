@@ -22,7 +22,7 @@ use weft_model::TaskId;
 use weft_model::workload::EngineInfo;
 
 use self::docker::Docker;
-use self::runner::{Statuses, Worker};
+use self::runner::{Statuses, TaskRunner};
 use crate::feed::{Assigned, Assignment};
 use crate::shared::Shared;
 
@@ -35,9 +35,9 @@ struct Executor {
     engine: watch::Sender<Option<EngineInfo>>,
     statuses: Statuses,
     /// Of the tasks that have not ended.
-    workers: Mutex<BTreeMap<TaskId, watch::Sender<Assigned>>>,
+    runners: Mutex<BTreeMap<TaskId, watch::Sender<Assigned>>>,
     /// Notified when containers may be left over.
-    untidy: Notify,
+    sweep_due: Notify,
     has_tasks: Box<dyn Fn(bool) + Send + Sync>,
 }
 
@@ -50,8 +50,8 @@ pub(crate) async fn run(shared: Arc<Shared>, has_tasks: Box<dyn Fn(bool) + Send 
         assignment,
         engine: watch::Sender::default(),
         statuses: Statuses::default(),
-        workers: Mutex::default(),
-        untidy: Notify::new(),
+        runners: Mutex::default(),
+        sweep_due: Notify::new(),
         has_tasks,
     };
     tokio::join!(
@@ -68,7 +68,7 @@ impl Executor {
         self.assignment.borrow().clone()
     }
 
-    /// Keeps a worker for each task that has not ended.
+    /// Keeps a runner for each task that has not ended.
     async fn dispatch(&self) {
         let (mut changes, mut running) = (self.assignment.subscribe(), JoinSet::new());
         let mut former: Option<Arc<Assignment>> = None;
@@ -83,21 +83,22 @@ impl Executor {
                     .get(id)
                     .is_some_and(|it| !it.task.status.state.has_ended())
             };
-            let mut workers = lock(&self.workers);
-            if workers.extract_if(.., |id, _| !is_open(id)).count() > 0 && workers.is_empty() {
-                self.untidy.notify_one();
+            let mut runners = lock(&self.runners);
+            if runners.extract_if(.., |id, _| !is_open(id)).count() > 0 && runners.is_empty() {
+                self.sweep_due.notify_one();
             }
             self.statuses
                 .send_modify(|all| all.retain(|id, _| is_open(id)));
             for (id, assigned) in tasks.iter().filter(|(id, _)| is_open(id)) {
-                let worker = workers.entry(*id).or_insert_with(|| {
+                let runner = runners.entry(*id).or_insert_with(|| {
                     let (sender, receiver) = watch::channel(assigned.clone());
-                    let worker = Worker::new(self.docker.clone(), receiver, self.statuses.clone());
-                    running.spawn(weft_base::task::essential("task", worker.run()));
+                    let runner =
+                        TaskRunner::new(self.docker.clone(), receiver, self.statuses.clone());
+                    running.spawn(weft_base::task::essential("task", runner.run()));
                     (self.has_tasks)(true);
                     sender
                 });
-                worker.send_if_modified(|known| {
+                runner.send_if_modified(|known| {
                     std::mem::replace(known, assigned.clone()).task.plan.desired
                         != assigned.task.plan.desired
                 });
@@ -108,22 +109,22 @@ impl Executor {
                 .is_none_or(|former| former.tasks.keys().any(|id| !tasks.contains_key(id)))
             {
                 self.docker.forget_pulls(&assignment);
-                self.untidy.notify_one();
+                self.sweep_due.notify_one();
             }
         }
     }
 
-    /// Makes the worker of a task look at its container. Returns whether there is one.
+    /// Makes the runner of a task look at its container. Returns whether there is one.
     fn wake(&self, id: TaskId) -> bool {
-        lock(&self.workers)
+        lock(&self.runners)
             .get(&id)
-            .inspect(|worker| worker.send_modify(|_| {}))
+            .inspect(|runner| runner.send_modify(|_| {}))
             .is_some()
     }
 
     fn wake_all(&self) {
-        lock(&self.workers)
+        lock(&self.runners)
             .values()
-            .for_each(|worker| worker.send_modify(|_| {}));
+            .for_each(|runner| runner.send_modify(|_| {}));
     }
 }

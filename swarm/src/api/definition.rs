@@ -22,7 +22,7 @@ use weft_tasks::{short_line, volumes};
 
 use super::call::{Answer, Failure};
 use super::cluster::Cluster;
-use super::networks::{BUILT_IN, HIDDEN};
+use super::networks::{BUILT_IN, TASK_NETWORK};
 use crate::shared::Shared;
 
 const SCHEDULER: &str = "weft.scheduler";
@@ -53,7 +53,7 @@ pub(super) async fn define(
     warnings.extend(unknown_homes(&cluster.view, &spec));
     warnings.extend(volumes::start_first_warning(&spec));
     if service.networks.is_empty() && !service.ports.is_empty() {
-        service.networks.push(hidden_network(shared).await?);
+        service.networks.push(task_network(shared).await?);
     }
     Ok(Box::new(Definition {
         spec: Hidden(spec.to_json().into()),
@@ -314,15 +314,15 @@ fn check_host_ports(cluster: &Cluster, spec: &Spec, id: ServiceId) -> Result<(),
 }
 
 /// Returns the network of services that publish ports and have no other, and creates it if necessary.
-async fn hidden_network(shared: &Shared) -> Answer<NetworkId> {
+async fn task_network(shared: &Shared) -> Answer<NetworkId> {
     let find = || {
         shared
             .plugin()
-            .with_view(|view| lookup::network(view, HIDDEN).map(|row| row.id))
+            .with_view(|view| lookup::network(view, TASK_NETWORK).map(|row| row.id))
     };
     if find().is_err() {
         let mut request = NetworkCreateRequest {
-            name: HIDDEN.to_owned(),
+            name: TASK_NETWORK.to_owned(),
             ..NetworkCreateRequest::default()
         };
         request.settings.attachable = false;

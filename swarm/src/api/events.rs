@@ -12,7 +12,7 @@ use weft_tasks::filter::Filters;
 use weft_tasks::summary::update_state;
 
 use super::call::{Answer, Call, Chunks, streamed};
-use super::networks::HIDDEN;
+use super::networks::TASK_NETWORK;
 use crate::shared::{Shared, now_ms};
 
 const LONGEST_EVENT: usize = 1 << 20;
@@ -151,7 +151,11 @@ fn objects(shared: &Shared) -> Option<Objects> {
                 },
             );
         }
-        for row in view.networks.values().filter(|row| row.name != HIDDEN) {
+        for row in view
+            .networks
+            .values()
+            .filter(|row| row.name != TASK_NETWORK)
+        {
             all.insert(("network", row.id.0), named(&row.name, row.revision));
         }
     });

@@ -26,8 +26,8 @@ use crate::shared::Shared;
 
 /// Networks of every engine that services can use. Their names serve as their IDs.
 pub(super) const BUILT_IN: [&str; 2] = ["host", "bridge"];
-/// The network of services that publish ports and have no other.
-pub(super) const HIDDEN: &str = "weft-tasks";
+/// The network of services that publish ports and have no other. Lists and events omit it, because Swarm has none.
+pub(super) const TASK_NETWORK: &str = "weft-tasks";
 /// Time for the tasks of removed services to stop, before the removal of their network disconnects them.
 const STOPPING: Duration = Duration::from_secs(2);
 
@@ -51,7 +51,7 @@ pub(super) async fn list(call: &Call) -> Answer {
         .filter(|one| is_local(one) && stands_for(one).is_none());
     let view = current_view(&call.shared).await;
     let own = view.networks.values().filter(|row| {
-        row.name != HIDDEN
+        row.name != TASK_NETWORK
             && filters.prefix("id", &row.id.to_string())
             && filters.any("name", |pattern| {
                 format!("^{}$", row.name).contains(pattern)

@@ -17,7 +17,7 @@ use weft_tasks::validate;
 use super::call::{Answer, Call, Failure, created, list_of, object, ok, time, without_nulls};
 use super::cluster::{Cluster, with_prefix};
 use super::definition::define;
-use super::networks::HIDDEN;
+use super::networks::TASK_NETWORK;
 use crate::beside;
 use crate::shared::random;
 
@@ -159,7 +159,7 @@ pub(super) async fn remove(call: &Call, cluster: &Cluster, id: &str) -> Answer {
     Ok(().into_response())
 }
 
-/// Commits a definition. A refusal also undoes the hidden network, if this request has created it.
+/// Commits a definition. A refusal also removes [`TASK_NETWORK`], if this request has created it.
 async fn submit(call: &Call, cluster: &Cluster, command: WorkloadCommand) -> Answer<Vec<String>> {
     let backend = &call.shared.backend;
     let deadline = Instant::now() + PORT_RELEASE;
@@ -177,9 +177,9 @@ async fn submit(call: &Call, cluster: &Cluster, command: WorkloadCommand) -> Ans
             other => return Ok(other?),
         }
     };
-    if lookup::network(&cluster.view, HIDDEN).is_err() {
+    if lookup::network(&cluster.view, TASK_NETWORK).is_err() {
         // It may not exist, or have another user by now.
-        let _ = backend.network_remove(HIDDEN.to_owned()).await;
+        let _ = backend.network_remove(TASK_NETWORK.to_owned()).await;
     }
     // Docker's flag of this name has another meaning.
     if let Some((cause, _)) = error

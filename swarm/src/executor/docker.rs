@@ -51,13 +51,13 @@ impl From<EngineError> for Fault {
             EngineError::NotFound(message) | EngineError::Refused { message } => {
                 Self::Final(message)
             }
-            error => passing(error),
+            error => transient(error),
         }
     }
 }
 
-pub(super) fn passing(error: impl ToString) -> Fault {
-    Fault::Passing(error.to_string())
+pub(super) fn transient(error: impl ToString) -> Fault {
+    Fault::Transient(error.to_string())
 }
 
 fn number(container: &Container, label: &str) -> u64 {
@@ -165,8 +165,9 @@ impl Docker {
         for (file, path, _) in spec.files().collect::<Vec<_>>() {
             let missing = || Fault::Final(format!("the secret or config for {path} was removed"));
             let question = Question::File(id, file.parse().map_err(|_| missing())?);
-            let content: Option<FileContent> =
-                feed::ask(&self.shared, &question).await.map_err(passing)?;
+            let content: Option<FileContent> = feed::ask(&self.shared, &question)
+                .await
+                .map_err(transient)?;
             contents.push(content.ok_or_else(missing)?);
         }
         files::write(config, id, &spec, &context, &contents).map_err(Fault::Final)?;
@@ -223,7 +224,7 @@ impl Runtime for Docker {
                 Ok((task == Some(assigned.task.id)).then_some(container))
             }
             Err(EngineError::NotFound(_)) => Ok(None),
-            Err(error) => Err(passing(error)),
+            Err(error) => Err(transient(error)),
         }
     }
 
@@ -236,10 +237,10 @@ impl Runtime for Docker {
         };
         timeout(VIEW_TIMEOUT, shared.until(is_current))
             .await
-            .map_err(|_| passing("this node's state is behind the cluster's"))?;
+            .map_err(|_| transient("this node's state is behind the cluster's"))?;
         let definition: Definition = feed::ask(shared, &Question::Definition(task.id))
             .await
-            .map_err(passing)?;
+            .map_err(transient)?;
         let version = Version::of(&definition).map_err(Fault::Final)?;
         self.provide_image(task, &definition, &version.spec.container().image)
             .await?;
@@ -255,7 +256,7 @@ impl Runtime for Docker {
         match shared.engine.create(&assigned.name, &body).await {
             // The request of the previous agent is still in progress.
             Err(error) if error.to_string().contains("is already in use by container") => {
-                return Err(passing(error));
+                return Err(transient(error));
             }
             created => created?,
         }
@@ -285,8 +286,8 @@ impl Runtime for Docker {
                 started => return started,
             }
         }
-        engine.remove(&container.id).await.map_err(passing)?;
-        Err(Fault::Passing(why))
+        engine.remove(&container.id).await.map_err(transient)?;
+        Err(Fault::Transient(why))
     }
 
     async fn admit(&self, assigned: &Assigned, container: &Container) -> Step {
@@ -296,7 +297,7 @@ impl Runtime for Docker {
     async fn stop(&self, assigned: &Assigned, container: &Container) -> Step {
         if assigned.task.is_wanted() {
             if !self.shared.backend.has_leader() {
-                return Err(passing("no leader could replace it"));
+                return Err(transient("no leader could replace it"));
             }
         } else if endpoints::is_in_service(&self.shared, &assigned.task) {
             sleep(Duration::from_millis(number(container, STOP_DELAY))).await;
@@ -306,7 +307,7 @@ impl Runtime for Docker {
             .engine
             .stop(&container.id, container.config.stop_timeout.unsigned_abs())
             .await
-            .map_err(passing)
+            .map_err(transient)
     }
 
     fn defect(&self, assigned: &Assigned, container: &Container) -> Option<String> {

@@ -21,7 +21,7 @@ use weft_model::{BackendState, Endpoint, Hold, LABEL_TASK, Labels, NetworkId, Pr
 use weft_tasks::plan::LOST_AFTER;
 use weft_tasks::spec::Spec;
 
-use super::docker::passing;
+use super::docker::transient;
 use super::runner::{Fault, Step};
 use crate::feed::Assigned;
 use crate::shared::Shared;
@@ -86,13 +86,13 @@ async fn docker_network(shared: &Shared, id: NetworkId) -> Step<String> {
     .await
     .is_ok();
     if !offered {
-        return Err(passing(
+        return Err(transient(
             "weft's Docker plugin is not ready; see 'weft status'",
         ));
     }
     task_network(shared.plugin(), &shared.engine, &row)
         .await
-        .map_err(passing)
+        .map_err(transient)
 }
 
 fn rows(shared: &Shared, task: TaskId) -> Vec<Arc<Endpoint>> {
@@ -123,7 +123,7 @@ pub(super) async fn remove_stale(shared: &Shared, task: TaskId) -> Step {
             .backend
             .detach(row.id.to_string(), true)
             .await
-            .map_err(passing)?;
+            .map_err(transient)?;
     }
     Ok(())
 }
@@ -132,7 +132,7 @@ pub(super) async fn remove_stale(shared: &Shared, task: TaskId) -> Step {
 pub(super) async fn admit(shared: &Shared, assigned: &Assigned, container: &Container) -> Step {
     let task = &assigned.task;
     if !shared.backend.has_state() {
-        return Err(passing(
+        return Err(transient(
             "this node has not received the cluster's state yet",
         ));
     }
@@ -150,7 +150,7 @@ pub(super) async fn admit(shared: &Shared, assigned: &Assigned, container: &Cont
     let ready = shared.until(|| !rows(shared, task.id).iter().any(is_waiting));
     timeout(PATIENCE, ready)
         .await
-        .map_err(|_| passing("its endpoints are not ready; see 'weft endpoint ls'"))
+        .map_err(|_| transient("its endpoints are not ready; see 'weft endpoint ls'"))
 }
 
 /// Also adds the names that Docker has chosen.
@@ -173,11 +173,11 @@ async fn release(shared: &Shared, row: &Arc<Endpoint>, container: &Container) ->
                 .plugin()
                 .change(row, released)
                 .await
-                .map_err(passing)?;
+                .map_err(transient)?;
             warn!(endpoint = row.name, %error, "the hostname of a task does not resolve");
             Ok(())
         }
-        changed => changed.map(drop).map_err(passing),
+        changed => changed.map(drop).map_err(transient),
     }
 }
 
@@ -249,9 +249,9 @@ pub(super) async fn drain(shared: &Shared, task: &Task) -> Step {
         return Ok(());
     }
     await_agents(shared).await;
-    drain_all().await.map_err(passing)?;
+    drain_all().await.map_err(transient)?;
     if await_agents(shared).await {
-        drain_all().await.map_err(passing)?;
+        drain_all().await.map_err(transient)?;
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ impl Executor {
         let mut events = self.shared.engine.events_of(&filters).await?;
         let outdated = Notify::new();
         self.wake_all();
-        self.untidy.notify_one();
+        self.sweep_due.notify_one();
         let dispatch = async {
             while let Some(event) = events.next().await {
                 let task = event
@@ -59,7 +59,7 @@ impl Executor {
                     .get(TASK_ID)
                     .and_then(|id| id.parse().ok());
                 match task {
-                    Some(task) if !self.wake(task) => self.untidy.notify_one(),
+                    Some(task) if !self.wake(task) => self.sweep_due.notify_one(),
                     None if event.of != "container"
                         && !(event.of == "volume" && is_anonymous(&event.actor.id)) =>
                     {

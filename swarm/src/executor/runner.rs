@@ -21,6 +21,8 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 const RESYNC: Duration = Duration::from_secs(30);
 /// Consecutive failures from which the status names their reason.
 const PERSISTENT: u32 = 3;
+/// Released, so filters of `--log-level` may name it.
+const LOG_TARGET: &str = "weft_swarm::executor::worker";
 
 /// The latest status of each task, reported or not.
 pub(super) type Statuses = watch::Sender<BTreeMap<TaskId, TaskStatus>>;
@@ -28,8 +30,8 @@ pub(super) type Statuses = watch::Sender<BTreeMap<TaskId, TaskStatus>>;
 /// Why a step has failed.
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// Docker or the cluster is unavailable.
-    Passing(String),
+    /// Docker or the cluster is unavailable. The step is repeated.
+    Transient(String),
     /// The task cannot run.
     Final(String),
 }
@@ -53,7 +55,8 @@ pub(super) trait Runtime: Send + Sync + 'static {
     fn release(&self, task: &Assigned);
 }
 
-pub(super) struct Worker<R> {
+/// Compares one task with its container, and takes the next step. `weft_tasks::plan` has a diagram of the states.
+pub(super) struct TaskRunner<R> {
     runtime: Arc<R>,
     /// Marked as changed whenever the container or the desired state may have changed.
     task: watch::Receiver<Assigned>,
@@ -62,7 +65,7 @@ pub(super) struct Worker<R> {
     /// Why the task fails, once its container has stopped.
     failure: Option<String>,
     /// Whether Docker has been away since the container last ran. It stops containers in a way that looks like success.
-    has_lost_sight: bool,
+    was_docker_down: bool,
 }
 
 /// What follows a step.
@@ -71,7 +74,7 @@ enum Next {
     Event,
 }
 
-impl<R: Runtime> Worker<R> {
+impl<R: Runtime> TaskRunner<R> {
     pub(super) fn new(
         runtime: Arc<R>,
         task: watch::Receiver<Assigned>,
@@ -84,7 +87,7 @@ impl<R: Runtime> Worker<R> {
             statuses,
             status,
             failure: None,
-            has_lost_sight: false,
+            was_docker_down: false,
         }
     }
 
@@ -116,7 +119,7 @@ impl<R: Runtime> Worker<R> {
                     self.failure = Some(why);
                     continue;
                 }
-                Err(Fault::Passing(why)) => {
+                Err(Fault::Transient(why)) => {
                     failures += 1;
                     if failures >= PERSISTENT && self.status.state < TaskState::Running {
                         self.reach(self.status.state, &why);
@@ -133,7 +136,7 @@ impl<R: Runtime> Worker<R> {
             .runtime
             .inspect(task)
             .await
-            .inspect_err(|_| self.has_lost_sight = true)?;
+            .inspect_err(|_| self.was_docker_down = true)?;
         let must_end = !task.task.is_wanted() || self.failure.is_some();
         match container {
             Some(container) if container.is_started() => {
@@ -153,7 +156,7 @@ impl<R: Runtime> Worker<R> {
                 return Ok(Next::Event);
             }
             Some(container) => {
-                self.has_lost_sight = false;
+                self.was_docker_down = false;
                 self.runtime.start(task, &container).await?;
             }
             None => {
@@ -170,7 +173,7 @@ impl<R: Runtime> Worker<R> {
             .runtime
             .defect(task, container)
             .or(is_restarted.then(|| "its container was restarted".to_owned()));
-        self.has_lost_sight = false;
+        self.was_docker_down = false;
         self.observe(container);
         if self.status.state == TaskState::Running {
             self.reach(TaskState::Running, "");
@@ -224,7 +227,7 @@ impl<R: Runtime> Worker<R> {
             .runtime
             .defect(task, container)
             .or(self
-                .has_lost_sight
+                .was_docker_down
                 .then(|| format!("it ended while Docker was down, with status {code}")))
             .or((code != 0).then(|| format!("task: non-zero exit ({code}){memory}")));
         self.end(task, error);
@@ -251,7 +254,7 @@ impl<R: Runtime> Worker<R> {
         if state > self.status.state {
             (self.status.state, self.status.time_ms) = (state, now_ms());
             if state >= TaskState::Running {
-                info!(task = task.name, %state, "a task has a new state");
+                info!(target: LOG_TARGET, task = task.name, %state, "a task has a new state");
             }
         }
         self.statuses

@@ -28,7 +28,7 @@ const STRAYS: &str = "stray tasks";
 impl Executor {
     pub(super) async fn sweep(&self) {
         loop {
-            self.untidy.notified().await;
+            self.sweep_due.notified().await;
             let is_connected = || {
                 self.shared
                     .backend
@@ -39,18 +39,18 @@ impl Executor {
             };
             while is_connected()
                 && !self
-                    .tidy()
+                    .sweep_once()
                     .await
                     .inspect_err(|error| debug!(%error, "cannot remove former tasks yet"))
                     .unwrap_or(false)
             {
-                let _ = timeout(RETRY, self.untidy.notified()).await;
+                let _ = timeout(RETRY, self.sweep_due.notified()).await;
             }
         }
     }
 
     /// Returns whether nothing is left to do.
-    async fn tidy(&self) -> Result<bool, EngineError> {
+    async fn sweep_once(&self) -> Result<bool, EngineError> {
         let shared = &self.shared;
         let owner = format!("{OWNER}={}", shared.owner());
         let directories = files::list(&shared.config);
@@ -63,7 +63,7 @@ impl Executor {
             .iter()
             .filter_map(|it| Some((shared.task_of(it.names.first()?, &it.labels)?, it)));
         let results: Vec<_> = own
-            .map(|(id, container)| self.tidy_one(&assignment, id, container))
+            .map(|(id, container)| self.sweep_container(&assignment, id, container))
             .collect();
         let results: Vec<_> = stream::iter(results)
             .buffer_unordered(AT_ONCE)
@@ -77,13 +77,13 @@ impl Executor {
         {
             files::remove(&shared.config, id);
         }
-        (self.has_tasks)(!kept.is_empty() || !lock(&self.workers).is_empty());
+        (self.has_tasks)(!kept.is_empty() || !lock(&self.runners).is_empty());
         self.warn_of(&names);
         Ok(kept.is_empty())
     }
 
     /// Returns the container's task and name if it is a stray.
-    async fn tidy_one(
+    async fn sweep_container(
         &self,
         assignment: &Assignment,
         id: TaskId,

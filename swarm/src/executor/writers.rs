@@ -10,7 +10,7 @@ use weft_tasks::beside::reporters;
 use weft_tasks::container::{SERVICE_NAME, TASK_ID, is_task};
 use weft_tasks::writers::{Origin, Storage, contested};
 
-use super::docker::passing;
+use super::docker::transient;
 use super::runner::Step;
 use crate::feed::{Assigned, Assignment};
 use crate::shared::Shared;
@@ -27,7 +27,7 @@ pub(super) async fn await_others(
     }
     let listed = shared.engine.containers("label", TASK_ID, TIMEOUT).await;
     // Read last, so that it has the task of every new container.
-    let (listed, assignment) = (listed.map_err(passing)?, assignment.borrow().clone());
+    let (listed, assignment) = (listed.map_err(transient)?, assignment.borrow().clone());
     let assignment = assignment.unwrap_or_default();
     let own = storage(&container.mounts, &assignment);
     for other in listed.iter().filter(|other| other.id != container.id) {
@@ -40,7 +40,7 @@ pub(super) async fn await_others(
             origin,
             &storage(&other.mounts, &assignment),
         ) {
-            return Err(passing(reason(found, origin, other)));
+            return Err(transient(reason(found, origin, other)));
         }
     }
     Ok(())

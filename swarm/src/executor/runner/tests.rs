@@ -24,7 +24,7 @@ impl Runtime for Fake {
         };
         match lock(&self.0).0 {
             "" | "pulling" => return Ok(None),
-            "away" => return Err(Fault::Passing("away".to_owned())),
+            "away" => return Err(Fault::Transient("away".to_owned())),
             status => container.state.status = status.to_owned(),
         }
         Ok(Some(container))
@@ -64,7 +64,7 @@ async fn run(script: &[(&'static str, Desired)]) -> (TaskState, String) {
     };
     let (fake, statuses) = (Arc::new(Fake(Mutex::default())), Statuses::default());
     let (sender, receiver) = watch::channel(assigned(Desired::Ready));
-    tokio::spawn(Worker::new(fake.clone(), receiver, statuses.clone()).run());
+    tokio::spawn(TaskRunner::new(fake.clone(), receiver, statuses.clone()).run());
     for (status, desired) in script {
         lock(&fake.0).0 = status;
         sender.send_replace(assigned(*desired));

@@ -122,7 +122,7 @@ impl WorkloadPlanner<'_, '_> {
         } else {
             // A service that runs where this one cannot has other data under the same name.
             let is_related = |(used, exists): &(&VolumeUse, bool)| {
-                !used.is_doubtful && (!exists || hosts.0.get(&used.node).is_none_or(fits))
+                !used.is_doubtful && (!exists || hosts.by_id.get(&used.node).is_none_or(fits))
             };
             for (used, _) in records.others(key).filter(is_related) {
                 nodes.insert(self.host_of(key, used)?);
@@ -132,7 +132,7 @@ impl WorkloadPlanner<'_, '_> {
             }
         }
         let unheard = &self.round.input.workloads.unheard;
-        let fitting = hosts.0.values().filter(|host| fits(host));
+        let fitting = hosts.by_id.values().filter(|host| fits(host));
         let ids = |test: &dyn Fn(&Host<'_>) -> bool| -> BTreeSet<NodeId> {
             fitting
                 .clone()
@@ -159,7 +159,7 @@ impl WorkloadPlanner<'_, '_> {
             return Ok(host.node.id);
         }
         let name = &used.node_name;
-        let Some(host) = hosts.0.get(&used.node) else {
+        let Some(host) = hosts.by_id.get(&used.node) else {
             let why = hold_reason(Some(key));
             return Err(if hosts.named(name).is_some() {
                 format!(
@@ -180,7 +180,7 @@ impl WorkloadPlanner<'_, '_> {
     }
 
     fn names(&self, nodes: &BTreeSet<NodeId>) -> String {
-        let hosts = nodes.iter().filter_map(|id| self.round.hosts.0.get(id));
+        let hosts = nodes.iter().filter_map(|id| self.round.hosts.by_id.get(id));
         let names: BTreeSet<&str> = hosts.map(|host| host.node.name.as_str()).collect();
         let listed: Vec<_> = names.iter().copied().take(LISTED).collect();
         match names.len() - listed.len() {
@@ -231,7 +231,7 @@ impl WorkloadPlanner<'_, '_> {
                     .then(|| used.node_name.clone()),
                 None => self.candidates(&key).ok().flatten().and_then(|nodes| {
                     let other = nodes.first().filter(|_| !nodes.contains(&new.node))?;
-                    Some(hosts.0.get(other)?.node.name.clone())
+                    Some(hosts.by_id.get(other)?.node.name.clone())
                 }),
             };
             new.left = former.filter(|name| is_real(&key) && *name != new.node_name);

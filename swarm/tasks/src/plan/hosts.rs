@@ -13,8 +13,11 @@ use crate::volumes::{self, is_real};
 
 static NO_ENGINE: LazyLock<EngineInfo> = LazyLock::new(EngineInfo::default);
 
-/// The nodes, and the volumes that are network storage on all nodes that have them.
-pub(super) struct Hosts<'a>(pub(super) BTreeMap<NodeId, Host<'a>>, BTreeSet<&'a str>);
+pub(super) struct Hosts<'a> {
+    pub(super) by_id: BTreeMap<NodeId, Host<'a>>,
+    /// Volumes that are network storage on all nodes that have them.
+    remote_volumes: BTreeSet<&'a str>,
+}
 
 pub(super) struct Host<'a> {
     pub(super) node: &'a Node,
@@ -25,7 +28,7 @@ pub(super) struct Host<'a> {
     pub(super) is_lost: bool,
     pub(super) usage: Usage,
     /// Local volumes of removed tasks that still run.
-    pub(super) closing: Vec<String>,
+    pub(super) volumes_of_removed: Vec<String>,
 }
 
 /// What tasks occupy until they end.
@@ -74,7 +77,9 @@ impl Host<'_> {
     pub(super) fn volumes_of(&self, names: &[String]) -> usize {
         names
             .iter()
-            .filter(|name| self.engine.volumes.contains(*name) || self.closing.contains(name))
+            .filter(|name| {
+                self.engine.volumes.contains(*name) || self.volumes_of_removed.contains(name)
+            })
             .count()
     }
 }
@@ -92,7 +97,7 @@ impl<'a> Hosts<'a> {
                 is_up: is_up(input.workloads, node),
                 is_lost: input.down.get(id).is_some_and(|time| *time >= LOST_AFTER),
                 usage: Usage::default(),
-                closing: Vec::new(),
+                volumes_of_removed: Vec::new(),
             };
             (*id, host)
         });
@@ -102,7 +107,7 @@ impl<'a> Hosts<'a> {
             if let Some((host, version)) = host.zip(input.versions.of_task(task)) {
                 host.usage.add(version);
                 if task.plan.desired == Desired::Remove {
-                    host.closing
+                    host.volumes_of_removed
                         .extend(volumes::names(&version.spec, task.plan.slot));
                 }
             }
@@ -114,25 +119,28 @@ impl<'a> Hosts<'a> {
         let remote: BTreeSet<&String> = engines().flat_map(|it| &it.remote_volumes).collect();
         let remote = remote.into_iter().filter(|name| !is_local(name));
         let remote = remote.map(String::as_str).collect();
-        Self(hosts, remote)
+        Self {
+            by_id: hosts,
+            remote_volumes: remote,
+        }
     }
 
     /// Whether a volume is network storage, which the spec of an external one does not show.
     pub(super) fn is_remote(&self, volume: &str) -> bool {
-        self.1.contains(volume)
+        self.remote_volumes.contains(volume)
     }
 
     pub(super) fn named(&self, name: &str) -> Option<&Host<'a>> {
-        let mut hosts = self.0.values();
+        let mut hosts = self.by_id.values();
         hosts.find(|host| host.node.name.eq_ignore_ascii_case(name))
     }
 
     /// Returns the node as which the host of a use has joined again with its volume.
     pub(super) fn successor(&self, key: &VolumeKey, used: &VolumeUse) -> Option<&Host<'a>> {
-        if self.0.get(&used.node).is_some_and(|host| !host.is_lost) {
+        if self.by_id.get(&used.node).is_some_and(|host| !host.is_lost) {
             return None;
         }
-        self.0.values().find(|host| {
+        self.by_id.values().find(|host| {
             // It gets another name while its former node is listed. Cloned hosts share Docker's ID.
             let is_same = host.node.name.eq_ignore_ascii_case(&used.node_name)
                 || (host.node.addr.ip() == used.address
@@ -142,7 +150,7 @@ impl<'a> Hosts<'a> {
     }
 
     pub(super) fn of(&self, task: &Task) -> Option<&Host<'a>> {
-        self.0.get(&task.plan.node?)
+        self.by_id.get(&task.plan.node?)
     }
 
     /// Whether a task's node is lost or removed.

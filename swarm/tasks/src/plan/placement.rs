@@ -53,7 +53,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         }
         let mut spread = self.spread(slots);
         // Tasks without a past fail alike.
-        let mut known_failure = None;
+        let mut common_failure = None;
         for slot in slots {
             let is_changed = |head: &usize| matches!(slot.tasks[*head], std::borrow::Cow::Owned(_));
             let Some(head) =
@@ -66,7 +66,9 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             }
             let mut request = self.request(slot, head);
             if !self.is_held(slot.key) {
-                request.home = request.home.or_else(|| self.holder(&request, &spread));
+                request.home = request
+                    .home
+                    .or_else(|| self.node_with_volumes(&request, &spread));
             }
             let is_plain = request.home.is_none()
                 && request.hold.is_none()
@@ -80,7 +82,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                 }
             };
             count(&mut spread, vacated, -1);
-            let mut chosen = known_failure
+            let mut chosen = common_failure
                 .clone()
                 .filter(|_| is_plain)
                 .map_or_else(|| self.choose(&request, &spread), Err);
@@ -99,7 +101,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                 }
                 Err(reason) => {
                     self.explain(slot, head, &reason);
-                    known_failure = known_failure.or(is_plain.then_some(reason));
+                    common_failure = common_failure.or(is_plain.then_some(reason));
                 }
             }
         }
@@ -188,7 +190,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
     }
 
     /// Returns a node that has the volumes of a slot that may move and has no past. `None` if another slot uses them.
-    fn holder(&self, request: &Request, spread: &Spread) -> Option<NodeId> {
+    fn node_with_volumes(&self, request: &Request, spread: &Spread) -> Option<NodeId> {
         request
             .volumes
             .first()
@@ -197,7 +199,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         let mut hosts: Vec<_> = self
             .round
             .hosts
-            .0
+            .by_id
             .values()
             .filter(|host| {
                 host.volumes_of(&request.volumes) > 0
@@ -211,15 +213,15 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         if hosts.iter().any(|host| presence(host).slots > 0) {
             return None;
         }
-        let is_closing = |host: &Host<'_>| {
+        let has_removed_user = |host: &Host<'_>| {
             request
                 .volumes
                 .iter()
-                .any(|name| host.closing.contains(name))
+                .any(|name| host.volumes_of_removed.contains(name))
         };
         let best = hosts.iter().min_by_key(|host| {
             (
-                !is_closing(host),
+                !has_removed_user(host),
                 self.obstacle(host, request, presence(host)),
             )
         });
@@ -238,7 +240,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             let name = self
                 .round
                 .hosts
-                .0
+                .by_id
                 .get(&home)
                 .map_or_else(|| home.to_string(), |host| host.node.name.clone());
             short_line(&left_behind(&request.volumes.join(", "), &name))
@@ -250,19 +252,19 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         if let Some(warning) = warning {
             plan.warning = warning;
         }
-        if let Some(host) = self.round.hosts.0.get_mut(&node) {
+        if let Some(host) = self.round.hosts.by_id.get_mut(&node) {
             host.usage.add(self.version);
         }
         self.claim(slot, head);
     }
 
     /// Returns the only node that a task may have, and the reason.
-    fn bond(&self, request: &Request) -> Option<(NodeId, String)> {
+    fn required_node(&self, request: &Request) -> Option<(NodeId, String)> {
         if let Slot::Node(node) = request.slot {
             return Some((node, "global service".to_owned()));
         }
         let home = request.home?;
-        let host = self.round.hosts.0.get(&home);
+        let host = self.round.hosts.by_id.get(&home);
         if let Some(Ok(why)) = &request.hold {
             return Some((home, why.clone()));
         }
@@ -287,12 +289,12 @@ impl<'a> WorkloadPlanner<'_, 'a> {
 
     /// Returns the best node, or why there is none.
     fn choose(&self, request: &Request, spread: &Spread) -> Result<NodeId, String> {
-        let hosts = &self.round.hosts.0;
+        let hosts = &self.round.hosts.by_id;
         let presence = |host: &Host<'_>| spread.get(&host.node.id).copied().unwrap_or_default();
         if let Some(Err(reason)) = &request.hold {
             return Err(self.with_remedy(request.slot, reason));
         }
-        if let Some((node, why)) = self.bond(request) {
+        if let Some((node, why)) = self.required_node(request) {
             let reason = match hosts.get(&node) {
                 Some(host) => match self.obstacle(host, request, presence(host)) {
                     Some(obstacle) => obstacle.explain(&host.node.name, &why),
@@ -351,7 +353,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             };
             let mut counts: BTreeMap<_, usize> = BTreeMap::new();
             for (node, presence) in spread {
-                if let Some(host) = self.round.hosts.0.get(node) {
+                if let Some(host) = self.round.hosts.by_id.get(node) {
                     *counts.entry(group(host)).or_default() += presence.slots;
                 }
             }

@@ -232,7 +232,7 @@ impl<'a> Records<'a> {
         };
         if let Some(host) = hosts
             .successor(key, used)
-            .filter(|_| !hosts.0.contains_key(&used.node))
+            .filter(|_| !hosts.by_id.contains_key(&used.node))
         {
             (used.node, used.engine) = (host.node.id, None);
         }
@@ -240,7 +240,7 @@ impl<'a> Records<'a> {
             follow_label(hosts, workload, version, used);
         }
         if !is_real(key) {
-            return service.map_or(hosts.0.contains_key(&used.node), |(_, version)| {
+            return service.map_or(hosts.by_id.contains_key(&used.node), |(_, version)| {
                 version.options.reschedule == Reschedule::Never
             });
         }
@@ -249,7 +249,7 @@ impl<'a> Records<'a> {
                 .named(name)
                 .is_some_and(|host| host.lacks(&key.volume))
         });
-        let Some(host) = hosts.0.get(&used.node) else {
+        let Some(host) = hosts.by_id.get(&used.node) else {
             return true;
         };
         used.node_name.clone_from(&host.node.name);
@@ -333,7 +333,7 @@ impl<'a> Records<'a> {
         let former = self.get(key).map(|used| used.node);
         new.left = former
             .or(task.plan.home.filter(has_moved))
-            .and_then(|node| Some(hosts.0.get(&node)?.node.name.clone()))
+            .and_then(|node| Some(hosts.by_id.get(&node)?.node.name.clone()))
             .filter(|_| is_real(key));
         if task.status.has_started {
             self.record(key.clone(), new);

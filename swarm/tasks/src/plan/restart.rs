@@ -30,7 +30,7 @@ impl WorkloadPlanner<'_, '_> {
     }
 
     pub(super) fn observe(&mut self, slot: &mut SlotTasks<'_>) {
-        self.stamp(slot);
+        self.record_times(slot);
         if self.awaits_node(slot) {
             return;
         }
@@ -106,7 +106,7 @@ impl WorkloadPlanner<'_, '_> {
     }
 
     /// Records when tasks have settled. Times from a leader whose clock was ahead begin anew.
-    fn stamp(&mut self, slot: &mut SlotTasks<'_>) {
+    fn record_times(&mut self, slot: &mut SlotTasks<'_>) {
         let now = self.now_ms();
         for place in 0..slot.tasks.len() {
             let Task { plan, status, .. } = &*slot.tasks[place];

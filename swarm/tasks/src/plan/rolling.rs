@@ -11,7 +11,7 @@ use crate::spec::{Condition, FailureAction};
 use crate::version::Version;
 
 /// Time for which a drain waits for a replacement that does not get ready.
-const DRAIN_PATIENCE_MS: u64 = 300_000;
+const DRAIN_TIMEOUT_MS: u64 = 300_000;
 /// Failed replacements after which a drain continues.
 const DRAIN_ATTEMPTS: u32 = 5;
 
@@ -59,12 +59,12 @@ impl WorkloadPlanner<'_, '_> {
     fn needs_update(&self, slot: &SlotTasks<'_>) -> bool {
         slot.current()
             .is_some_and(|task| (task.is_wanted() || task.plan.is_final) && self.is_outdated(task))
-            && !self.has_given_up(slot)
+            && !self.has_final_replacement(slot)
             && !matches!(slot.key, Slot::Node(node) if !self.is_eligible(node))
     }
 
     /// Whether the replacement of a task that still serves has failed for good.
-    fn has_given_up(&self, slot: &SlotTasks<'_>) -> bool {
+    fn has_final_replacement(&self, slot: &SlotTasks<'_>) -> bool {
         slot.tasks
             .first()
             .is_some_and(|task| task.plan.is_final && task.plan.definition == self.workload.current)
@@ -196,7 +196,8 @@ impl WorkloadPlanner<'_, '_> {
     }
 
     fn replace(&mut self, slot: &mut SlotTasks<'_>, cause: Cause) {
-        let is_last = self.policy().condition == Some(Condition::None) || self.has_given_up(slot);
+        let is_last =
+            self.policy().condition == Some(Condition::None) || self.has_final_replacement(slot);
         match slot.head() {
             Some(head) if cause == Cause::Eviction && is_last => {
                 self.desire(slot, head, Desired::Shutdown);
@@ -214,7 +215,7 @@ impl WorkloadPlanner<'_, '_> {
         let head = slot.head().map(|head| &*slot.tasks[head]);
         let starting = head.filter(|task| !task.is_serving() || slot.predecessor().is_some());
         if cause == Cause::Eviction {
-            return starting.is_some_and(|task| !self.is_hopeless(task));
+            return starting.is_some_and(|task| !self.drain_gives_up_on(task));
         }
         // After a failure, the failure action decides whether the update continues.
         let is_first_attempt = |task: &Task| match task.plan.cause {
@@ -222,11 +223,12 @@ impl WorkloadPlanner<'_, '_> {
             Cause::Eviction => !fits_nowhere(task),
             Cause::Vacancy | Cause::Restart => false,
         };
-        starting.is_some_and(is_first_attempt) || !self.has_rested(slot, millis(self.config.delay))
+        starting.is_some_and(is_first_attempt)
+            || !self.has_settled_for(slot, millis(self.config.delay))
     }
 
     /// Whether a time has passed since the slot's task of this update has settled.
-    fn has_rested(&mut self, slot: &SlotTasks<'_>, length_ms: u64) -> bool {
+    fn has_settled_for(&mut self, slot: &SlotTasks<'_>, length_ms: u64) -> bool {
         let updated = slot
             .tasks
             .iter()
@@ -237,10 +239,10 @@ impl WorkloadPlanner<'_, '_> {
     }
 
     /// Whether a drain no longer waits for a task.
-    fn is_hopeless(&mut self, task: &Task) -> bool {
+    fn drain_gives_up_on(&mut self, task: &Task) -> bool {
         fits_nowhere(task)
             || task.plan.restarts.streak >= DRAIN_ATTEMPTS
-            || self.round.has_passed(task.plan.since_ms, DRAIN_PATIENCE_MS)
+            || self.round.has_passed(task.plan.since_ms, DRAIN_TIMEOUT_MS)
     }
 
     /// Whether a task gives way to its replacement now.
@@ -257,7 +259,8 @@ impl WorkloadPlanner<'_, '_> {
                 .plan
                 .settled_ms
                 .is_some_and(|at| self.round.has_passed(at, millis(self.config.monitor)));
-        new.status.state >= needed && !is_on_trial || self.must_leave(old) && self.is_hopeless(new)
+        new.status.state >= needed && !is_on_trial
+            || self.must_leave(old) && self.drain_gives_up_on(new)
     }
 
     pub(super) fn finish_update(&mut self, slots: &[SlotTasks<'_>]) {
@@ -271,7 +274,7 @@ impl WorkloadPlanner<'_, '_> {
         let is_done = slots.iter().all(|slot| {
             !self.needs_update(slot)
                 && !slot.current().is_some_and(is_starting)
-                && self.has_rested(slot, monitor)
+                && self.has_settled_for(slot, monitor)
         });
         let now = self.now_ms();
         if let Some(update) = self.update.as_mut().filter(|_| is_done) {

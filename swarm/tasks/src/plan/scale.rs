@@ -13,7 +13,7 @@ impl WorkloadPlanner<'_, '_> {
     /// Ends surplus slots.
     pub(super) fn shrink(&mut self, slots: &mut [SlotTasks<'_>]) {
         self.each(slots, |this, slot| {
-            if let Some(desired) = this.fate(slot) {
+            if let Some(desired) = this.forced_end(slot) {
                 this.end(slot, desired);
             }
         });
@@ -27,13 +27,13 @@ impl WorkloadPlanner<'_, '_> {
         if surplus == 0 {
             return;
         }
-        let mut by_worth: Vec<_> = slots
+        let mut by_priority: Vec<_> = slots
             .iter_mut()
             .filter(|slot| slot.current().is_some())
             .collect();
         // Slots that do not serve go first, then those on the fullest nodes, then high numbers.
         let mut counts: BTreeMap<_, usize> = BTreeMap::new();
-        let ranks = by_worth.iter().map(|slot| {
+        let ranks = by_priority.iter().map(|slot| {
             let class = (
                 !slot.is_serving(),
                 slot.current().and_then(|task| task.plan.node),
@@ -46,9 +46,9 @@ impl WorkloadPlanner<'_, '_> {
         // Volumes that are named after slots must be the same ones after a new deployment, which numbers from 1.
         let names = |number| volumes::names(&self.version.spec, Slot::Number(number));
         if names(1) == names(2) {
-            by_worth.sort_by_key(|slot| ranks.get(&slot.key));
+            by_priority.sort_by_key(|slot| ranks.get(&slot.key));
         }
-        for slot in by_worth.into_iter().rev().take(surplus as usize) {
+        for slot in by_priority.into_iter().rev().take(surplus as usize) {
             if self.round.has_room() {
                 self.end(slot, Desired::Remove);
             }
@@ -56,7 +56,7 @@ impl WorkloadPlanner<'_, '_> {
     }
 
     /// Returns how a slot ends if it belongs to an earlier run of a job, or to a node that must not have it.
-    fn fate(&self, slot: &SlotTasks<'_>) -> Option<Desired> {
+    fn forced_end(&self, slot: &SlotTasks<'_>) -> Option<Desired> {
         if slot
             .current()?
             .plan
@@ -68,7 +68,7 @@ impl WorkloadPlanner<'_, '_> {
         let Slot::Node(node) = slot.key else {
             return None;
         };
-        let Some(host) = self.round.hosts.0.get(&node) else {
+        let Some(host) = self.round.hosts.by_id.get(&node) else {
             return Some(Desired::Remove);
         };
         let must_leave = host.is_lost
@@ -85,7 +85,7 @@ impl WorkloadPlanner<'_, '_> {
 
     /// Whether a global workload starts a task on a node.
     pub(super) fn is_eligible(&self, node: NodeId) -> bool {
-        self.round.hosts.0.get(&node).is_some_and(|host| {
+        self.round.hosts.by_id.get(&node).is_some_and(|host| {
             host.is_up
                 && host.node.availability == Availability::Active
                 && self.version.violated(host.node, host.engine).is_none()
@@ -114,7 +114,7 @@ impl WorkloadPlanner<'_, '_> {
                     .collect()
             }
             None => {
-                let nodes = self.round.hosts.0.keys().copied();
+                let nodes = self.round.hosts.by_id.keys().copied();
                 nodes
                     .filter(|node| !taken.contains(&Slot::Node(*node)) && self.is_eligible(*node))
                     .map(Slot::Node)

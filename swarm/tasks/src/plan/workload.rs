@@ -175,7 +175,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
         }
         let plan = &slot.tasks[head].plan;
         if plan.desired == Desired::Ready && plan.node.is_some() {
-            match self.hindrance(slot, &slot.tasks[head]) {
+            match self.reason_to_wait(slot, &slot.tasks[head]) {
                 Some(reason) => self.explain(slot, head, &reason),
                 None => self.desire(slot, head, Desired::Running),
             }
@@ -183,7 +183,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
     }
 
     /// Returns why a placed task must not start yet.
-    fn hindrance(&mut self, slot: &SlotTasks<'_>, task: &Task) -> Option<String> {
+    fn reason_to_wait(&mut self, slot: &SlotTasks<'_>, task: &Task) -> Option<String> {
         if !self
             .round
             .has_passed(task.plan.since_ms, task.plan.delay_ms)
@@ -205,10 +205,10 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             return Some("waits for the previous task to stop".to_owned());
         }
         // Agents of 0.3.0 do not look for other writers themselves.
-        let closing = &hosts.of(task)?.closing;
+        let volumes_of_removed = &hosts.of(task)?.volumes_of_removed;
         let volume = volumes::names(&self.version.spec, slot.key)
             .into_iter()
-            .find(|name| closing.contains(name))?;
+            .find(|name| volumes_of_removed.contains(name))?;
         Some(format!(
             "waits for a removed task that still uses volume {volume}"
         ))
