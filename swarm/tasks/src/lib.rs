@@ -1,4 +1,23 @@
 //! Swarm's service specs, the planner that turns them into tasks, and the containers of tasks.
+//!
+//! Five types describe one `docker service`:
+//!
+//! ```text
+//!  Workload ---current, previous---> Definition ---decoded---> Version
+//!     ^                               ^   |                       |
+//!     |                               |   +- Spec, as JSON        +- Spec
+//!    Task --------runs----------------+   +- ServiceSpec          +- options and constraints, parsed
+//!                                         +- credentials, files   +- fingerprint
+//! ```
+//!
+//! - [`Spec`](spec::Spec) is what a client sends: Swarm's service spec.
+//! - [`ServiceSpec`](weft_model::command::ServiceSpec) is the part of it that the network needs: name, networks and
+//!   ports. It creates the same service that `weft service create` does, with a virtual IP and without containers.
+//! - [`Definition`](weft_model::workload::Definition) stores both, and never changes; each update adds one. The state
+//!   machine does not read the JSON, so a new field of `Spec` needs no protocol version.
+//! - [`Version`](version::Version) is a definition decoded for the planner and the executor. It is never stored.
+//! - [`Workload`](weft_model::workload::Workload) is the row that lasts across updates. It has the ID of its service,
+//!   names the current and the previous definition, and records the progress of an update.
 
 #![deny(clippy::disallowed_methods, reason = "a pure core")]
 

@@ -1,6 +1,80 @@
 //! The planner: compares workloads with their tasks, and returns the next changes.
 //!
 //! It keeps nothing between calls. Its progress is in the rows, so a new leader continues.
+//!
+//! # A task
+//! A task is one container, and runs once. The planner writes its desired state, and its node the observed one.
+//!
+//! ```text
+//!  desired                                  observed
+//!
+//!  Ready                                    Pending
+//!    |                                        |  its node has received it
+//!    |  it is placed, its restart delay     Preparing ---no container can be created---> Rejected
+//!    |  is over, and no earlier task          |  the container exists
+//!    |  is in its way                       Ready
+//!    v                                        |  desired is Running, and the container has started
+//!  Running                                  Starting
+//!    |  it has ended, is replaced, or         |  its health check, if any, passes; it gets requests
+//!    v  its node is lost                    Running
+//!  Shutdown                                   |
+//!    |  its slot or its workload              +---the program exits with status 0------> Complete
+//!    v  is removed                            +---desired is Shutdown or Remove--------> Shutdown
+//!  Remove                                     +---any other end------------------------> Failed
+//! ```
+//!
+//! Both states only advance, and may skip steps: a task can fail before it runs. The one exception is a restore, which
+//! returns desired `Running` to `Ready` for tasks that have not started. A task's row stays as history after its end,
+//! unless the task is removed or was never placed.
+//!
+//! # A slot
+//! A slot is the place that successive tasks take: a replica's number, or a node of a global service. Its state is not
+//! stored, but follows from its tasks that shall run. The newest is the *head*, and a second one the *predecessor*.
+//! The [cause](weft_model::workload::Cause) of each new task is in brackets.
+//!
+//! ```text
+//!           empty <--- from any state: the slot is surplus, or a global service must leave its node
+//!             |
+//!             |  the mode needs the slot [Vacancy]
+//!             v
+//!  +-------> head ---it is outdated [Update], or must leave its node [Eviction]---> head and predecessor
+//!  |         |  ^                                                                            |
+//!  |         |  +---the new head is ready (start-first: it runs), or the old one has ended---+
+//!  |         |
+//!  |         |  the head has ended, or its node is lost
+//!  |         v
+//!  +--yes-- does the restart policy permit another task? [Restart]
+//!  |         |  no
+//!  |         v
+//!  +----- finished, until its last task is outdated [Update]
+//! ```
+//!
+//! - A head that must be replaced and does not serve is stopped at once, so it never becomes a predecessor.
+//! - A predecessor serves on while new heads fail. It becomes the head again if the restart policy permits no more.
+//! - A drain also stops the predecessor if the head fits no node, keeps failing, or takes five minutes.
+//! - A slot that is held by its volumes or by `weft.reschedule=never` keeps its head while the node is lost.
+//!
+//! # An update
+//! An update replaces the outdated tasks of a workload, as many at a time as its parallelism permits.
+//!
+//! ```text
+//!           none <--- from any state: a client stores a new definition
+//!             |
+//!             |  a slot is outdated
+//!             v
+//!  +-----> Running ---no slot is outdated or starting, and the monitoring time is over---> Completed
+//!  |          |
+//!  |          |  more new tasks have ended early than the failure ratio permits; the failure action is
+//!  |          +---continue---> Running
+//!  |          +---pause------> Paused <--------------------+
+//!  |          +---rollback---> Failed ---it is refused-----+
+//!  |                              |
+//!  +---the previous definition----+
+//!      is current again
+//! ```
+//!
+//! A rollback is an update with `is_rollback` and its own settings. It pauses instead of rolling back in turn. A client
+//! can begin one in any state. `Completed` counts as none when a slot is outdated again.
 
 mod home;
 mod hosts;
@@ -91,23 +165,19 @@ pub fn plan(input: Input<'_>) -> Decisions {
     services.rotate_left(round.random.usize(..=workloads.services.len()));
     for workload in services {
         let tasks = tasks.remove(&workload.id).unwrap_or_default();
-        if workload
-            .update
-            .as_ref()
-            .is_some_and(|update| update.phase == UpdatePhase::Failed)
-        {
+        let phase = workload.update.as_ref().map(|update| update.phase);
+        if phase == Some(UpdatePhase::Failed) {
             commands.push(WorkloadCommand::Rollback {
                 id: workload.id,
                 base: workload.stamp.version,
             });
-        } else if let Some(version) = input
-            .versions
-            .current(workload)
-            .filter(|_| round.has_room())
+        } else if round.has_room()
+            && let Some(version) = input.versions.current(workload)
         {
             plans.extend(WorkloadPlanner::new(&mut round, workload, version).run(&tasks));
         }
     }
+    // The remaining tasks belong to removed workloads.
     for (id, tasks) in tasks {
         let over = tasks.iter().filter(|task| round.hosts.is_over(task));
         let removals: Vec<TaskId> = over.map(|task| task.id).take(BATCH).collect();
