@@ -84,7 +84,9 @@ impl Executor {
                     .is_some_and(|it| !it.task.status.state.has_ended())
             };
             let mut runners = lock(&self.runners);
-            if runners.extract_if(.., |id, _| !is_open(id)).count() > 0 && runners.is_empty() {
+            // Dropping its sender ends a runner. After the last one, the sweep reports that no task is left.
+            let ended = runners.extract_if(.., |id, _| !is_open(id)).count();
+            if ended > 0 && runners.is_empty() {
                 self.sweep_due.notify_one();
             }
             self.statuses
@@ -98,16 +100,19 @@ impl Executor {
                     (self.has_tasks)(true);
                     sender
                 });
+                // The runner always gets the new row, but wakes only for another desired state.
                 runner.send_if_modified(|known| {
-                    std::mem::replace(known, assigned.clone()).task.plan.desired
-                        != assigned.task.plan.desired
+                    let is_changed = known.task.plan.desired != assigned.task.plan.desired;
+                    *known = assigned.clone();
+                    is_changed
                 });
             }
             while running.try_join_next().is_some() {}
-            if former
-                .replace(assignment.clone())
-                .is_none_or(|former| former.tasks.keys().any(|id| !tasks.contains_key(id)))
-            {
+            // Tasks may also have been forgotten before the first assignment, while the agent was away.
+            let may_have_leftovers =
+                former.is_none_or(|former| former.tasks.keys().any(|id| !tasks.contains_key(id)));
+            former = Some(assignment.clone());
+            if may_have_leftovers {
                 self.docker.forget_pulls(&assignment);
                 self.sweep_due.notify_one();
             }

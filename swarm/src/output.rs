@@ -46,10 +46,11 @@ pub(crate) struct LogOptions {
 impl LogOptions {
     /// Inserts the details after a line's timestamp.
     fn frame(&self, stream: u8, details: &str, line: &[u8]) -> Vec<u8> {
-        let space = line
-            .iter()
-            .position(|byte| *byte == b' ')
-            .filter(|_| self.timestamps);
+        let space = if self.timestamps {
+            line.iter().position(|byte| *byte == b' ')
+        } else {
+            None
+        };
         let (time, text) = line.split_at(space.map_or(0, |at| at + 1));
         let length = (line.len() + details.len()) as u32;
         let header = [[stream, 0, 0, 0], length.to_be_bytes()].concat();
@@ -152,8 +153,9 @@ fn framed_line(buffer: &mut BytesMut) -> Option<(u8, BytesMut)> {
 }
 
 fn terminal_line(buffer: &mut BytesMut, has_ended: bool) -> Option<(u8, BytesMut)> {
-    let rest =
-        Some(buffer.len()).filter(|length| *length > 0 && has_ended || *length > LONGEST_LINE);
+    // Text without a line break must neither be lost at the end, nor fill the memory.
+    let is_due = (has_ended && !buffer.is_empty()) || buffer.len() > LONGEST_LINE;
+    let rest = is_due.then_some(buffer.len());
     let length = buffer
         .iter()
         .position(|byte| *byte == b'\n')

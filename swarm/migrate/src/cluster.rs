@@ -96,11 +96,9 @@ pub(crate) fn ended_slots<'a>(tasks: &'a [Task], service: &Value) -> Vec<&'a Tas
     let mut all: Vec<&Task> = tasks_of(tasks, service).collect();
     all.sort_by_key(|task| (task.is_wanted(), &task.created_at));
     // A global service has one slot on each node.
-    let key = |task: &'a Task| {
-        (
-            task.slot,
-            task.node.as_ref().filter(|_| task.slot.is_none()),
-        )
+    let key = |task: &'a Task| match task.slot {
+        Some(slot) => (Some(slot), None),
+        None => (None, task.node.as_ref()),
     };
     let last: BTreeMap<_, _> = all.into_iter().map(|task| (key(task), task)).collect();
     let has_ended = |task: &&Task| {
@@ -144,7 +142,10 @@ impl Cluster {
             let mut found = self
                 .ready_nodes()
                 .filter(|own| key(own).eq_ignore_ascii_case(key(node)));
-            found.next().filter(|_| found.next().is_none())
+            match (found.next(), found.next()) {
+                (Some(only), None) => Some(only),
+                _ => None,
+            }
         };
         only(|node| &node.status.addr).or_else(|| only(Node::name))
     }

@@ -156,6 +156,7 @@ impl<'a> Plan<'a> {
         stack(object).is_none() || self.services.iter().any(|one| stack(one) == stack(object))
     }
 
+    /// Reports an object that cannot be copied. That prevents the move only if a service uses it.
     fn skip(&mut self, is_used: bool, message: String) {
         let list = if is_used {
             &mut self.obstacles
@@ -176,7 +177,8 @@ impl<'a> Plan<'a> {
             let is_used = self.services.iter().any(|one| is_on(&one["Spec"], network));
             let (called, is_ingress) = (name(network), network["Ingress"] == true);
             // A network that Swarm has failed to allocate has no driver.
-            let is_wanted = is_used || self.includes(network) && network["Driver"] != "";
+            let is_allocated = network["Driver"] != "";
+            let is_wanted = is_used || (self.includes(network) && is_allocated);
             if !is_wanted || matches!(called, "host" | "bridge") {
                 continue;
             }
@@ -185,11 +187,9 @@ impl<'a> Plan<'a> {
                 .iter()
                 .find(|own| is_ingress && own["Ingress"] == true);
             if let Some(own) = ingress.or(namesake(&weft.networks, network)) {
-                if protection(network)
-                    .into_iter()
-                    .zip(protection(own))
-                    .any(|(was, is)| was && !is)
-                {
+                let mut settings = protection(network).into_iter().zip(protection(own));
+                let loses_protection = settings.any(|(was, is)| was && !is);
+                if loses_protection {
                     self.risks.insert(format!(
                         "network {called} is encrypted or internal only in Swarm; create weft's with the same settings"
                     ));
@@ -237,8 +237,10 @@ impl<'a> Plan<'a> {
                 );
             }
         }
-        let this = swarm.node(&swarm.this);
-        if let Some(this) = this.filter(|this| !this.is_active() && !self.secrets.is_empty()) {
+        if !self.secrets.is_empty()
+            && let Some(this) = swarm.node(&swarm.this)
+            && !this.is_active()
+        {
             self.obstacles.insert(format!(
                 "only a task on this node can read Swarm's secrets; run 'docker node update --availability active {}'",
                 this.name()

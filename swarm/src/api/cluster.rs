@@ -65,10 +65,8 @@ impl Cluster {
         let loaded = async {
             loop {
                 let view = current_view(shared).await;
-                if let Some(workloads) = shared
-                    .backend
-                    .workloads()
-                    .filter(|_| view.cluster.is_some())
+                if view.cluster.is_some()
+                    && let Some(workloads) = shared.backend.workloads()
                 {
                     return Self {
                         view: shared.view().await,

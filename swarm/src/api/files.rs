@@ -74,10 +74,13 @@ pub(super) async fn update(call: &Call, cluster: &Cluster, file: &File, body: &[
     }
     // Each deployment of a stack sends all data again. That matters only after a rollback.
     let all = &cluster.workloads;
-    let data = data.filter(|data| {
-        Some(data) != all.contents.get(&(file.id, file.content))
-            || all.lagging(file.id).next().is_some()
-    });
+    let is_changed = data.as_ref() != all.contents.get(&(file.id, file.content));
+    let has_lagging_user = all.lagging(file.id).next().is_some();
+    let data = if is_changed || has_lagging_user {
+        data
+    } else {
+        None
+    };
     let command = WorkloadCommand::PutFile {
         id: file.id,
         base: Some(call.version()?),
@@ -167,11 +170,11 @@ fn parse(kind: FileKind, body: &[u8]) -> Result<(FileSpec, Option<Hidden>), Stri
 }
 
 fn describe(cluster: &Cluster, file: &File) -> Value {
-    let data = cluster
-        .workloads
-        .contents
-        .get(&(file.id, file.content))
-        .filter(|_| file.spec.kind == FileKind::Config);
+    let data = match file.spec.kind {
+        FileKind::Config => cluster.workloads.contents.get(&(file.id, file.content)),
+        // Only tasks can read it.
+        FileKind::Secret => None,
+    };
     let spec = json!({
         "Name": file.spec.name,
         "Labels": file.spec.labels,

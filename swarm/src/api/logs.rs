@@ -168,7 +168,7 @@ impl Collector {
             else {
                 return;
             };
-            if let Some((_, details)) = request.containers.first().filter(|_| !is_noted) {
+            if !is_noted && let Some((_, details)) = request.containers.first() {
                 let notice = request
                     .options
                     .notice(details, &format!("no logs from node {}: {why}", row.name));

@@ -83,10 +83,13 @@ async fn find(call: &Call, wanted: &str) -> Answer<Option<Arc<Network>>> {
     }
     let view = current_view(&call.shared).await;
     let local = of_engine(&call.shared, wanted).await.filter(is_local);
+    let wants_local = call.parameter("scope") == "local";
     let own = |name: &str| {
-        lookup::network(&view, name)
-            .ok()
-            .filter(|_| call.parameter("scope") != "local")
+        if wants_local {
+            None
+        } else {
+            lookup::network(&view, name).ok()
+        }
     };
     if let Some(row) = own(wanted) {
         if !call.head.method.is_safe() && local.is_some_and(|local| stands_for(&local).is_none()) {
@@ -191,14 +194,20 @@ pub(super) async fn remove(call: &Call, wanted: &str) -> Answer {
                 .map(|id| shared.backend.detach(id.to_string(), true)),
         )
         .await;
+        let may_succeed_now = || {
+            if detached.is_empty() {
+                !leaving(shared, row.id).is_empty()
+            } else {
+                detached.iter().any(Result::is_ok)
+            }
+        };
         match shared.backend.network_remove(id.clone()).await {
             Ok(_) => return Ok(StatusCode::NO_CONTENT.into_response()),
             // A task was just starting.
             Err(error)
                 if error.code == ErrorCode::InUse
                     && shared.backend.catch_up().await
-                    && (detached.iter().any(Result::is_ok)
-                        || detached.is_empty() && !leaving(shared, row.id).is_empty()) => {}
+                    && may_succeed_now() => {}
             Err(error) => return Err(error.into()),
         }
     }

@@ -182,10 +182,8 @@ async fn submit(call: &Call, cluster: &Cluster, command: WorkloadCommand) -> Ans
         let _ = backend.network_remove(TASK_NETWORK.to_owned()).await;
     }
     // Docker's flag of this name has another meaning.
-    if let Some((cause, _)) = error
-        .message
-        .split_once("; ")
-        .filter(|(_, remedy)| remedy.contains("--force"))
+    if let Some((cause, remedy)) = error.message.split_once("; ")
+        && remedy.contains("--force")
     {
         error.message =
             format!("EndpointSpec.Ports: {cause}; stop that program, or choose another port");

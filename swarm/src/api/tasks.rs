@@ -82,6 +82,7 @@ fn endpoints(cluster: &Cluster) -> Endpoints<'_> {
     all
 }
 
+/// Swarm shows `ready` only for a placed task, and wants the tasks of a job `complete` instead of `running`.
 fn desired_state(task: &Task) -> &'static str {
     let is_job = task.plan.iteration.is_some();
     match task.plan.desired {
@@ -143,11 +144,13 @@ fn describe(cluster: &Cluster, task: &Task, endpoints: &Endpoints<'_>) -> Option
     Some(object(task.id, task.stamp, fields))
 }
 
+/// Adds the states that Swarm has and weft does not store: `assigned` and `orphaned`.
 fn status(cluster: &Cluster, task: &Task) -> Value {
     let status = &task.status;
     let is_away = |node| {
-        !cluster.view.nodes.contains_key(&node)
-            || cluster.view.is_down(node) && !task.plan.reason.is_empty()
+        // The planner gives a reason once the node has been down for too long.
+        let is_lost = cluster.view.is_down(node) && !task.plan.reason.is_empty();
+        is_lost || !cluster.view.nodes.contains_key(&node)
     };
     let state = match (status.state, task.plan.node) {
         (state, Some(node)) if !state.has_ended() && !task.is_wanted() && is_away(node) => {

@@ -201,9 +201,10 @@ impl Docker {
     fn may_retry(&self, task: TaskId, error: &str) -> bool {
         let mut all = lock(&self.failed_starts);
         let count = all.entry(task).or_default();
+        // Without a leader every start fails, so those attempts do not count.
         *count += u32::from(self.shared.backend.has_leader());
-        *count < NETWORK_ATTEMPTS
-            && (blames_weft(error) || error.contains("network") && error.ends_with("not found"))
+        let lacks_network = error.contains("network") && error.ends_with("not found");
+        *count < NETWORK_ATTEMPTS && (blames_weft(error) || lacks_network)
     }
 }
 
@@ -312,22 +313,26 @@ impl Runtime for Docker {
 
     fn defect(&self, assigned: &Assigned, container: &Container) -> Option<String> {
         let socket = container.config.labels.get(SOCKET);
+        let is_replaced = |bound: &String| *bound != files::socket_identity(&self.shared.config);
+        let health = &container.state.health;
+        let is_unhealthy = container.state.status == "running"
+            && health.failing_streak > 0
+            && health.status == "unhealthy";
         let defect = if !container.is_started() {
             self.has_rebooted(assigned)
                 .then_some("its node was rebooted")?
-        } else if container.state.status == "running"
-            && container.state.health.failing_streak > 0
-            && container.state.health.status == "unhealthy"
-        {
+        } else if is_unhealthy {
+            // Without a leader, nothing would replace it.
             self.shared
                 .backend
                 .has_leader()
                 .then_some("unhealthy container: its health check fails")?
         } else if !has_networks(container) {
             "it was disconnected from a network"
-        } else {
-            socket.filter(|bound| **bound != files::socket_identity(&self.shared.config))?;
+        } else if socket.is_some_and(is_replaced) {
             "its Docker socket ended together with all of weft's processes"
+        } else {
+            return None;
         };
         Some(defect.to_owned())
     }

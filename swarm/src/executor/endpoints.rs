@@ -144,8 +144,8 @@ pub(super) async fn admit(shared: &Shared, assigned: &Assigned, container: &Cont
     let own = rows(shared, task.id);
     try_join_all(own.iter().map(|row| release(shared, row, container))).await?;
     let is_waiting = |row: &Arc<Endpoint>| {
-        row.attachment.is_reserved()
-            || row.service.is_some() && row.backend == BackendState::Starting
+        let is_starting = row.service.is_some() && row.backend == BackendState::Starting;
+        row.attachment.is_reserved() || is_starting
     };
     let ready = shared.until(|| !rows(shared, task.id).iter().any(is_waiting));
     timeout(PATIENCE, ready)

@@ -40,13 +40,14 @@ impl Executor {
                         .is_none_or(|former| former.revision > 0)
                 });
             }
-            let Some(node) =
-                node.filter(|_| self.shared.plugin().with_view(|view| view.is_at(TASKS)))
-            else {
-                // The membership changes a moment after the view.
-                let _ = tokio::time::timeout(RETRY.longest, changed.changed()).await;
-                sleep(RETRY.first).await;
-                continue;
+            let node = match node {
+                Some(node) if self.cluster_runs_tasks() => node,
+                _ => {
+                    // The membership changes a moment after the view.
+                    let _ = tokio::time::timeout(RETRY.longest, changed.changed()).await;
+                    sleep(RETRY.first).await;
+                    continue;
+                }
             };
             for manager in feed::managers(&self.shared) {
                 if self.follow(node, manager).await {
@@ -62,6 +63,11 @@ impl Executor {
             sleep(RETRY.nth(failures)).await;
             failures += 1;
         }
+    }
+
+    /// Whether all nodes speak a protocol version with tasks.
+    fn cluster_runs_tasks(&self) -> bool {
+        self.shared.plugin().with_view(|view| view.is_at(TASKS))
     }
 
     /// Whether the cluster knows that this node takes no tasks, and has none for it.
@@ -132,27 +138,32 @@ impl Executor {
 
     /// Returns the next report, and whether the planner waits for it.
     fn news(&self) -> Option<(WorkloadCommand, bool)> {
-        let node = self
-            .shared
-            .backend
-            .local_node()
-            .filter(|_| self.shared.plugin().with_view(|view| view.is_at(TASKS)))?;
+        let node = self.shared.backend.local_node()?;
+        if !self.cluster_runs_tasks() {
+            return None;
+        }
         let assignment = self.assignment()?;
         let (mut news, mut is_urgent, mut size): (Vec<(TaskId, TaskStatus)>, _, _) =
             (Vec::new(), false, 0);
         for (id, status) in self.statuses.borrow().iter() {
             let row = assignment.tasks.get(id).map(|it| &it.task);
-            if let Some(row) = row.filter(|row| size < BATCH && status.follows(&row.status)) {
-                is_urgent |= status.state >= TaskState::Running
-                    || status.state == TaskState::Ready && row.plan.desired == Desired::Ready;
+            if size < BATCH
+                && let Some(row) = row
+                && status.follows(&row.status)
+            {
+                // The planner stops a predecessor once its successor is ready.
+                let awaits_start =
+                    status.state == TaskState::Ready && row.plan.desired == Desired::Ready;
+                is_urgent |= status.state >= TaskState::Running || awaits_start;
                 size += 1 + status.ports.len() / 16;
                 news.push((*id, status.clone()));
             }
         }
-        match self.engine_news(&assignment).filter(|_| !is_urgent) {
-            Some(engine) => Some((WorkloadCommand::SetEngine(node, Box::new(engine)), true)),
-            None => (!news.is_empty()).then_some((WorkloadCommand::Report(node, news), is_urgent)),
+        // Ended tasks go first: the planner believes the stored states as soon as Docker is up.
+        if !is_urgent && let Some(engine) = self.engine_news(&assignment) {
+            return Some((WorkloadCommand::SetEngine(node, Box::new(engine)), true));
         }
+        (!news.is_empty()).then_some((WorkloadCommand::Report(node, news), is_urgent))
     }
 
     /// Returns the description of Docker, if the cluster has another.

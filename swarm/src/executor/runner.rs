@@ -187,18 +187,13 @@ impl<R: Runtime> TaskRunner<R> {
         }
         if self.status.state < TaskState::Running {
             self.reach(TaskState::Starting, &self.status.error.clone());
-            if !matches!(
-                container.state.health.status.as_str(),
-                "starting" | "unhealthy"
-            ) {
+            // A container without a health check has no such status.
+            let health = container.state.health.status.as_str();
+            if !matches!(health, "starting" | "unhealthy") {
                 self.runtime.admit(task, container).await?;
                 // An update must not continue because of a program that has exited meanwhile.
-                if !self
-                    .runtime
-                    .inspect(task)
-                    .await?
-                    .is_some_and(|now| now.is_started())
-                {
+                let now = self.runtime.inspect(task).await?;
+                if !now.is_some_and(|now| now.is_started()) {
                     return Ok(Next::Step);
                 }
                 self.reach(TaskState::Running, "");
@@ -236,7 +231,8 @@ impl<R: Runtime> TaskRunner<R> {
     /// `error` counts only if nothing else has ended the task.
     fn end(&mut self, task: &Assigned, error: Option<String>) {
         let is_wanted = task.task.is_wanted();
-        let error = self.failure.take().or(error.filter(|_| is_wanted));
+        let own_error = if is_wanted { error } else { None };
+        let error = self.failure.take().or(own_error);
         let state = match &error {
             Some(_) if self.status.container.is_empty() => TaskState::Rejected,
             Some(_) => TaskState::Failed,

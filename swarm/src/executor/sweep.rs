@@ -37,13 +37,12 @@ impl Executor {
                     .revision
                     .is_some()
             };
-            while is_connected()
-                && !self
-                    .sweep_once()
-                    .await
-                    .inspect_err(|error| debug!(%error, "cannot remove former tasks yet"))
-                    .unwrap_or(false)
-            {
+            while is_connected() {
+                match self.sweep_once().await {
+                    Ok(true) => break,
+                    Ok(false) => {}
+                    Err(error) => debug!(%error, "cannot remove former tasks yet"),
+                }
                 let _ = timeout(RETRY, self.sweep_due.notified()).await;
             }
         }

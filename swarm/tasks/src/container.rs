@@ -55,13 +55,14 @@ pub fn expand(spec: &ContainerSpec, context: &Context) -> Result<ContainerSpec, 
         .chain(mounts.map(|text| ("Mounts", text)));
     let mut room = weft_model::limits::SPEC_BYTES;
     for (field, text) in texts {
-        let name = text
-            .split_once('=')
-            .filter(|_| field == "Env")
-            .map(|(name, _)| format!(" {name}"));
+        // An error names the variable, but not its value, which may be a password.
+        let name = match text.split_once('=') {
+            Some((name, _)) if field == "Env" => format!(" {name}"),
+            _ => String::new(),
+        };
         *text = context
             .expand(text)
-            .map_err(|why| format!("{field}{}: {why}", name.unwrap_or_default()))?;
+            .map_err(|why| format!("{field}{name}: {why}"))?;
         room = room.checked_sub(text.len()).ok_or_else(|| {
             format!(
                 "{field}: the values are too long; at most {} bytes are accepted",

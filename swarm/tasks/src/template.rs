@@ -120,7 +120,10 @@ impl<'a> Expansion<'a> {
             if self.is_active() {
                 output.push_str(text);
             }
-            if let Some(value) = self.action()?.filter(|_| self.is_active()) {
+            // Actions in a skipped branch are parsed too, because one of them ends it.
+            if let Some(value) = self.action()?
+                && self.is_active()
+            {
                 output.push_str(&self.text(&value)?);
             }
             if self.take("-}}") {

@@ -173,12 +173,14 @@ impl Versions {
         host: Option<(&Node, &EngineInfo)>,
     ) -> bool {
         let is_equivalent = |(own, current): (&Version, &Version)| {
+            let (old, new) = (&own.spec.task_template, &current.spec.task_template);
+            let host_fits =
+                || host.is_some_and(|(node, engine)| current.violated(node, engine).is_none());
+            // Another restart policy may let a finished slot run again.
+            let may_resume = task.plan.is_final && old.restart_policy != new.restart_policy;
             own.fingerprint == current.fingerprint
-                && (own.spec.task_template.placement == current.spec.task_template.placement
-                    || host.is_some_and(|(node, engine)| current.violated(node, engine).is_none()))
-                && (!task.plan.is_final
-                    || own.spec.task_template.restart_policy
-                        == current.spec.task_template.restart_policy)
+                && (old.placement == new.placement || host_fits())
+                && !may_resume
         };
         task.plan.definition == workload.current
             || self

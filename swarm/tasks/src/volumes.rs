@@ -132,6 +132,6 @@ pub(crate) const NO_DATA: &str = "";
 pub(crate) const HOST_PATHS: &str = "/";
 
 /// Whether a key names a volume of Docker.
-pub(crate) fn is_real(key: &VolumeKey) -> bool {
+pub(crate) fn is_docker_volume(key: &VolumeKey) -> bool {
     ![NO_DATA, HOST_PATHS].contains(&key.volume.as_str())
 }

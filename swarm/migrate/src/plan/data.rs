@@ -81,9 +81,7 @@ fn shared_volume<'a>(service: &'a Value, other: &'a Value, from: &Cluster) -> Op
             .filter(|name| !name.is_empty() && !name.contains("{{"))
             .collect()
     };
-    let shared = volumes(service)
-        .intersection(&volumes(other))
-        .next()
-        .copied();
-    shared.filter(|_| !nodes(service).is_disjoint(&nodes(other)))
+    let shared = *volumes(service).intersection(&volumes(other)).next()?;
+    let share_node = !nodes(service).is_disjoint(&nodes(other));
+    share_node.then_some(shared)
 }

@@ -114,13 +114,10 @@ impl Check<'_, '_> {
         let spec = &self.service["Spec"];
         let serving = tasks_of(&self.swarm.tasks, self.service).filter(|task| task.is_serving());
         let mut used: BTreeSet<String> = serving.filter_map(|task| task.node.clone()).collect();
-        used.extend(
-            self.record
-                .homes
-                .values()
-                .filter(|_| has_volume(spec))
-                .cloned(),
-        );
+        // A stopped task needs its node only for its data.
+        if has_volume(spec) {
+            used.extend(self.record.homes.values().cloned());
+        }
         let needs_role = constraints(spec)
             .iter()
             .any(|rule| text(rule).to_lowercase().contains("node.role"));

@@ -11,7 +11,7 @@ use super::slot::SlotTasks;
 use super::workload::WorkloadPlanner;
 use crate::options::{HOME, Reschedule};
 use crate::short_line;
-use crate::volumes::{self, is_real};
+use crate::volumes::{self, is_docker_volume};
 
 /// Nodes that a message lists.
 const LISTED: usize = 8;
@@ -57,10 +57,13 @@ impl WorkloadPlanner<'_, '_> {
         }
         let is_changed = |used: &&VolumeUse| new_home(self.version, used, number).is_some();
         // A label from a backup may name a copy that was left later.
-        let decides = !keys.is_empty()
+        let label_decides = !keys.is_empty()
             && (uses.is_empty() || uses.iter().any(is_changed))
             && self.workload.current > self.round.input.workloads.restored;
-        let Some(name) = self.version.home(number).filter(|_| decides) else {
+        if !label_decides {
+            return self.find_data(&keys);
+        }
+        let Some(name) = self.version.home(number) else {
             return self.find_data(&keys);
         };
         let host = self.round.hosts.named(name).ok_or_else(|| {
@@ -112,10 +115,11 @@ impl WorkloadPlanner<'_, '_> {
         let mut nodes = BTreeSet::new();
         if let Some(used) = records.get(key) {
             nodes.insert(self.host_of(key, used)?);
-            if !used.is_doubtful || !is_real(key) {
+            if !used.is_doubtful || !is_docker_volume(key) {
                 return Ok(Some(nodes));
             }
-        } else if !is_real(key) || (key.slot.is_some() && self.version.spec.mode.slots() > Some(1))
+        } else if !is_docker_volume(key)
+            || (key.slot.is_some() && self.version.spec.mode.slots() > Some(1))
         {
             // Other replicas have the volumes that are named after other nodes.
             return Ok(None);
@@ -230,11 +234,14 @@ impl WorkloadPlanner<'_, '_> {
                     .is_none_or(|it| it.node.id != new.node)
                     .then(|| used.node_name.clone()),
                 None => self.candidates(&key).ok().flatten().and_then(|nodes| {
-                    let other = nodes.first().filter(|_| !nodes.contains(&new.node))?;
+                    if nodes.contains(&new.node) {
+                        return None;
+                    }
+                    let other = nodes.first()?;
                     Some(hosts.by_id.get(other)?.node.name.clone())
                 }),
             };
-            new.left = former.filter(|name| is_real(&key) && *name != new.node_name);
+            new.left = former.filter(|name| is_docker_volume(&key) && *name != new.node_name);
             // The data that it finds must not be forgotten if it never starts.
             let finds_data =
                 records.get(&key).is_none() && new.left.is_none() && host.has(&key.volume);
@@ -256,7 +263,7 @@ impl WorkloadPlanner<'_, '_> {
         let (Some(head), Slot::Number(number)) = (placed, slot.key) else {
             return;
         };
-        if !keys.iter().any(is_real) {
+        if !keys.iter().any(is_docker_volume) {
             return;
         }
         let left = keys.iter().filter_map(|key| {
@@ -287,7 +294,7 @@ impl WorkloadPlanner<'_, '_> {
 
 /// Returns why a slot with this first volume stays on its node.
 pub(super) fn hold_reason(key: Option<&VolumeKey>) -> String {
-    match key.filter(|key| is_real(key)) {
+    match key.filter(|key| is_docker_volume(key)) {
         Some(key) => format!("it has the local volume {}", key.volume),
         None => "weft.reschedule=never".to_owned(),
     }

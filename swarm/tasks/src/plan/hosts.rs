@@ -9,7 +9,7 @@ use weft_model::{Node, NodeId, Protocol, PublishMode};
 use super::{Input, LOST_AFTER, is_up};
 use crate::spec::PortConfig;
 use crate::version::Version;
-use crate::volumes::{self, is_real};
+use crate::volumes::{self, is_docker_volume};
 
 static NO_ENGINE: LazyLock<EngineInfo> = LazyLock::new(EngineInfo::default);
 
@@ -145,7 +145,9 @@ impl<'a> Hosts<'a> {
             let is_same = host.node.name.eq_ignore_ascii_case(&used.node_name)
                 || (host.node.addr.ip() == used.address
                     && used.engine.as_ref() == Some(&host.engine.id));
-            host.node.id != used.node && is_same && (!is_real(key) || host.has(&key.volume))
+            host.node.id != used.node
+                && is_same
+                && (!is_docker_volume(key) || host.has(&key.volume))
         })
     }
 

@@ -2,6 +2,7 @@
 
 mod obstacle;
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -53,15 +54,14 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         }
         let mut spread = self.spread(slots);
         // Tasks without a past fail alike.
-        let mut common_failure = None;
+        let mut common_failure: Option<String> = None;
         for slot in slots {
-            let is_changed = |head: &usize| matches!(slot.tasks[*head], std::borrow::Cow::Owned(_));
-            let Some(head) =
-                unplaced(slot).filter(|head| self.round.has_room() || is_changed(head))
-            else {
+            let Some(head) = unplaced(slot) else {
                 continue;
             };
-            if self.awaits_retry(slot, head) {
+            // A task that is in the batch already takes no further room.
+            let fits_batch = self.round.has_room() || matches!(slot.tasks[head], Cow::Owned(_));
+            if !fits_batch || self.awaits_retry(slot, head) {
                 continue;
             }
             let mut request = self.request(slot, head);
@@ -82,21 +82,20 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                 }
             };
             count(&mut spread, vacated, -1);
-            let mut chosen = common_failure
-                .clone()
-                .filter(|_| is_plain)
-                .map_or_else(|| self.choose(&request, &spread), Err);
+            let mut chosen = match &common_failure {
+                Some(reason) if is_plain => Err(reason.clone()),
+                _ => self.choose(&request, &spread),
+            };
+            // Without room for both tasks, the old one stops first.
             if chosen.is_err() && std::mem::take(&mut request.starts_first) {
                 chosen = self.choose(&request, &spread);
             }
             count(&mut spread, vacated, 1);
             match chosen {
                 Ok(node) => {
-                    count(
-                        &mut spread,
-                        Some(node).filter(|node| vacated != Some(*node)),
-                        1,
-                    );
+                    if vacated != Some(node) {
+                        count(&mut spread, Some(node), 1);
+                    }
                     self.assign(slot, head, &request, node);
                 }
                 Err(reason) => {
@@ -110,15 +109,18 @@ impl<'a> WorkloadPlanner<'_, 'a> {
     /// Keeps the successor of a rejected task unplaced during its delay. A node would prepare it, and reject it at once.
     fn awaits_retry(&mut self, slot: &mut SlotTasks<'_>, head: usize) -> bool {
         let (plan, last) = (&slot.tasks[head].plan, slot.tasks.get(head + 1));
-        let rejected = last.filter(|last| {
-            last.status.state == TaskState::Rejected
-                && !self.round.has_passed(plan.since_ms, plan.delay_ms)
-        });
-        let reason = rejected
-            .map(|last| format!("waits for its restart delay after: {}", last.status.error));
-        reason
-            .inspect(|reason| self.explain(slot, head, reason))
-            .is_some()
+        let Some(rejected) = last.filter(|last| last.status.state == TaskState::Rejected) else {
+            return false;
+        };
+        if self.round.has_passed(plan.since_ms, plan.delay_ms) {
+            return false;
+        }
+        let reason = format!(
+            "waits for its restart delay after: {}",
+            rejected.status.error
+        );
+        self.explain(slot, head, &reason);
+        true
     }
 
     fn spread(&self, slots: &[SlotTasks<'_>]) -> Spread {
@@ -128,12 +130,16 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             for task in &slot.tasks {
                 let Some(node) = task.plan.node else { continue };
                 let presence = spread.entry(node).or_default();
-                presence.slots +=
-                    usize::from(task.is_wanted() && counted.replace(node) != Some(node));
+                // A head and its predecessor on one node are one slot.
+                if task.is_wanted() && counted != Some(node) {
+                    presence.slots += 1;
+                    counted = Some(node);
+                }
                 if self.now_ms().abs_diff(task.plan.since_ms) < FAILURE_MS
                     && !self.is_outdated(task)
                 {
                     presence.failures += match task.status.state {
+                        // The cause, such as a missing mount, is likely to last.
                         TaskState::Rejected => FAILURES,
                         state => usize::from(state == TaskState::Failed),
                     };
@@ -191,10 +197,9 @@ impl<'a> WorkloadPlanner<'_, 'a> {
 
     /// Returns a node that has the volumes of a slot that may move and has no past. `None` if another slot uses them.
     fn node_with_volumes(&self, request: &Request, spread: &Spread) -> Option<NodeId> {
-        request
-            .volumes
-            .first()
-            .filter(|_| matches!(request.slot, Slot::Number(_)))?;
+        if request.volumes.is_empty() || matches!(request.slot, Slot::Node(_)) {
+            return None;
+        }
         let presence = |host: &Host<'_>| spread.get(&host.node.id).copied().unwrap_or_default();
         let mut hosts: Vec<_> = self
             .round
@@ -229,13 +234,9 @@ impl<'a> WorkloadPlanner<'_, 'a> {
     }
 
     fn assign(&mut self, slot: &mut SlotTasks<'_>, head: usize, request: &Request, node: NodeId) {
-        let left = request.home.filter(|home| {
-            *home != node
-                && request
-                    .volumes
-                    .iter()
-                    .any(|name| !self.round.hosts.is_remote(name))
-        });
+        let is_local = |name: &String| !self.round.hosts.is_remote(name);
+        let has_local_data = request.volumes.iter().any(is_local);
+        let left = request.home.filter(|home| has_local_data && *home != node);
         let warning = left.map(|home| {
             let name = self
                 .round
@@ -268,7 +269,6 @@ impl<'a> WorkloadPlanner<'_, 'a> {
         if let Some(Ok(why)) = &request.hold {
             return Some((home, why.clone()));
         }
-        // A restart of Docker may take long, and is no reason to leave data behind.
         let Host {
             node,
             engine,
@@ -276,14 +276,19 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             is_lost,
             ..
         } = host?;
-        let must_move = *is_lost && node.status == NodeStatus::Down
+        // A restart of Docker may take long, and is no reason to leave data behind.
+        let is_gone = *is_lost && node.status == NodeStatus::Down;
+        let must_move = is_gone
             || node.availability == Availability::Drain
             || self.version.violated(node, engine).is_some();
+        if must_move {
+            return None;
+        }
         // Otherwise the first node to return from a power failure would get all tasks.
-        if request.is_restart && !must_move && !is_lost && !is_up {
+        if request.is_restart && !is_lost && !is_up {
             return Some((home, "it may be restarting".to_owned()));
         }
-        let volume = request.volumes.first().filter(|_| !must_move)?;
+        let volume = request.volumes.first()?;
         Some((home, format!("it has the local volume {volume}")))
     }
 
@@ -315,6 +320,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                 None => fitting.push(host),
             }
         }
+        // Nodes on which the workload keeps failing remain only if all are such.
         keep_least(&mut fitting, |host| presence(host).failures >= FAILURES);
         self.apply_preferences(&mut fitting, spread);
         let rank = |host: &&Host<'_>| {
@@ -364,6 +370,7 @@ impl<'a> WorkloadPlanner<'_, 'a> {
     }
 }
 
+/// Keeps the items with the smallest key.
 fn keep_least<T, K: Ord>(items: &mut Vec<&T>, key: impl Fn(&T) -> K) {
     let least = items.iter().map(|item| key(item)).min();
     items.retain(|item| Some(key(item)) == least);

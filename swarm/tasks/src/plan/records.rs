@@ -20,7 +20,7 @@ use super::hosts::{Host, Hosts};
 use crate::options::{Reschedule, home_of};
 use crate::spec::MountKind;
 use crate::version::Version;
-use crate::volumes::{self, HOST_PATHS, NO_DATA, is_real};
+use crate::volumes::{self, HOST_PATHS, NO_DATA, is_docker_volume};
 
 /// The stored records with this round's changes.
 pub(super) struct Records<'a> {
@@ -125,7 +125,7 @@ impl<'a> Records<'a> {
         namesakes
             .take_while(|(other, _)| other.volume == key.volume)
             .filter(|(other, _)| {
-                is_real(key) && other.slot.is_none() && other.service != key.service
+                is_docker_volume(key) && other.slot.is_none() && other.service != key.service
             })
             .filter_map(|(other, record)| {
                 Some((
@@ -199,17 +199,15 @@ impl<'a> Records<'a> {
             }
             let record = Arc::make_mut(record);
             let claimed = record.claim.take().map(|(_, claimed)| claimed);
-            if let Some(used) = claimed.filter(|_| task.is_some_and(|it| may_have_started(it))) {
+            let may_have_written = task.is_some_and(|it| may_have_started(it));
+            if may_have_written && let Some(used) = claimed {
                 let is_override = used
                     .label
                     .split(',')
                     .any(|name| name.trim().eq_ignore_ascii_case(&used.node_name));
-                overridden.extend(
-                    used.left
-                        .clone()
-                        .filter(|_| is_override)
-                        .map(|left| (key.volume.clone(), left)),
-                );
+                if is_override && let Some(left) = &used.left {
+                    overridden.push((key.volume.clone(), left.clone()));
+                }
                 record.used = Some(used);
             }
         }
@@ -230,16 +228,14 @@ impl<'a> Records<'a> {
         let Some(used) = record.current_mut() else {
             return false;
         };
-        if let Some(host) = hosts
-            .successor(key, used)
-            .filter(|_| !hosts.by_id.contains_key(&used.node))
-        {
+        let is_removed = !hosts.by_id.contains_key(&used.node);
+        if is_removed && let Some(host) = hosts.successor(key, used) {
             (used.node, used.engine) = (host.node.id, None);
         }
         if let Some((workload, version)) = service {
             follow_label(hosts, workload, version, used);
         }
-        if !is_real(key) {
+        if !is_docker_volume(key) {
             return service.map_or(hosts.by_id.contains_key(&used.node), |(_, version)| {
                 version.options.reschedule == Reschedule::Never
             });
@@ -285,7 +281,7 @@ impl<'a> Records<'a> {
             };
             let version = input.versions.of_task(task).unwrap_or(current);
             let keys = owned(hosts, current, version, task.plan.slot);
-            if let Some(host) = hosts.of(task).filter(|_| !is_shrinking) {
+            if !is_shrinking && let Some(host) = hosts.of(task) {
                 // A label that has changed while the task ran did not concern it.
                 let labelled = if head.is_some() && !host.is_lost {
                     current
@@ -326,15 +322,17 @@ impl<'a> Records<'a> {
             }
             Some(_) if !task.is_wanted() => return,
             // A former task must not bring the record of a deleted volume back.
-            None if !task.is_wanted() && is_real(key) && !host.has(&key.volume) => return,
+            None if !task.is_wanted() && is_docker_volume(key) && !host.has(&key.volume) => return,
             _ => {}
         }
         let has_moved = |home: &NodeId| *home != new.node && !task.plan.warning.is_empty();
         let former = self.get(key).map(|used| used.node);
-        new.left = former
-            .or(task.plan.home.filter(has_moved))
-            .and_then(|node| Some(hosts.by_id.get(&node)?.node.name.clone()))
-            .filter(|_| is_real(key));
+        let former = former.or(task.plan.home.filter(has_moved));
+        if is_docker_volume(key)
+            && let Some(host) = former.and_then(|node| hosts.by_id.get(&node))
+        {
+            new.left = Some(host.node.name.clone());
+        }
         if task.status.has_started {
             self.record(key.clone(), new);
         } else if !task.status.state.has_ended() {

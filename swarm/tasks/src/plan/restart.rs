@@ -29,6 +29,7 @@ impl WorkloadPlanner<'_, '_> {
             .unwrap_or_default()
     }
 
+    /// Gives up the tasks of a slot that have ended or are lost, and adds the successor of its head.
     pub(super) fn observe(&mut self, slot: &mut SlotTasks<'_>) {
         self.record_times(slot);
         if self.awaits_node(slot) {
@@ -58,6 +59,7 @@ impl WorkloadPlanner<'_, '_> {
             };
             self.explain(slot, head, &reason);
         }
+        // The restart policy does not apply: the successor runs another definition, or on another node.
         if self.is_outdated(&task) {
             if slot.head().is_none() {
                 self.add(slot, Cause::Update);
@@ -65,9 +67,9 @@ impl WorkloadPlanner<'_, '_> {
             return;
         }
         let restart = self.restart(&task);
-        if task.status.state.has_ended()
-            && (restart.is_some() || task.status.state != TaskState::Complete)
-        {
+        // Status 0 is a failure too if the program shall keep running. The loss of a node is not the update's fault.
+        let is_finished = restart.is_none() && task.status.state == TaskState::Complete;
+        if task.status.state.has_ended() && !is_finished {
             self.count_failure(&task);
         }
         match restart {
@@ -88,10 +90,13 @@ impl WorkloadPlanner<'_, '_> {
             return false;
         };
         let task = &slot.tasks[head];
-        let is_open = task.status.has_started && !task.status.state.has_ended();
-        let lost = self.round.hosts.of(task).filter(|host| {
-            host.is_lost && is_open && self.is_held(slot.key) && !self.must_move(task)
-        });
+        let may_run = task.status.has_started && !task.status.state.has_ended();
+        let must_stay = || self.is_held(slot.key) && !self.must_move(task);
+        let lost = self
+            .round
+            .hosts
+            .of(task)
+            .filter(|host| host.is_lost && may_run && must_stay());
         let reason = lost.map(|host| {
             let keys = self.owned(slot.key);
             let why = hold_reason(keys.first());
@@ -130,6 +135,7 @@ impl WorkloadPlanner<'_, '_> {
         let (policy, now) = (self.policy(), self.now_ms());
         let mut restarts = task.plan.restarts.clone();
         let is_lost = !task.status.state.has_ended();
+        // It was never told to start, so it has used no attempt.
         if is_lost && task.plan.desired == Desired::Ready {
             return Some((restarts, 0));
         }
@@ -148,7 +154,9 @@ impl WorkloadPlanner<'_, '_> {
         } else {
             restarts.count
         };
-        if !is_due || limit > 0 && attempts >= limit {
+        // A limit of 0 means none.
+        let is_exhausted = limit > 0 && attempts >= limit;
+        if !is_due || is_exhausted {
             return None;
         }
         if window > 0 && limit > 0 && restarts.recent_ms.len() < REMEMBERED {

@@ -19,6 +19,7 @@ pub(super) fn is_rolling_back(update: &Update) -> bool {
     update.is_rollback && update.phase == UpdatePhase::Running
 }
 
+/// Whether the planner has looked for a node, and found none.
 fn fits_nowhere(task: &Task) -> bool {
     task.plan.node.is_none() && task.plan.reason != super::workload::UNPLACED
 }
@@ -50,12 +51,13 @@ impl WorkloadPlanner<'_, '_> {
     fn must_leave(&self, task: &Task) -> bool {
         self.round.hosts.of(task).is_some_and(|host| {
             let excludes = |version: &Version| version.violated(host.node, host.engine).is_some();
-            host.node.availability == Availability::Drain
-                || excludes(self.version)
-                    && self.round.input.versions.of_task(task).is_none_or(excludes)
+            let own_version = self.round.input.versions.of_task(task);
+            let has_ceased_to_fit = excludes(self.version) && own_version.is_none_or(excludes);
+            host.node.availability == Availability::Drain || has_ceased_to_fit
         })
     }
 
+    /// A finished slot counts too, because a new definition may work. A global slot waits until its node takes tasks.
     fn needs_update(&self, slot: &SlotTasks<'_>) -> bool {
         slot.current()
             .is_some_and(|task| (task.is_wanted() || task.plan.is_final) && self.is_outdated(task))
@@ -76,6 +78,7 @@ impl WorkloadPlanner<'_, '_> {
             .is_some_and(|update| update.phase == UpdatePhase::Running)
     }
 
+    /// Begins an update if slots need one. The number of slots, on which the failure ratio rests, only grows.
     pub(super) fn begin_update(&mut self, slots: &[SlotTasks<'_>]) {
         // A repeated deployment clears the status while tasks are still being replaced.
         let is_under_way = |task: &Task| {
@@ -108,13 +111,17 @@ impl WorkloadPlanner<'_, '_> {
             .settled_ms
             .is_none_or(|at| self.now_ms() - at <= millis(self.config.monitor));
         let counts = is_early && task.plan.cause == Cause::Update && self.is_updating();
-        let Some(update) = self.update.as_mut().filter(|_| counts) else {
+        if !counts {
+            return;
+        }
+        let Some(update) = &mut self.update else {
             return;
         };
         update.failures += 1;
-        if update.failures as f64 / update.slots.max(1) as f64
-            <= self.config.max_failure_ratio.unwrap_or(0.0) + f64::from(f32::EPSILON)
-        {
+        let ratio = update.failures as f64 / update.slots.max(1) as f64;
+        // Clients keep the limit in 32 bits, so it may arrive rounded down.
+        let limit = self.config.max_failure_ratio.unwrap_or(0.0) + f64::from(f32::EPSILON);
+        if ratio <= limit {
             return;
         }
         update.phase = match self.config.failure_action.unwrap_or_default() {
@@ -145,6 +152,7 @@ impl WorkloadPlanner<'_, '_> {
             if due.is_empty() {
                 continue;
             }
+            // Slots that do not serve go first, because replacing them interrupts nothing.
             due.sort_by_key(|place| slots[*place].is_serving());
             let busy = slots
                 .iter()
@@ -158,6 +166,7 @@ impl WorkloadPlanner<'_, '_> {
         }
     }
 
+    /// Whether a slot needs a replacement with this cause, and has none under way.
     fn is_due(&self, slot: &SlotTasks<'_>, cause: Cause) -> bool {
         slot.predecessor().is_none()
             && match cause {
@@ -195,6 +204,7 @@ impl WorkloadPlanner<'_, '_> {
             && self.locate(task.plan.slot).is_err()
     }
 
+    /// Adds a head beside the present one. An evicted task that must not restart gets no successor.
     fn replace(&mut self, slot: &mut SlotTasks<'_>, cause: Cause) {
         let is_last =
             self.policy().condition == Some(Condition::None) || self.has_final_replacement(slot);
@@ -253,14 +263,15 @@ impl WorkloadPlanner<'_, '_> {
             TaskState::Ready
         };
         // After a failure, a moment of running proves nothing.
-        let is_on_trial = new.plan.starts_first
-            && new.plan.cause == Cause::Restart
+        let needs_monitoring = new.plan.starts_first && new.plan.cause == Cause::Restart;
+        let monitor = millis(self.config.monitor);
+        let is_unproven = needs_monitoring
             && !new
                 .plan
                 .settled_ms
-                .is_some_and(|at| self.round.has_passed(at, millis(self.config.monitor)));
-        new.status.state >= needed && !is_on_trial
-            || self.must_leave(old) && self.drain_gives_up_on(new)
+                .is_some_and(|at| self.round.has_passed(at, monitor));
+        let is_replaced = new.status.state >= needed && !is_unproven;
+        is_replaced || (self.must_leave(old) && self.drain_gives_up_on(new))
     }
 
     pub(super) fn finish_update(&mut self, slots: &[SlotTasks<'_>]) {
@@ -277,7 +288,7 @@ impl WorkloadPlanner<'_, '_> {
                 && self.has_settled_for(slot, monitor)
         });
         let now = self.now_ms();
-        if let Some(update) = self.update.as_mut().filter(|_| is_done) {
+        if is_done && let Some(update) = &mut self.update {
             update.phase = UpdatePhase::Completed(now);
         }
     }

@@ -34,13 +34,11 @@ impl WorkloadPlanner<'_, '_> {
         // Slots that do not serve go first, then those on the fullest nodes, then high numbers.
         let mut counts: BTreeMap<_, usize> = BTreeMap::new();
         let ranks = by_priority.iter().map(|slot| {
-            let class = (
-                !slot.is_serving(),
-                slot.current().and_then(|task| task.plan.node),
-            );
-            let count = counts.entry(class).or_default();
+            let is_idle = !slot.is_serving();
+            let node = slot.current().and_then(|task| task.plan.node);
+            let count = counts.entry((is_idle, node)).or_default();
             *count += 1;
-            (slot.key, (class.0, class.1.is_none(), *count))
+            (slot.key, (is_idle, node.is_none(), *count))
         });
         let ranks: BTreeMap<_, _> = ranks.collect();
         // Volumes that are named after slots must be the same ones after a new deployment, which numbers from 1.
@@ -57,12 +55,8 @@ impl WorkloadPlanner<'_, '_> {
 
     /// Returns how a slot ends if it belongs to an earlier run of a job, or to a node that must not have it.
     fn forced_end(&self, slot: &SlotTasks<'_>) -> Option<Desired> {
-        if slot
-            .current()?
-            .plan
-            .iteration
-            .is_some_and(|run| run != self.workload.stamp.version)
-        {
+        let run = slot.current()?.plan.iteration;
+        if run.is_some_and(|run| run != self.workload.stamp.version) {
             return Some(Desired::Remove);
         }
         let Slot::Node(node) = slot.key else {

@@ -59,12 +59,15 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
                 tasks: tasks.iter().copied().map(Cow::Borrowed).collect(),
             });
         let mut slots: Vec<SlotTasks<'_>> = slots.collect();
+        // Surplus slots end first, so that no later step restarts or updates them.
         self.shrink(&mut slots);
         self.moves = self.moves(&slots);
         self.begin_update(&slots);
+        // After the update has begun, so that its failures count.
         self.each(&mut slots, Self::observe);
         self.grow(&mut slots);
         self.roll(&mut slots);
+        // All new tasks exist now, and get their nodes in the same plan.
         self.place(&mut slots);
         self.each(&mut slots, Self::advance);
         self.each(&mut slots, Self::warn);
@@ -120,12 +123,20 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
         cause: Cause,
     ) -> &'s mut TaskPlan {
         let last = slot.current();
+        // A task that never started has left no data on its node.
         let home = last.and_then(|task| {
-            task.plan
-                .node
-                .filter(|_| task.status.has_started)
-                .or(task.plan.home)
+            if task.status.has_started {
+                task.plan.node.or(task.plan.home)
+            } else {
+                task.plan.home
+            }
         });
+        // A shared volume is still elsewhere after a restart. The records know about owned ones.
+        let keeps_warning = cause == Cause::Restart && self.owned(slot.key).is_empty();
+        let warning = match last {
+            Some(task) if keeps_warning => task.plan.warning.clone(),
+            _ => String::new(),
+        };
         let is_job = self.version.spec.mode.is_job();
         let plan = TaskPlan {
             slot: slot.key,
@@ -145,11 +156,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             delay_ms: 0,
             settled_ms: None,
             reason: UNPLACED.to_owned(),
-            // A shared volume is still elsewhere after a restart. The records know about owned ones.
-            warning: last
-                .filter(|_| cause == Cause::Restart && self.owned(slot.key).is_empty())
-                .map(|task| task.plan.warning.clone())
-                .unwrap_or_default(),
+            warning,
         };
         let id = TaskId::new(std::array::from_fn(|_| self.round.random.u8(..)));
         let task = Task {
@@ -205,10 +212,10 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             return Some("waits for the previous task to stop".to_owned());
         }
         // Agents of 0.3.0 do not look for other writers themselves.
-        let volumes_of_removed = &hosts.of(task)?.volumes_of_removed;
+        let in_use = &hosts.of(task)?.volumes_of_removed;
         let volume = volumes::names(&self.version.spec, slot.key)
             .into_iter()
-            .find(|name| volumes_of_removed.contains(name))?;
+            .find(|name| in_use.contains(name))?;
         Some(format!(
             "waits for a removed task that still uses volume {volume}"
         ))

@@ -86,11 +86,11 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             ),
         ];
         let nothing = Usage::default();
-        let freed = request
-            .freed
-            .get(&node.id)
-            .filter(|_| !request.starts_first)
-            .unwrap_or(&nothing);
+        // With start-first, the predecessor keeps its resources and ports while the new task starts.
+        let freed = match request.freed.get(&node.id) {
+            Some(freed) if !request.starts_first => freed,
+            _ => &nothing,
+        };
         let exceeds = |needed: u64, total: u64, used: u64| needed > total.saturating_sub(used);
         let reserved = &task.resources.reservations;
         let is_full = exceeds(
