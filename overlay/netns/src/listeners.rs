@@ -4,7 +4,7 @@
 //! connections, which has hundreds of thousands of buckets on a large host.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use netlink_packet_core::{
     NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload,
@@ -104,6 +104,50 @@ fn take(mut rest: &[u8], found: &mut Vec<ListeningSocket>) -> io::Result<bool> {
             .unwrap_or_default();
     }
     Ok(false)
+}
+
+/// Parses a line of `/proc/net/tcp` or a similar table, such as `  0: 0100007F:1F90 00000000:0000 0A ...`. Returns
+/// address, port and inode if the socket receives from any peer. `protocol` is as for [`listeners`].
+///
+/// Address and port are hexadecimal. Each 32-bit word of the address is in host byte order.
+pub fn parse_table_line(protocol: u8, line: &str) -> Option<(IpAddr, u16, u64)> {
+    /// `TCP_LISTEN`, and `TCP_CLOSE` of a UDP socket without a peer (net/tcp_states.h).
+    const LISTEN: &str = "0A";
+    const UNCONNECTED: &str = "07";
+    let mut fields = line.split_whitespace().skip(1);
+    let (local, _, state) = (fields.next()?, fields.next()?, fields.next()?);
+    let wanted = match protocol {
+        IPPROTO_TCP => LISTEN,
+        _ => UNCONNECTED,
+    };
+    if state != wanted {
+        return None;
+    }
+    let (address, port) = local.split_once(':')?;
+    let port = u16::from_str_radix(port, 16).ok()?;
+    // Skips queues, timer, retransmissions, user and timeout.
+    let inode = fields.nth(5).and_then(|inode| inode.parse().ok());
+    let address = hex_address(address)?.to_canonical();
+    Some((address, port, inode.unwrap_or_default()))
+}
+
+fn hex_address(text: &str) -> Option<IpAddr> {
+    let hex = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let number = |digits| u32::from_str_radix(digits, 16).ok();
+    if !hex(text) {
+        return None;
+    }
+    match text.len() {
+        8 => Some(Ipv4Addr::from(number(text)?.to_ne_bytes()).into()),
+        32 => {
+            let mut bytes = [0; 16];
+            for (index, word) in bytes.chunks_mut(4).enumerate() {
+                word.copy_from_slice(&number(text.get(8 * index..8 * index + 8)?)?.to_ne_bytes());
+            }
+            Some(Ipv6Addr::from(bytes).into())
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use weft_model::command::EndpointChange;
 use weft_model::name::SHORT_ID;
 use weft_model::workload::{Cause, Definition, Task};
 use weft_model::{BackendState, Endpoint, Hold, LABEL_TASK, Labels, NetworkId, Protocol, TaskId};
+use weft_netns::listeners::{IPPROTO_TCP, parse_table_line};
 use weft_tasks::plan::LOST_AFTER;
 use weft_tasks::spec::Spec;
 
@@ -206,24 +207,13 @@ async fn listening(shared: &Shared, task: &Task, container: &Container) {
         && let Ok(v4) = table("tcp").await
     {
         let v6 = table("tcp6").await.unwrap_or_default();
-        if v4
-            .lines()
-            .chain(v6.lines())
-            .filter_map(listener_port)
-            .any(|port| ports.contains(&port))
-        {
+        let lines = v4.lines().chain(v6.lines());
+        let mut listeners = lines.filter_map(|line| parse_table_line(IPPROTO_TCP, line));
+        if listeners.any(|(_, port, _)| ports.contains(&port)) {
             return;
         }
         sleep(POLL).await;
     }
-}
-
-/// Parses a line of `/proc/net/tcp`.
-fn listener_port(line: &str) -> Option<u16> {
-    let [_, local, _, "0A"] = line.split_whitespace().take(4).collect::<Vec<_>>()[..] else {
-        return None;
-    };
-    u16::from_str_radix(local.split_once(':')?.1, 16).ok()
 }
 
 /// Takes a task out of load balancing on all nodes, and lets its connections end.

@@ -49,11 +49,11 @@ impl HostPorts {
                 .and_then(|text| uptime(&text)),
             ..Self::default()
         };
-        for (protocol, number, tables) in [
-            (Protocol::Tcp, listeners::IPPROTO_TCP, ["tcp", "tcp6"]),
-            (Protocol::Udp, listeners::IPPROTO_UDP, ["udp", "udp6"]),
+        for (protocol, tables) in [
+            (Protocol::Tcp, ["tcp", "tcp6"]),
+            (Protocol::Udp, ["udp", "udp6"]),
         ] {
-            if let Ok(found) = listeners::listeners(number) {
+            if let Ok(found) = listeners::listeners(ip_protocol(protocol)) {
                 let found = found.into_iter().map(|listener| {
                     let (at, port) = (
                         listener.address.ip().to_canonical(),
@@ -78,7 +78,7 @@ impl HostPorts {
     /// documentation).
     fn add(&mut self, protocol: Protocol, table: impl BufRead) -> io::Result<()> {
         for line in table.lines().skip(1).take(MAX_LINES) {
-            match listener(protocol, &line?) {
+            match listeners::parse_table_line(ip_protocol(protocol), &line?) {
                 Some((address, port, inode)) => {
                     self.listening.insert((protocol, port, address), inode);
                 }
@@ -166,6 +166,13 @@ impl HostPorts {
     }
 }
 
+fn ip_protocol(protocol: Protocol) -> u8 {
+    match protocol {
+        Protocol::Tcp => listeners::IPPROTO_TCP,
+        Protocol::Udp => listeners::IPPROTO_UDP,
+    }
+}
+
 /// Parses `/proc/uptime`: seconds since boot, followed by another number.
 fn uptime(text: &str) -> Option<Duration> {
     let seconds: f64 = text.split_whitespace().next()?.parse().ok()?;
@@ -188,48 +195,6 @@ fn reserved(text: &str) -> BTreeSet<u16> {
         Some(first.parse::<u16>().ok()?..=last.parse::<u16>().ok()?)
     });
     ranges.flatten().collect()
-}
-
-/// Parses a line such as `  0: 0100007F:1F90 00000000:0000 0A ...`. Address and port are hexadecimal. Each
-/// 32-bit word of the address is in host byte order.
-fn listener(protocol: Protocol, line: &str) -> Option<(IpAddr, u16, u64)> {
-    /// `TCP_LISTEN`, and `TCP_CLOSE` of a UDP socket without a peer (net/tcp_states.h).
-    const LISTEN: &str = "0A";
-    const UNCONNECTED: &str = "07";
-    let mut fields = line.split_whitespace().skip(1);
-    let (local, _, state) = (fields.next()?, fields.next()?, fields.next()?);
-    let wanted = match protocol {
-        Protocol::Tcp => LISTEN,
-        Protocol::Udp => UNCONNECTED,
-    };
-    if state != wanted {
-        return None;
-    }
-    let (address, port) = local.split_once(':')?;
-    let port = u16::from_str_radix(port, 16).ok()?;
-    // Skips queues, timer, retransmissions, user and timeout.
-    let inode = fields.nth(5).and_then(|inode| inode.parse().ok());
-    let address = hex_address(address)?.to_canonical();
-    Some((address, port, inode.unwrap_or_default()))
-}
-
-fn hex_address(text: &str) -> Option<IpAddr> {
-    let hex = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let number = |digits| u32::from_str_radix(digits, 16).ok();
-    if !hex(text) {
-        return None;
-    }
-    match text.len() {
-        8 => Some(Ipv4Addr::from(number(text)?.to_ne_bytes()).into()),
-        32 => {
-            let mut bytes = [0; 16];
-            for (index, word) in bytes.chunks_mut(4).enumerate() {
-                word.copy_from_slice(&number(text.get(8 * index..8 * index + 8)?)?.to_ne_bytes());
-            }
-            Some(Ipv6Addr::from(bytes).into())
-        }
-        _ => None,
-    }
 }
 
 fn named<'a>(ports: impl Iterator<Item = &'a Port>) -> Option<String> {

@@ -61,7 +61,11 @@ fn invalid_socket_table_is_skipped() {
         "0: 0100007F 0 0A",
         "0: zz:1F90 0 0A",
     ] {
-        assert_eq!(listener(Protocol::Tcp, line), None, "{line}");
+        assert_eq!(
+            listeners::parse_table_line(listeners::IPPROTO_TCP, line),
+            None,
+            "{line}"
+        );
     }
 }
 
