@@ -192,7 +192,11 @@ fn sources(
         sources.entry(row.node).or_default().push(CaptureSource {
             endpoint: row.id,
             name: row.display_name().to_owned(),
-            address: row.addresses().next().filter(|_| is_network),
+            address: if is_network {
+                row.addresses().next()
+            } else {
+                None
+            },
         });
     }
     let is_partial = !rows.iter().all(|row| scope.includes(row.node));

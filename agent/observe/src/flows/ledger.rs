@@ -46,14 +46,13 @@ impl Party {
     }
 
     fn shown(&self, by_endpoint: bool) -> FlowPeer {
-        let service = self.service.clone().filter(|_| !by_endpoint);
-        service.map_or_else(
-            || self.peer.clone(),
-            |name| FlowPeer {
+        match &self.service {
+            Some(name) if !by_endpoint => FlowPeer {
                 kind: PeerKind::Service,
-                name,
+                name: name.clone(),
             },
-        )
+            _ => self.peer.clone(),
+        }
     }
 }
 
@@ -178,7 +177,7 @@ impl Ledger {
                 bytes_per_s: row.rate,
                 idle_s: (now - row.last).as_secs(),
             };
-            (counted_by.filter(|_| counted_by != this), flow)
+            (counted_by.filter(|node| Some(*node) != this), flow)
         })
     }
 }

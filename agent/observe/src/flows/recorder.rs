@@ -190,14 +190,13 @@ impl Recorder {
     /// Reads the counters and reconciles the tables. Returns whether any network is recorded.
     fn sample(&mut self, observer: &Observer) -> bool {
         let (wanted, now) = (observer.recorded_networks(), Instant::now());
-        let Some(this) = observer
-            .plugin()
-            .local_node()
-            .filter(|_| !wanted.is_empty())
-        else {
-            *self = Self::default();
-            *lock(&observer.state.recording.changed) = None;
-            return false;
+        let this = match observer.plugin().local_node() {
+            Some(this) if !wanted.is_empty() => this,
+            _ => {
+                *self = Self::default();
+                *lock(&observer.state.recording.changed) = None;
+                return false;
+            }
         };
         self.started = wanted
             .iter()
@@ -257,10 +256,10 @@ impl Recorder {
                 self.directory.add(view, &[row], now);
                 self.named = None;
             }
-            if self
-                .named
-                .is_none_or(|(revision, at)| revision != view.revision || now - at > 10 * INTERVAL)
-            {
+            let is_stale = |(revision, at): (Revision, Instant)| {
+                revision != view.revision || now - at > 10 * INTERVAL
+            };
+            if self.named.is_none_or(is_stale) {
                 self.directory.update(view, index, this, now);
                 self.named = Some((view.revision, now));
             }

@@ -78,10 +78,10 @@ impl<'a> Topology<'a> {
             path.extend(
                 received.min_by_key(|(_, it)| self.node_at(it.first.source.ip()) != Some(node)),
             );
-            if index + 1 == inner.len()
-                && path.last().is_some_and(|(_, last)| last.has_left())
-                && self.is_encrypted(visit)
-            {
+            // ESP packets are known only by their length, so they count only where the path would end without them.
+            let is_last = index + 1 == inner.len();
+            let has_left = path.last().is_some_and(|(_, last)| last.has_left());
+            if is_last && has_left && self.is_encrypted(visit) {
                 let ends = |it: &Visit| {
                     [it.first.source, it.first.destination].map(|end| self.node_at(end.ip()))
                 };
@@ -107,7 +107,12 @@ impl<'a> Topology<'a> {
     /// Returns the other node to which a packet is addressed.
     pub(super) fn next_node(self, (node, visit): PathStep<'_>) -> Option<NodeId> {
         let ip = visit.last.destination.ip();
-        let row = self.endpoint_at(ip).filter(|_| visit.kind.is_plain());
+        // The outer packet of a tunnel is addressed to a host, never to an endpoint.
+        let row = if visit.kind.is_plain() {
+            self.endpoint_at(ip)
+        } else {
+            None
+        };
         row.map(|row| row.node)
             .or(self.node_at(ip))
             .filter(|next| *next != node)
@@ -118,10 +123,10 @@ impl<'a> Topology<'a> {
         let nodes = self.scope.view.nodes.values();
         let mut owners =
             nodes.filter(|row| has_address(row, ip) || row.ingress.map(IpAddr::V4) == Some(ip));
-        owners
-            .next()
-            .filter(|_| owners.next().is_none())
-            .map(|row| row.id)
+        match (owners.next(), owners.next()) {
+            (Some(only), None) => Some(only.id),
+            _ => None,
+        }
     }
 
     fn endpoint_at(self, ip: IpAddr) -> Option<&'a Endpoint> {

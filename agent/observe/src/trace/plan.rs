@@ -159,6 +159,7 @@ impl TracePlan {
         Stop::Verdict(Box::new(self.failure(outcome, cause, remedy)))
     }
 
+    /// Plans for a connection from outside, which may arrive at any node unless the destination names one.
     fn for_client(
         mut self,
         scope: &Scope,
@@ -177,7 +178,13 @@ impl TracePlan {
             // A service, or the address of a load balancer.
             None => view.nodes.keys().copied().collect(),
         };
-        if !self.add_published(view, &entries, to.address().filter(|_| entries.len() == 1))? {
+        // A load balancer's address says nothing about the address at which the port is published.
+        let address = if entries.len() == 1 {
+            to.address()
+        } else {
+            None
+        };
+        if !self.add_published(view, &entries, address)? {
             self.explanation.push(format!(
                 "weft does not publish port {}/{}.",
                 to.port, to.protocol
@@ -186,6 +193,7 @@ impl TracePlan {
         Ok(self)
     }
 
+    /// Stops if the destination exists only on networks that the source lacks.
     fn check_other_networks(
         &self,
         view: &View,
@@ -196,6 +204,9 @@ impl TracePlan {
         let is_routed = to
             .address()
             .is_some_and(|ip| routes.any(|route| route.destination.contains(&ip)));
+        if is_routed {
+            return Ok(());
+        }
         // Routers may lead to addresses on a physical segment.
         let isolated = view
             .networks
@@ -204,7 +215,7 @@ impl TracePlan {
         let others: Vec<_> = isolated
             .filter(|network| to.on(view, network).is_some())
             .collect();
-        let Some(first) = others.first().filter(|_| !is_routed) else {
+        let Some(first) = others.first() else {
             return Ok(());
         };
         let list = |networks: &[&Arc<Network>]| {
@@ -233,6 +244,7 @@ impl TracePlan {
         Err(self.stop(TraceOutcome::NoCommonNetwork, &cause, remedy))
     }
 
+    /// Chooses among the addresses of a name: IPv4 first, unless the request wants IPv6.
     fn set_target(
         &mut self,
         to: &Destination<'_>,
@@ -306,7 +318,8 @@ impl TracePlan {
             "{} is {meaning} on {kind} {name}: {ip}, {detail}.",
             to.name
         ));
-        if let (true, Origin::Inside(node, _)) = (network.driver.is_local(), self.origin)
+        if network.driver.is_local()
+            && let Origin::Inside(node, _) = self.origin
             && endpoints.iter().all(|row| row.node != node)
         {
             let cause = format!(

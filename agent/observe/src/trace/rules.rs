@@ -171,13 +171,16 @@ impl ProbeSpec {
                 TUNNEL_HEADERS,
             );
         }
+        if !self.encrypted {
+            return all;
+        }
         // Only the length of encrypted packets is visible. Few segments are as short as the probe and its answer,
         // which has one option. Clients send more options.
         let lengths = match self.selector {
             Selector::Marked(_) => [PROBE_LEN, PROBE_LEN + 4],
             Selector::Client { .. } => [40, 44],
         };
-        for len in lengths.into_iter().filter(|_| self.encrypted) {
+        for len in lengths {
             let inner = TUNNEL_HEADERS + IpLayout::of(family).len + len as u32;
             // UDP, ESP and IV; data and trailer; ICV (RFC 4106).
             let total = 24 + (inner + 2).next_multiple_of(4) + 16;

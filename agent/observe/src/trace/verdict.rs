@@ -54,36 +54,34 @@ impl<'a> Evidence<'a> {
 
     fn verdict(&self, probe: &[PathStep<'_>], answer: &[PathStep<'_>]) -> TraceVerdict {
         let plan = self.topology.plan;
-        let Some(&end) = probe.last() else {
+        let Some(&end @ (_, last)) = probe.last() else {
             return self.unsent();
         };
         // A filter that rejects the probe also answers it.
-        if !end.1.passed {
+        if !last.passed {
             return self.lost(probe, "the probe");
         }
-        let is_delivered = end.1.is_delivered() && end.1.kind.is_plain();
+        // The delivery of a tunnel's packet to its host is not the end of the probe.
+        let is_delivered = last.is_delivered() && last.kind.is_plain();
         let is_reset = answer.iter().any(|(_, visit)| visit.first.is_reset);
-        let refusal = is_delivered.then(|| self.without_listener(end)).flatten();
-        let is_answered = match plan.origin {
-            Origin::Inside(..) => self.sent.round_trip.is_some(),
-            Origin::Client(_) => answer.last().is_some_and(|(node, visit)| {
-                *node == probe[0].0
-                    && visit.place == Place::Host
-                    && visit.kind.is_plain()
-                    && visit.has_left()
-            }),
-        };
+
+        let is_answered = self.is_answered(probe, answer);
         let server = if is_delivered {
             self.topology.location(end)
         } else {
             plan.target.to_string()
         };
-        if let Some(cause) = refusal.filter(|_| is_reset || answer.is_empty() && !is_answered) {
-            return self.at(end, cause);
+        // An answer outweighs the list of sockets, which was read at another moment.
+        let is_unanswered = answer.is_empty() && !is_answered;
+        if is_delivered
+            && (is_reset || is_unanswered)
+            && let Some(cause) = self.without_listener(end)
+        {
+            return self.failure_at(end, cause);
         }
         if is_reset {
             let remedy = "check that its server listens on this port and address".to_owned();
-            return self.at(
+            return self.failure_at(
                 end,
                 (
                     TraceOutcome::Refused,
@@ -92,7 +90,9 @@ impl<'a> Evidence<'a> {
                 ),
             );
         }
-        if is_answered || is_delivered && plan.protocol == Protocol::Udp {
+        // A server need not answer a datagram.
+        let has_datagram = is_delivered && plan.protocol == Protocol::Udp;
+        if is_answered || has_datagram {
             let time = self
                 .sent
                 .round_trip
@@ -119,7 +119,24 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    fn at(&self, step: PathStep<'_>, (outcome, cause, remedy): Cause) -> TraceVerdict {
+    /// Whether the answer has returned. `probe` is not empty.
+    fn is_answered(&self, probe: &[PathStep<'_>], answer: &[PathStep<'_>]) -> bool {
+        match self.topology.plan.origin {
+            Origin::Inside(..) => self.sent.round_trip.is_some(),
+            // The client is not observed, so it suffices that the answer leaves the host at which the probe arrived.
+            Origin::Client(_) => {
+                let (entry, _) = probe[0];
+                answer.last().is_some_and(|(node, visit)| {
+                    *node == entry
+                        && visit.place == Place::Host
+                        && visit.kind.is_plain()
+                        && visit.has_left()
+                })
+            }
+        }
+    }
+
+    fn failure_at(&self, step: PathStep<'_>, (outcome, cause, remedy): Cause) -> TraceVerdict {
         let hop = self.topology.hop(step, false);
         TraceVerdict {
             node: Some(hop.node),
@@ -129,6 +146,7 @@ impl<'a> Evidence<'a> {
         }
     }
 
+    /// Explains a probe that no namespace has seen.
     fn unsent(&self) -> TraceVerdict {
         let Topology { scope, plan } = self.topology;
         match (plan.origin, &self.sent.error) {
@@ -179,16 +197,13 @@ impl<'a> Evidence<'a> {
         let is_external = visit.has_left()
             && visit.place == Place::Host
             && !weft_overlay::host::is_own_link(&visit.output);
-        let leaves_host =
-            is_external || enters_tunnel(visit) || visit.has_left() && !visit.kind.is_plain();
+        let is_sent_by_tunnel = visit.has_left() && !visit.kind.is_plain();
+        let leaves_host = is_external || enters_tunnel(visit) || is_sent_by_tunnel;
+        let is_away = |node| self.silent.contains(&node) || self.topology.scope.view.is_down(node);
         let cause = match self.topology.next_node(end) {
             _ if !visit.passed => self.dropped(end, packet),
-            Some(next)
-                if visit.has_left()
-                    && (self.silent.contains(&next) || self.topology.scope.view.is_down(next)) =>
-            {
-                return self.down(next);
-            }
+            Some(next) if visit.has_left() && is_away(next) => return self.down(next),
+            // The host would have reported the outer packet of the kernel's tunnel.
             _ if enters_tunnel(visit) && visit.output == VXLAN => (
                 TraceOutcome::NoRoute,
                 format!(
@@ -196,7 +211,7 @@ impl<'a> Evidence<'a> {
                 ),
                 format!("run 'weft doctor' on {host}"),
             ),
-            Some(next) if leaves_host => self.between(path, next, packet),
+            Some(next) if leaves_host => self.lost_between_hosts(path, next, packet),
             _ if is_external => {
                 let reply = self
                     .sent
@@ -211,8 +226,8 @@ impl<'a> Evidence<'a> {
                     remedy,
                 )
             }
-            _ => self.vanished(end, packet),
+            _ => self.lost_within_host(end, packet),
         };
-        self.at(end, cause)
+        self.failure_at(end, cause)
     }
 }

@@ -101,7 +101,7 @@ impl Headers {
             source: socket(ip.source, 0)?,
             destination: socket(ip.destination, 2)?,
             ttl: *network.get(ip.ttl as usize)?,
-            sequence: sequence.filter(|_| is_tcp),
+            sequence: if is_tcp { sequence } else { None },
             is_reset: is_tcp && transport.get(FLAGS as usize)? & RST != 0,
         })
     }
@@ -127,7 +127,10 @@ pub(super) fn record(
         });
         return Some(());
     }
-    let (true, Some(Verdict::Goto(target))) = (message.table == table, &message.verdict) else {
+    if message.table != table {
+        return None;
+    }
+    let Some(Verdict::Goto(target)) = &message.verdict else {
         return None;
     };
     let kind = PacketKind::ALL

@@ -23,10 +23,10 @@ impl TracePlan {
     ) -> Result<(), Stop> {
         let ip = self.target.ip();
         for network in networks {
-            if network.subnet_of(ip).is_some_and(|it| it.gateway != ip)
-                && !network.driver.is_shared()
-                && !network.ingress
-            {
+            let is_inside = network.subnet_of(ip).is_some_and(|it| it.gateway != ip);
+            // Addresses on a physical segment and on the ingress network need no endpoint.
+            let knows_all_addresses = !network.driver.is_shared() && !network.ingress;
+            if is_inside && knows_all_addresses {
                 let cause = format!(
                     "no container or service on network {} has this address",
                     network.name
@@ -52,11 +52,12 @@ impl TracePlan {
                 }
             }
         }
-        let is_own = ip.is_loopback() && matches!(self.origin, Origin::Inside(_, Place::Host));
+        let is_hosts_loopback =
+            ip.is_loopback() && matches!(self.origin, Origin::Inside(_, Place::Host));
         let hosts = view
             .nodes
             .values()
-            .filter(|row| has_address(row, ip) || is_own && row.id == node);
+            .filter(|row| has_address(row, ip) || (is_hosts_loopback && row.id == node));
         // Several hosts may have an address, such as that of docker0.
         if let Some(host) = hosts.min_by_key(|row| row.id != node) {
             self.explanation
@@ -87,11 +88,11 @@ impl TracePlan {
             .values()
             .flat_map(|it| it.ports.iter().map(move |port| (it, port)));
         let found = ports.find(|(_, port)| {
-            (port.published, port.protocol) == wanted
-                && port
-                    .ip
-                    .zip(ip)
-                    .is_none_or(|(a, b)| a == b || a.is_unspecified())
+            let is_at_address = match (port.ip, ip) {
+                (Some(bound), Some(ip)) => bound == ip || bound.is_unspecified(),
+                _ => true,
+            };
+            (port.published, port.protocol) == wanted && is_at_address
         });
         let Some((service, port)) = found else {
             return Ok(self.published.is_some());

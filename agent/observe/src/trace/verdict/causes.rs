@@ -14,7 +14,11 @@ use crate::trace::rules::{PacketKind, Stage};
 
 impl Evidence<'_> {
     /// Explains a packet that has passed the filters and disappeared within its host.
-    pub(super) fn vanished(&self, end @ (node, visit): PathStep<'_>, packet: &str) -> Cause {
+    pub(super) fn lost_within_host(
+        &self,
+        end @ (node, visit): PathStep<'_>,
+        packet: &str,
+    ) -> Cause {
         let (here, host) = (self.topology.location(end), self.topology.scope.name(node));
         let (from, to) = (visit.first.source.ip(), visit.last.destination.ip());
         let unknown = |cause: String| {
@@ -69,7 +73,12 @@ impl Evidence<'_> {
     }
 
     /// Explains a packet that has left its host for `next`.
-    pub(super) fn between(&self, path: &[PathStep<'_>], next: NodeId, packet: &str) -> Cause {
+    pub(super) fn lost_between_hosts(
+        &self,
+        path: &[PathStep<'_>],
+        next: NodeId,
+        packet: &str,
+    ) -> Cause {
         let (scope, (node, visit)) = (self.topology.scope, path[path.len() - 1]);
         let (from, to) = (scope.name(node), scope.name(next));
         if !self.visits.contains_key(&next) {
@@ -163,8 +172,10 @@ impl Evidence<'_> {
         let on_port = || sockets.iter().filter(|(at, _)| at.port() == to.port());
         let accepts = |&(at, v6_only): &(SocketAddr, bool)| {
             let ip = at.ip().to_canonical();
-            ip == to.ip()
-                || ip.is_unspecified() && (ip.is_ipv6() == to.is_ipv6() || ip.is_ipv6() && !v6_only)
+            // A socket at `::` also takes IPv4, unless it has `IPV6_V6ONLY`.
+            let is_dual_stack = ip.is_ipv6() && !v6_only;
+            let has_family = ip.is_ipv6() == to.is_ipv6() || is_dual_stack;
+            ip == to.ip() || (ip.is_unspecified() && has_family)
         };
         if on_port().any(accepts) {
             return None;
