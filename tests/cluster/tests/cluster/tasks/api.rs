@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::swarm::{CREATE, IMAGE, Swarm};
+use super::swarm::{CREATE, IMAGE, Swarm, steps};
 
 cases![api_answers_like_swarm];
 
@@ -11,7 +11,7 @@ fn api_answers_like_swarm() -> Result<()> {
     Swarm::test(
         1,
         2,
-        &[
+        steps![
             workers_refuse,
             invalid_specs,
             invalid_changes,

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use weft_cluster_tests::cluster::OUTSIDE;
 use weft_cluster_tests::eventually;
 
-use super::swarm::{CREATE, ENGINE, IMAGE, Swarm, hosts, text};
+use super::swarm::{CREATE, ENGINE, IMAGE, Swarm, hosts, steps, text};
 use crate::encryption::secret::may_make_devices;
 
 cases![services_and_stacks_run];
@@ -16,7 +16,7 @@ fn services_and_stacks_run() -> Result<()> {
     Swarm::test(
         2,
         3,
-        &[
+        steps![
             example,
             logs,
             stack,

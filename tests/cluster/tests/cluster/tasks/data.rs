@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::swarm::{CREATE, ENGINE, IMAGE, Swarm, hosts};
+use super::swarm::{CREATE, ENGINE, IMAGE, Swarm, hosts, steps};
 
 cases![data_has_one_home_and_one_writer];
 
@@ -14,7 +14,7 @@ fn data_has_one_home_and_one_writer() -> Result<()> {
     Swarm::test(
         1,
         2,
-        &[
+        steps![
             unknown_copies,
             former_membership,
             restore,

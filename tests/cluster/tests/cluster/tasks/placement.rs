@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use weft_cluster_tests::eventually;
 use weft_lab::Cable;
 
-use super::swarm::{Swarm, hosts};
+use super::swarm::{Swarm, hosts, steps};
 
 cases![tasks_follow_nodes_and_volumes];
 
@@ -21,7 +21,7 @@ fn tasks_follow_nodes_and_volumes() -> Result<()> {
     Swarm::test(
         1,
         3,
-        &[
+        steps![
             pending_reasons,
             pause,
             volumes_hold_tasks,

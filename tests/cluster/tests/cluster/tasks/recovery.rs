@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::swarm::{CREATE, ENGINE, IMAGE, START, Swarm};
+use super::swarm::{CREATE, ENGINE, IMAGE, START, Swarm, steps};
 use crate::containers::docker_host::daemon;
 
 cases![tasks_recover_and_spare_other_containers];
@@ -13,7 +13,7 @@ fn tasks_recover_and_spare_other_containers() -> Result<()> {
     Swarm::test(
         1,
         2,
-        &[
+        steps![
             failures,
             health,
             docker_restart,

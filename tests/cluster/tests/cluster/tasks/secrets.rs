@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::swarm::{CREATE, Swarm};
+use super::swarm::{CREATE, Swarm, steps};
 
 cases![secrets_reach_only_their_tasks];
 
@@ -16,7 +16,7 @@ fn secrets_reach_only_their_tasks() -> Result<()> {
     Swarm::test(
         1,
         3,
-        &[
+        steps![
             files,
             executable_files,
             sizes,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::ops::Deref;
 use std::os::unix::net::UnixStream;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
@@ -11,6 +12,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, Running, options};
 use weft_cluster_tests::{PATIENCE, disk, eventually};
+use weft_test_netns::tools::ignored_for;
 
 use crate::containers::docker_host::daemon;
 
@@ -33,6 +35,17 @@ static NEXT_LANE: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) struct Swarm(Cluster);
 
+/// Name and function of a part of a case. Steps share a lab, because its engines take long to start.
+pub(super) type Step = (&'static str, fn(&Swarm) -> Result<()>);
+
+/// Lists [`Step`]s that are named after their functions.
+macro_rules! steps {
+    ($($step:ident),+ $(,)?) => {
+        &[$((stringify!($step), $step)),+]
+    };
+}
+pub(super) use steps;
+
 /// A running task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Task {
@@ -42,18 +55,40 @@ pub(super) struct Task {
 }
 
 impl Swarm {
-    /// Runs steps in order in one lab. An error includes the tasks and the end of each agent's log.
-    pub(super) fn test(
-        managers: usize,
-        hosts: usize,
-        steps: &[fn(&Self) -> Result<()>],
-    ) -> Result<()> {
+    /// Runs all steps in order in one lab, also after a failure. The error names each step that has failed, with the
+    /// tasks and the end of each agent's log at that time.
+    pub(super) fn test(managers: usize, hosts: usize, steps: &[Step]) -> Result<()> {
         let lane = &LANES[NEXT_LANE.fetch_add(1, Ordering::Relaxed) % LANES.len()];
         let _lane = lane.lock().unwrap_or_else(PoisonError::into_inner);
         let swarm = Self::up(managers, hosts)?;
-        (1..).zip(steps).try_for_each(|(number, step)| {
-            step(&swarm).map_err(|error| anyhow!("step {number}: {error:#}\n{}", swarm.evidence()))
-        })
+        let (mut failed, mut reports, mut ignored) = (Vec::new(), String::new(), None);
+        for (name, step) in steps {
+            // The panic's message is printed when it happens.
+            let outcome = catch_unwind(AssertUnwindSafe(|| step(&swarm)));
+            let Err(error) = outcome.unwrap_or_else(|_| Err(anyhow!("it panicked"))) else {
+                continue;
+            };
+            // Its text among the reports would turn the failures of other steps into an ignored case.
+            if ignored_for(&format!("{error:#}")).is_some() {
+                ignored = Some(error);
+                continue;
+            }
+            let doubt = if failed.is_empty() {
+                ""
+            } else {
+                " (perhaps because of an earlier failure)"
+            };
+            reports += &format!("\n\nstep {name}{doubt}: {error:#}\n{}", swarm.evidence());
+            failed.push(*name);
+        }
+        ensure!(
+            failed.is_empty(),
+            "{} of {} steps failed: {}{reports}",
+            failed.len(),
+            steps.len(),
+            failed.join(", ")
+        );
+        ignored.map_or(Ok(()), Err)
     }
 
     fn up(managers: usize, hosts: usize) -> Result<Self> {

@@ -18,12 +18,18 @@ fn no_request_is_lost() -> Result<()> {
         3,
         3,
         &[
-            deploy,
-            |swarm| under_traffic(swarm, 0, restart_agents),
-            |swarm| under_traffic(swarm, 0, lose_quorum),
-            |swarm| under_traffic(swarm, 1, drain),
-            |swarm| under_traffic(swarm, 3, kill_leader_during_update),
-            |swarm| under_traffic(swarm, 1, update_single_replica),
+            ("deploy", deploy),
+            ("restart_agents", |swarm| {
+                under_traffic(swarm, 0, restart_agents)
+            }),
+            ("lose_quorum", |swarm| under_traffic(swarm, 0, lose_quorum)),
+            ("drain", |swarm| under_traffic(swarm, 1, drain)),
+            ("kill_leader_during_update", |swarm| {
+                under_traffic(swarm, 3, kill_leader_during_update)
+            }),
+            ("update_single_replica", |swarm| {
+                under_traffic(swarm, 1, update_single_replica)
+            }),
         ],
     )
 }
