@@ -59,9 +59,8 @@ fn names(code: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Names of the metrics in the code.
-pub(crate) fn metrics() -> BTreeSet<String> {
-    metrics_among(names(&sources()))
+pub(crate) fn documented_metrics() -> BTreeSet<String> {
+    metrics_among(documented("Metrics"))
 }
 
 fn metrics_among(names: BTreeSet<&str>) -> BTreeSet<String> {
@@ -70,9 +69,10 @@ fn metrics_among(names: BTreeSet<&str>) -> BTreeSet<String> {
     metrics.map(str::to_owned).collect()
 }
 
+/// Also finds a metric that agents serve only in rare states. `tests/monitoring` checks that they serve the others.
 #[test]
 fn metrics_are_documented() {
-    assert_eq!(metrics_among(documented("Metrics")), metrics());
+    assert_eq!(documented_metrics(), metrics_among(names(&sources())));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use weft_api::types::{Endpoint, Network, Node, Service, Status};
 use weft_cli::args::Cli;
 use weft_host::config::{Config, Overrides};
 
-use crate::manual::metrics;
+use crate::manual::documented_metrics;
 
 /// Includes a file of each release.
 macro_rules! samples {
@@ -64,12 +64,16 @@ fn commands_and_options_exist() {
     }
 }
 
+/// `tests/monitoring` finds them on the pages of real agents.
 #[test]
-fn metrics_exist() {
+fn metrics_stay_documented() {
     let names = { samples!("metrics.txt").into_iter().flat_map(str::lines) }
         .filter_map(|line| line.split(' ').nth(2));
     let names: BTreeSet<String> = names.map(str::to_owned).collect();
-    assert_eq!(names.difference(&metrics()).collect::<Vec<_>>(), [""; 0]);
+    assert_eq!(
+        names.difference(&documented_metrics()).collect::<Vec<_>>(),
+        [""; 0]
+    );
 }
 
 #[test]
