@@ -13,6 +13,8 @@ mod proxy;
 mod services;
 mod system;
 mod tasks;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 

@@ -334,3 +334,6 @@ async fn task_network(shared: &Shared) -> Answer<NetworkId> {
     }
     Ok(find()?)
 }
+
+#[cfg(test)]
+mod tests;

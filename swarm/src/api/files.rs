@@ -185,3 +185,6 @@ fn describe(cluster: &Cluster, file: &File) -> Value {
     let fields = json!({"Spec": without_nulls(spec), "DataVersion": {"Index": file.content}});
     object(file.id, file.stamp, fields)
 }
+
+#[cfg(test)]
+mod tests;

@@ -158,3 +158,6 @@ pub(super) fn parse(body: &[u8]) -> Result<(NetworkCreateRequest, Vec<String>), 
         .insert(SETTINGS.to_owned(), serde_json::json!(settings).to_string());
     Ok((request, warnings))
 }
+
+#[cfg(test)]
+mod tests;

@@ -160,3 +160,6 @@ fn describe(cluster: &Cluster, node: &Node, leader: Option<NodeId>) -> Value {
     });
     object(node.id, stamp(&cluster.view, node.revision), fields)
 }
+
+#[cfg(test)]
+mod tests;

@@ -278,3 +278,6 @@ fn update_status(update: &Update) -> Value {
     }
     status
 }
+
+#[cfg(test)]
+mod tests;

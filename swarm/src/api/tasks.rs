@@ -174,3 +174,6 @@ fn status(cluster: &Cluster, task: &Task) -> Value {
         "PortStatus": if status.ports.is_empty() { json!({}) } else { json!({"Ports": Value::from_iter(ports)}) },
     }))
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,64 @@
+use serde_json::{Value, json};
+use weft_model::samples::network;
+
+use super::*;
+
+fn parsed(body: &Value) -> Result<(NetworkCreateRequest, Vec<String>), String> {
+    parse(body.to_string().as_bytes())
+}
+
+#[test]
+fn options_are_applied_and_read_back() {
+    let options = json!({ENCRYPTED: "false", MTU: "1300", "other": "1"});
+    let pools = json!({"Config": [{"Subnet": "10.9.0.7/24"}]});
+    let (request, warnings) =
+        parsed(&json!({"Name": "app", "IPAM": pools, "Options": options})).unwrap();
+    assert_eq!(
+        (request.settings.encrypted, request.mtu),
+        (true, Some(1300))
+    );
+    assert_eq!(request.subnets, ["10.9.0.0/24".parse::<IpNet>().unwrap()]);
+    assert_eq!(
+        warnings,
+        ["Options.other is ignored: weft does not know this option"]
+    );
+
+    let mut row = Network {
+        labels: request.labels,
+        ..network(1)
+    };
+    row.settings.encrypted = true;
+    assert_eq!(
+        json!(DockerSettings::of(&row)),
+        json!({"attachable": false, "options": options})
+    );
+    // `weft network update` does not change the label.
+    row.settings.encrypted = false;
+    assert!(!DockerSettings::of(&row).options.contains_key(ENCRYPTED));
+}
+
+#[test]
+fn refusals_name_the_field() {
+    for (body, field) in [
+        (json!({"IPAM": {"Driver": "dhcp"}}), "IPAM.Driver:"),
+        (json!({"ConfigFrom": {"Network": "base"}}), "ConfigFrom:"),
+        (json!({"EnableIPv4": false}), "EnableIPv4:"),
+        (json!({"Options": {MTU: "big"}}), "Options:"),
+    ] {
+        let why = parsed(&body).unwrap_err();
+        assert!(why.starts_with(field), "{why}");
+    }
+}
+
+#[test]
+fn local_networks_are_left_to_the_engine() {
+    for (body, wanted) in [
+        (r#"{"Driver": "overlay"}"#, true),
+        (r#"{"Driver": "macvlan", "Scope": "swarm"}"#, true),
+        (r#"{"Driver": "macvlan"}"#, false),
+        ("{}", false),
+        ("{", false),
+    ] {
+        assert_eq!(is_for_cluster(body.as_bytes()), wanted, "{body}");
+    }
+}
