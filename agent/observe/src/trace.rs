@@ -10,6 +10,8 @@ mod plan;
 mod probe;
 mod resolve;
 mod rules;
+#[cfg(test)]
+mod tests;
 mod verdict;
 mod visit;
 

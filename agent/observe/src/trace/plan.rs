@@ -400,3 +400,6 @@ impl TracePlan {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

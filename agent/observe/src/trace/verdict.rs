@@ -231,3 +231,6 @@ impl<'a> Evidence<'a> {
         self.failure_at(end, cause)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -44,7 +44,7 @@ pub(super) struct Visit {
     #[serde(skip)]
     pub(super) devices: [u32; 2],
     #[serde(skip)]
-    id: u32,
+    pub(super) id: u32,
 }
 
 impl Visit {
