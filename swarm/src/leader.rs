@@ -38,17 +38,17 @@ pub(crate) async fn lead(shared: Arc<Shared>) {
     }
 }
 
+/// Makes one plan and proposes it. Returns the time after which the same rows need another.
 async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
-    let has_work = |all: &Arc<Workloads>| {
-        !all.services.is_empty() || !all.tasks.is_empty() || !all.volumes.is_empty()
-    };
-    let Some(workloads) = shared
-        .backend
-        .workloads()
-        .filter(|all| has_work(all) && shared.backend.is_leader())
-    else {
+    let Some(workloads) = shared.backend.workloads() else {
         return Ok(None);
     };
+    // Tasks and records of volumes outlive their workloads.
+    let is_empty =
+        workloads.services.is_empty() && workloads.tasks.is_empty() && workloads.volumes.is_empty();
+    if is_empty || !shared.backend.is_leader() {
+        return Ok(None);
+    }
     let (this, seed) = (shared.clone(), u64::from_ne_bytes(random()?));
     // A large plan must not delay heartbeats.
     let planned = tokio::task::spawn_blocking(move || decide(&this, &workloads, seed)).await;
@@ -79,6 +79,7 @@ fn decide(shared: &Shared, workloads: &Workloads, seed: u64) -> Decisions {
         .plugin()
         .with_view(|view| (view.nodes.clone(), view.is_at(VOLUME_RECORDS)));
     let mut down = lock(&shared.down).clone();
+    // The measurement may be older than these rows.
     down.retain(|id, _| {
         nodes
             .get(id)

@@ -37,19 +37,19 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
             workloads.as_ref().map(|all| all.revision),
             shared.backend.is_leader(),
         ));
-        if std::mem::replace(&mut seen, now) == now && !is_relevant {
+        let is_changed = seen != now;
+        seen = now;
+        if !is_changed && !is_relevant {
             continue;
         }
         // No node can report its return without a leader, or while this process is suspended.
         let passed =
             (is_counting && shared.backend.has_leader()).then(|| measured.elapsed().min(2 * STEP));
         measured = Instant::now();
-        let is_down = |node: &&Arc<Node>| match workloads
-            .as_ref()
-            .filter(|all| all.engines.contains_key(&node.id))
-        {
-            Some(all) => !is_up(all, node),
-            None => node.status == NodeStatus::Down,
+        // Docker counts only on nodes that have had it, and only managers know its state.
+        let is_down = |node: &&Arc<Node>| match &workloads {
+            Some(all) if all.engines.contains_key(&node.id) => !is_up(all, node),
+            _ => node.status == NodeStatus::Down,
         };
         let nodes: Vec<_> = shared.plugin().with_view(|view| {
             view.nodes

@@ -159,7 +159,7 @@ impl Executor {
                 news.push((*id, status.clone()));
             }
         }
-        // Ended tasks go first: the planner believes the stored states as soon as Docker is up.
+        // Urgent states go first: the planner believes the stored states as soon as Docker is up.
         if !is_urgent && let Some(engine) = self.engine_news(&assignment) {
             return Some((WorkloadCommand::SetEngine(node, Box::new(engine)), true));
         }

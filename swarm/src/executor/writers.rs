@@ -76,6 +76,7 @@ fn origin<'a>(
     }
     let service = other.labels.get(SERVICE_NAME)?;
     let own = container.config.labels.get(SERVICE_NAME);
+    // Swarm has removed or parked the service. Without a report from one of its managers, that is unknown.
     let is_ending = shared.plugin().with_view(|view| {
         let mut reports = reporters(&view.nodes).peekable();
         reports.peek().is_some()

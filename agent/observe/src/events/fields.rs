@@ -292,13 +292,15 @@ impl Row for Endpoint {
     }
 
     fn details(&self) -> Fields {
+        // Every task gains its container's ID as an alias, which is worth no event.
+        let aliases = if self.is_of_task() {
+            &[][..]
+        } else {
+            &self.aliases
+        };
         vec![
             ("name", self.name.clone()),
-            // Every task gains its container's ID as an alias.
-            (
-                "aliases",
-                list(self.aliases.iter().filter(|_| !self.is_of_task())),
-            ),
+            ("aliases", list(aliases)),
             ("backend", list(self.service.map(|_| self.backend))),
             ("weight", self.weight.to_string()),
         ]

@@ -60,12 +60,11 @@ impl Directory {
                     .filter_map(|row| view.endpoints.get(&row.id).cloned())
                     .collect();
                 // The kernel reuses inodes.
-                let known = former.remove(&inode).filter(|it| {
-                    it.endpoints
-                        .iter()
-                        .map(|row| row.id)
-                        .eq(rows.iter().map(|row| row.id))
-                });
+                let is_same = |it: &LocalContainer| {
+                    let ids = it.endpoints.iter().map(|row| row.id);
+                    ids.eq(rows.iter().map(|row| row.id))
+                };
+                let known = former.remove(&inode).filter(is_same);
                 let (since, gateways) =
                     known.map_or((now, Vec::new()), |it| (it.since, it.gateways));
                 self.local.insert(
@@ -119,7 +118,8 @@ impl Directory {
             self.searched = Some(now);
         }
         for container in self.local.values_mut() {
-            if (searches || now - container.since < SETTLING)
+            let is_new = now - container.since < SETTLING;
+            if (searches || is_new)
                 && let Some(found) = container.visit(place::addresses)
             {
                 let own: BTreeSet<_> = container

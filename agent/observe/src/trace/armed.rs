@@ -218,7 +218,9 @@ impl ArmedTrace {
         // The host's table goes last: a later agent looks for it before it searches the other namespaces.
         while let Some(mut point) = self.points.pop() {
             let is_wanted = |it: &&Visit| match it.kind {
+                // Other traffic may have the same length, so only a drop says something about the probe.
                 PacketKind::Sealed => !it.passed,
+                // The sequence number of a tunnel's packet is not read.
                 kind => !kind.is_plain() || sequence.is_none() || it.first.sequence == sequence,
             };
             let of_kind = |kind| {
@@ -239,7 +241,7 @@ impl ArmedTrace {
                     !visits.is_empty() && reverse_path_drops() > point.reverse_path_drops;
                 for visit in &mut visits {
                     visit.reverse_path = reverse_path;
-                    complete(visit, self.spec.protocol, point.table.table().socket());
+                    add_local_facts(visit, self.spec.protocol, point.table.table().socket());
                 }
             })?;
             all.extend(visits);
@@ -279,7 +281,7 @@ impl ArmedTrace {
 }
 
 /// Adds facts of the calling thread's namespace.
-fn complete(visit: &mut Visit, protocol: Protocol, socket: &mut NftSocket) {
+fn add_local_facts(visit: &mut Visit, protocol: Protocol, socket: &mut NftSocket) {
     let name = |index| {
         if_indextoname(index)
             .unwrap_or_default()
@@ -297,6 +299,7 @@ fn complete(visit: &mut Visit, protocol: Protocol, socket: &mut NftSocket) {
             IPPROTO_UDP
         });
         visit.listeners = found.ok().map(|mut all| {
+            // The probe's port must survive the limit.
             all.sort_by_key(|it| {
                 (
                     it.address.port() != visit.last.destination.port(),
@@ -311,6 +314,7 @@ fn complete(visit: &mut Visit, protocol: Protocol, socket: &mut NftSocket) {
     }
 }
 
+/// Returns the number by which iptables knows a rule.
 fn position(socket: &mut NftSocket, rule: &DropRule) -> Option<usize> {
     let handle = rule.handle?;
     let family = TableFamily::ALL
@@ -322,6 +326,7 @@ fn position(socket: &mut NftSocket, rule: &DropRule) -> Option<usize> {
     Some(rules.iter().position(|it| it.handle == handle)? + 1)
 }
 
+/// The filter leaves no trace message, only this counter of the calling thread's namespace.
 fn reverse_path_drops() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/thread-self/net/netstat").ok()?;
     let mut lines = text.lines().map(str::split_whitespace);
