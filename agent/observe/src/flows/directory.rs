@@ -211,13 +211,10 @@ impl LocalContainer {
 /// Describes the container with these endpoints, of which there is at least one.
 fn party(view: &View, rows: &[&Endpoint]) -> Party {
     let first = rows[0];
-    let host = view
-        .nodes
-        .get(&first.node)
-        .filter(|_| first.kind == EndpointKind::Host);
-    let (kind, name) = host.map_or((PeerKind::Container, first.display_name()), |row| {
-        (PeerKind::Node, &row.name)
-    });
+    let (kind, name) = match view.nodes.get(&first.node) {
+        Some(host) if first.kind == EndpointKind::Host => (PeerKind::Node, host.name.as_str()),
+        _ => (PeerKind::Container, first.display_name()),
+    };
     Party {
         peer: FlowPeer {
             kind,
