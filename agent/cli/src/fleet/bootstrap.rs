@@ -104,10 +104,16 @@ impl Work for Request {
         if self.args.migrate {
             preview.migrate(first, out).await?;
         } else {
-            print_example(&first.name, &last.name, out)?;
+            writeln!(
+                out,
+                "All nodes are ready, and the tunnels between them work."
+            )?;
         }
         if let Some(socket) = &first.before.swarm_socket {
             docker_context::explain(&first.name, socket, out)?;
+        }
+        if !self.args.migrate {
+            print_example(&first.name, &last.name, out)?;
         }
         Ok(())
     }
@@ -221,7 +227,7 @@ fn print_result(nodes: &[Node], warnings: &[Finding], out: &mut dyn Write) -> io
 fn print_example(first: &str, last: &str, out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
-        "All nodes are ready, and the tunnels between them work. Connect containers, for example:\n\n  \
+        "\nTo connect programs without Docker, run for example:\n\n  \
          {first}# weft network create web\n  \
          {first}# weft run --network web --name a --detach -- sleep infinity\n  \
          {last}# weft run --network web --name b --detach -- sleep infinity\n  \
