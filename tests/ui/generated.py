@@ -32,6 +32,8 @@ TRACE = {
         "remedy": "allow 4789/udp from 192.0.2.1; `nft -a list chain inet fw in` on h2 shows the rule",
     },
 }
+# Part of the names of tasks' endpoints.
+TASK_ID = "xxiqv7gyi52itqeh"
 
 
 class Cluster:
@@ -67,12 +69,15 @@ class Cluster:
         """Adds a container, and returns its task."""
         node = self.random.choice(self.nodes)
         host, backend = node["name"], "ready" if healthy else "unhealthy"
+        task = name if service else None
+        own = f"{name.replace('.', '-')}-{TASK_ID}" if task else name
         for network in networks:
             address = self.address(network)
-            self.endpoints.append(dict(id=address, name=name, network=network, node=host, node_id=host, netns=name,
+            self.endpoints.append(dict(id=address, name=own, network=network, node=host, node_id=host, netns=name,
                                        ipv4=address, service=service, state=node["status"], labels={},
-                                       backend=service and backend, kind={"type": "docker"}))
-            self.event("endpoint", "created", name, host, None, network=(None, network), address=(None, address))
+                                       backend=service and backend, task=task, kind={"type": "docker"}))
+            self.event("endpoint", "created", own, host, None, network=(None, network), address=(None, address))
+            self.events[-1]["task"] = task
         reason = "its host is down" if node["status"] == "down" else None if healthy else "the health check fails"
         if reason:
             self.event("task", "changed", name, host, reason, state=("running", "failed"))
