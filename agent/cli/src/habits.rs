@@ -87,7 +87,7 @@ pub(crate) fn for_command(path: &str, words: &[&str]) -> Option<String> {
         find(&RENAMED, word).filter(|_| path == "weft")?.to_owned()
     };
     Some(format!(
-        "run 'docker {command}', with Docker pointed at weft as 'weft --help' shows"
+        "run 'docker {command}', with Docker pointed at weft"
     ))
 }
 

@@ -55,7 +55,7 @@ pub(super) fn line(error: &clap::Error, arguments: &[OsString]) -> String {
     if let Some(advice) = advice {
         if let (ErrorKind::InvalidSubcommand, [word, ..]) = (error.kind(), &unknown[..]) {
             // clap would suggest a command with a similar spelling and another meaning.
-            what = format!("'{path}' has no command '{word}'");
+            what = format!("unknown command '{word}'");
         }
         what = format!("{what}; {advice}");
     }
