@@ -139,7 +139,16 @@ fn with_docker(hosts: &Hosts, [first, second]: Pair, flags: &str) -> Result<[Pat
     })?;
     hosts.settle(first)?;
     let direct = Path::new(client, server);
-    Ok([direct, Path { address, ..direct }])
+    // Each path has a server of its own.
+    let port = direct.port + 1;
+    Ok([
+        direct,
+        Path {
+            address,
+            port,
+            ..direct
+        },
+    ])
 }
 
 /// Compares published ports with the backend on the entry host, and on another one.
