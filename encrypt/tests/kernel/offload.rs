@@ -13,7 +13,7 @@ use weft_encrypt::datapath::{ESP_PORT, PeerSpec};
 use weft_encrypt::kernel::KernelPath;
 
 use super::hosts::{Host, V4, V6, bare, has_offload_module, hosts, rekey, succeed};
-use super::ns::ip;
+use super::ns::{await_release, ip};
 
 /// Cases that need no ESP.
 pub(super) const OPTION: &[crate::Case] = &[(
@@ -67,7 +67,9 @@ fn offload_is_requested_unless_a_peer_is_behind_nat() {
     let (path, _) = start(&host, socket);
     let outside = SocketAddr::new(ip("192.0.2.254"), 20_000);
     path.learn(peer.local(), outside).unwrap();
-    let (path, socket) = start(&host, hand_over(path));
+    let socket = hand_over(path);
+    await_release(&host.ns, "weft-esp-nat");
+    let (path, socket) = start(&host, socket);
     assert!(!has_gro(socket.as_fd()));
     host.spec.peers.clear();
     path.want(&host.spec).unwrap();
