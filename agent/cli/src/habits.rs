@@ -1,4 +1,4 @@
-//! Sends people who type Docker's commands after `weft` to the command that they mean.
+//! Maps Docker commands typed after `weft` to the correct command.
 
 /// Commands of Docker that `weft` lacks, by the command that precedes them.
 const DOCKERS: [(&str, &[&str]); 4] = [
