@@ -108,15 +108,14 @@ pub fn endpoint<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Endpoint>, A
 }
 
 /// As [`endpoint`], for requests that change nothing: of a task with several networks, it returns the endpoint on the
-/// first one.
+/// one that DNS searches first, and on the ingress only if there is no other.
 pub fn container<'a>(view: &'a View, wanted: &str) -> Result<&'a Arc<Endpoint>, ApiError> {
     endpoint(view, wanted).or_else(|error| {
-        let order = |row: &&Arc<Endpoint>| {
-            let is_ingress = view.networks.get(&row.network).is_none_or(|it| it.ingress);
-            (is_ingress, network_of(view, row).to_ascii_lowercase())
-        };
-        let endpoints = endpoints_of_task(view, wanted).into_iter();
-        endpoints.min_by_key(order).ok_or(error)
+        let first = endpoints_of_task(view, wanted)
+            .into_iter()
+            .filter_map(|row| Some((row, view.networks.get(&row.network)?)))
+            .min_by(|(_, a), (_, b)| a.ingress.cmp(&b.ingress).then(a.search_order(b)));
+        first.map(|(row, _)| row).ok_or(error)
     })
 }
 

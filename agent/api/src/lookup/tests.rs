@@ -293,6 +293,11 @@ fn task_is_found_by_its_slot() {
     assert!(refusal.message.contains("web-1-old.db"), "{refusal}");
     assert_eq!(container(&view, "web.1").unwrap().id, on_db);
     assert_eq!(container(&view, "web.1.web").unwrap().id, on_web);
+
+    // The ingress comes last, whatever its name.
+    let db = view.networks.get_mut(&NetworkId::new([11; Id::LEN]));
+    Arc::make_mut(db.unwrap()).ingress = true;
+    assert_eq!(container(&view, "web.1").unwrap().id, on_web);
 }
 
 #[test]

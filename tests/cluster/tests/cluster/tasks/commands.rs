@@ -1,10 +1,10 @@
 //! The everyday commands of a Swarm user, on two managers and a worker.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::OUTSIDE;
 use weft_cluster_tests::eventually;
 
-use super::swarm::{CREATE, ENGINE, IMAGE, Swarm, hosts, steps, text};
+use super::swarm::{CREATE, ENGINE, IMAGE, Swarm, Task, hosts, steps, text};
 use crate::encryption::secret::may_make_devices;
 
 cases![services_and_stacks_run];
@@ -54,6 +54,7 @@ fn example(swarm: &Swarm) -> Result<()> {
         swarm.until_serves(task.host, "8080/cgi-bin/client", &client)?;
     }
     check_task_names(swarm)?;
+    check_task_name_on_restarted_worker(swarm, &tasks)?;
     swarm.fails(1, "docker network rm app", "web")
 }
 
@@ -92,6 +93,24 @@ fn check_task_names(swarm: &Swarm) -> Result<()> {
     let group = swarm.try_weft(1, "service create --network app group")?;
     ensure!(group.stderr.contains("starts no containers"), "{group:?}");
     swarm.weft(1, "service rm group").map(drop)
+}
+
+fn check_task_name_on_restarted_worker(swarm: &Swarm, tasks: &[Task; 3]) -> Result<()> {
+    let own = tasks.iter().find(|task| task.host == 3);
+    let own = own.context("h3 runs no task")?;
+    let name = format!("web.{}", swarm.get(&format!("/tasks/{}", own.id))?["Slot"]);
+    swarm.host(3)?.kill_agent()?;
+    swarm.start_agent(3)?;
+    swarm.until_ready()?;
+    let address = text(&swarm.json(3, &format!("endpoint inspect {name}"))?["ipv4"]);
+    let wanted = format!("inet {address}/");
+    for addresses in [
+        swarm.weft(3, &format!("exec {name} -- ip address"))?,
+        swarm.exec(own, "ip address")?,
+    ] {
+        ensure!(addresses.contains(&wanted), "{name}: {addresses}");
+    }
+    swarm.still_runs("web", tasks)
 }
 
 fn logs(swarm: &Swarm) -> Result<()> {
