@@ -48,6 +48,19 @@ fn a_usage_error_is_one_line_on_standard_error_and_status_2() {
 }
 
 #[test]
+fn info_names_status_only_on_a_terminal() {
+    let piped = weft(&["info"]);
+    assert!(piped.stdout.starts_with(b"{\"api_version\""), "{piped:?}");
+    assert_eq!(piped.stderr, b"");
+
+    let terminal = nix::pty::openpty(None, None).unwrap();
+    let typed = command(&["info"]).stdout(terminal.slave).output().unwrap();
+    assert_eq!(typed.status.code(), Some(0));
+    let hint = String::from_utf8(typed.stderr).unwrap();
+    assert!(hint.contains("'weft status'"), "{hint}");
+}
+
+#[test]
 fn no_agent_is_status_3_and_names_the_socket() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("weft.sock");

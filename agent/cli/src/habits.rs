@@ -96,6 +96,7 @@ pub(crate) fn for_arguments(path: &str) -> Option<String> {
     let purpose = match path {
         "weft service create" => "this command starts no containers: to run replicas of an image",
         "weft service update" => "to change the image, the replicas or other settings of tasks",
+        "weft create" => "only Podman runs this command: to create a container",
         "weft run" => "to run an image",
         "weft exec" => "to run a program of the container's image",
         _ => return None,

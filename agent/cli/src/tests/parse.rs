@@ -452,6 +452,7 @@ fn dockers_commands_are_named() {
             "use 'docker service update'",
         ),
         ("exec -it web.1 sh", "use 'docker exec'"),
+        ("create --name web nginx", "use 'docker create'"),
     ] {
         let said = refusal(line);
         assert!(
