@@ -152,13 +152,17 @@ fn status(cluster: &Cluster, task: &Task) -> Value {
         let is_lost = cluster.view.is_down(node) && !task.plan.reason.is_empty();
         is_lost || !cluster.view.nodes.contains_key(&node)
     };
-    let state = match (status.state, task.plan.node) {
+    // No node reports these states, so they date from the planner's decision.
+    let decided_ms = task.stamp.updated_ms;
+    let (state, since_ms) = match (status.state, task.plan.node) {
         (state, Some(node)) if !state.has_ended() && !task.is_wanted() && is_away(node) => {
-            "orphaned".to_owned()
+            ("orphaned".to_owned(), decided_ms)
         }
-        (state, _) if task.is_stranded() && !state.has_ended() => "pending".to_owned(),
-        (TaskState::Pending, Some(_)) => "assigned".to_owned(),
-        (state, _) => state.to_string(),
+        (state, _) if task.is_stranded() && !state.has_ended() => {
+            ("pending".to_owned(), decided_ms)
+        }
+        (TaskState::Pending, Some(_)) => ("assigned".to_owned(), decided_ms),
+        (state, _) => (state.to_string(), status.time_ms),
     };
     let ports = status.ports.iter().map(|(protocol, target, published)| {
         json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": "host"})
@@ -166,7 +170,7 @@ fn status(cluster: &Cluster, task: &Task) -> Value {
     let container =
         json!({"ContainerID": status.container, "PID": status.pid, "ExitCode": status.exit_code});
     without_nulls(json!({
-        "Timestamp": time(status.time_ms),
+        "Timestamp": time(since_ms),
         "State": state,
         "Message": if status.state == TaskState::Running { "started" } else { &state },
         "Err": task.remark(),

@@ -48,6 +48,22 @@ fn states_are_swarms() {
 }
 
 #[test]
+fn state_of_a_lost_task_dates_from_the_decision() {
+    let (cluster, mut task) = cluster_and_task();
+    task.status.state = TaskState::Running;
+    (task.status.time_ms, task.stamp.updated_ms) = (1_000, 9_000);
+    assert_eq!(status(&cluster, &task)["Timestamp"], time(1_000));
+
+    task.plan.node = Some(node_id(2));
+    task.plan.reason = "node h2 is down".to_owned();
+    for desired in [Desired::Running, Desired::Shutdown] {
+        task.plan.desired = desired;
+        let shown = status(&cluster, &task);
+        assert_eq!(shown["Timestamp"], time(9_000), "{shown}");
+    }
+}
+
+#[test]
 fn desired_states_are_swarms() {
     use TaskState::{Complete, Failed, Pending, Running};
     for row @ (desired, state, is_placed, of_service, of_job) in [
