@@ -83,8 +83,10 @@ pub(crate) fn for_command(path: &str, words: &[&str]) -> Option<String> {
             .chain(verb)
             .collect::<Vec<_>>()
             .join(" ")
+    } else if path == "weft" {
+        find(&RENAMED, word)?.to_owned()
     } else {
-        find(&RENAMED, word).filter(|_| path == "weft")?.to_owned()
+        return None;
     };
     Some(format!(
         "run 'docker {command}', with Docker pointed at weft"

@@ -42,22 +42,24 @@ pub(super) fn report(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
 pub(super) fn line(error: &clap::Error, arguments: &[OsString]) -> String {
     let (path, unknown) = path(&Cli::command(), arguments);
     let mut what = secret(error).unwrap_or_else(|| flattened(error));
-    let advice = match error.kind() {
-        ErrorKind::InvalidSubcommand => habits::for_command(&path, &unknown),
-        ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument => {
-            habits::for_arguments(&path)
-        }
-        _ => None,
-    };
     if error.kind() == ErrorKind::UnknownArgument && TAKE_COMMAND.contains(&&*path) {
         what += "; the command to run goes after '--'";
     }
-    if let Some(advice) = advice {
-        if let (ErrorKind::InvalidSubcommand, [word, ..]) = (error.kind(), &unknown[..]) {
-            // clap would suggest a command with a similar spelling and another meaning.
-            what = format!("unknown command '{word}'");
+    match error.kind() {
+        ErrorKind::InvalidSubcommand => {
+            if let [word, ..] = unknown[..]
+                && let Some(advice) = habits::for_command(&path, &unknown)
+            {
+                // clap would suggest a command with a similar spelling and another meaning.
+                what = format!("unknown command '{word}'; {advice}");
+            }
         }
-        what = format!("{what}; {advice}");
+        ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument => {
+            if let Some(advice) = habits::for_arguments(&path) {
+                what = format!("{what}; {advice}");
+            }
+        }
+        _ => {}
     }
     format!("{what}; see '{path} --help'")
 }
@@ -71,7 +73,9 @@ fn path<'a>(root: &Command, arguments: &'a [OsString]) -> (String, Vec<&'a str>)
     while let Some(word) = words.next() {
         if word == GLOBAL_FLAG {
             words.next();
-        } else if let Some(next) = command.find_subcommand(word).filter(|_| unknown.is_empty()) {
+        } else if unknown.is_empty()
+            && let Some(next) = command.find_subcommand(word)
+        {
             command = next;
             path = format!("{path} {}", next.get_name());
         } else if !word.starts_with('-') && word != "help" {

@@ -64,7 +64,6 @@ impl<'a> Evidence<'a> {
         // The delivery of a tunnel's packet to its host is not the end of the probe.
         let is_delivered = last.is_delivered() && last.kind.is_plain();
         let is_reset = answer.iter().any(|(_, visit)| visit.first.is_reset);
-
         let is_answered = self.is_answered(probe, answer);
         let server = if is_delivered {
             self.topology.location(end)
