@@ -48,10 +48,13 @@ fn states_are_swarms() {
 }
 
 #[test]
-fn state_of_a_lost_task_dates_from_the_decision() {
+fn derived_states_date_from_the_decision() {
     let (cluster, mut task) = cluster_and_task();
-    task.status.state = TaskState::Running;
     (task.status.time_ms, task.stamp.updated_ms) = (1_000, 9_000);
+    let assigned = status(&cluster, &task);
+    assert_eq!(assigned["Timestamp"], time(9_000), "{assigned}");
+
+    task.status.state = TaskState::Running;
     assert_eq!(status(&cluster, &task)["Timestamp"], time(1_000));
 
     task.plan.node = Some(node_id(2));

@@ -204,8 +204,9 @@ fn firewall_is_reported_with_remedy() -> Result<()> {
     let before = foreign(&cluster)?;
     let create = "service create web --network app --health tcp:80 --publish 8080:80";
     let created = cluster.try_weft(1, create)?;
-    // The first line says that the command starts no containers.
-    let lines: Vec<&str> = created.stderr.lines().skip(1).collect();
+    let (notice, warnings) = created.stderr.split_once('\n').unwrap_or_default();
+    ensure!(notice.contains("starts no containers"), "{created:?}");
+    let lines: Vec<&str> = warnings.lines().collect();
     ensure!(created.status == 0 && lines.len() == 2, "{created:?}");
     for line in &lines {
         ensure!(
