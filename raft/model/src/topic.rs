@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Purpose of a call or stream. The control plane authorises it; only the agents read its bodies.
 ///
 /// Variants are only ever appended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Topic {
     /// Statistics of a service's backends on the receiving node.
     OwnNumbers,
@@ -28,6 +28,11 @@ pub enum Topic {
 }
 
 impl Topic {
+    /// Whether its streams advance only as fast as an operator's program reads.
+    pub fn is_paced_by_client(self) -> bool {
+        matches!(self, Self::TaskLogs | Self::Observe)
+    }
+
     /// Whether workers may use it. Managers always may.
     pub fn is_open_to_workers(self) -> bool {
         match self {

@@ -151,10 +151,14 @@ impl ControlPlane {
             let first = codec::encode(&Opening::Agent(topic, Blob(body)))
                 .map_err(NodeCallError::unreachable)?;
             let at = running.locator.of(node.id, node.addr);
-            let mut stream = running
-                .transport
-                .open(at, Some(node.id), first, limit)
-                .await?;
+            let transport = &running.transport;
+            let mut stream = if topic.is_paced_by_client() {
+                transport
+                    .open_bulk(at, node.id, topic, first, limit)
+                    .await?
+            } else {
+                transport.open(at, Some(node.id), first, limit).await?
+            };
             let answer = stream.recv().await.map_err(NodeCallError::unreachable)?;
             match codec::decode(&answer.unwrap_or_default()).map_err(NodeCallError::unreachable)? {
                 Response::Done => Ok(stream),

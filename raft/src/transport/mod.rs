@@ -5,6 +5,7 @@
 //! two. A frame consists of its length (32 bits, big endian) and its body. Peering connections use a
 //! separate protocol: see `peer`.
 
+mod bulk;
 mod code;
 mod counters;
 mod dial;
@@ -34,6 +35,7 @@ use futures_util::future::BoxFuture;
 use quinn::{Endpoint, TokioRuntime};
 use tokio::time::{Instant, timeout, timeout_at};
 use weft_base::task::{TaskFailure, essential};
+use weft_model::topic::Topic;
 use weft_model::{CaDigest, NodeId};
 
 use crate::identity::{Identity, IdentityError, NodeKey, PeerIdentity};
@@ -145,6 +147,7 @@ impl Transport {
             socket,
             server: Arc::new(Server::new(&limits, &counters)),
             pool: Pool::new(limits.max_peers),
+            bulk: bulk::BulkPool::default(),
             peerings: Arc::default(),
             clock_doubt: Mutex::default(),
             credentials: RwLock::new(None),
@@ -178,6 +181,7 @@ impl Transport {
             .unwrap_or_else(PoisonError::into_inner);
         *slot = Some(credentials);
         core.pool.retire();
+        core.bulk.retire();
         if core.server.handler().is_some() {
             core.endpoint.set_server_config(Some(config));
         }
@@ -280,6 +284,32 @@ impl Transport {
         Ok(FrameStream::new(output, input, core.limits.max_frame))
     }
 
+    /// Like [`Self::open`], for a stream that may remain unread. It holds back no call and no other stream.
+    pub async fn open_bulk(
+        &self,
+        to: SocketAddr,
+        expect: NodeId,
+        topic: Topic,
+        first: impl Into<Bytes>,
+        timeout: Duration,
+    ) -> Result<FrameStream, CallError> {
+        let (core, first) = (&self.core, self.core.fitting(first.into())?);
+        let opening = async {
+            let (connection, lease) = core.bulk_connection(to, expect, topic).await?;
+            // The peer would let a further stream wait.
+            if Arc::strong_count(&lease) > core.limits.max_streams as usize {
+                return Err(CallError::Overloaded { to });
+            }
+            let begun = core
+                .stream(to, &connection)
+                .begin(StreamKind::Stream, first);
+            let (output, input) = begun.await.map_err(|e| e.error)?;
+            Ok(FrameStream::new(output, input, core.limits.max_frame).with_lease(lease))
+        };
+        let opened = tokio::time::timeout(timeout, opening).await;
+        opened.unwrap_or(Err(CallError::TimedOut { to, after: timeout }))
+    }
+
     /// Sends a request to a manager of a cluster that this node has not joined yet. Nothing is sent
     /// unless the peer proves to be a manager certified by the CA that `pin` identifies.
     pub async fn call_pinned(
@@ -315,6 +345,7 @@ impl Transport {
     /// Closes the connections with a node, in both directions.
     pub fn disconnect(&self, node: NodeId) {
         self.core.pool.disconnect(node);
+        self.core.bulk.disconnect(node);
         self.core.server.inbound.disconnect(node);
     }
 

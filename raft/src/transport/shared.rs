@@ -10,6 +10,7 @@ use quinn::{Connection, Endpoint};
 use tokio::time::{Instant, timeout_at};
 use weft_model::NodeId;
 
+use super::bulk::BulkPool;
 use super::counters::Counters;
 use super::dial::{self, NewStream, unreachable};
 use super::frame::StreamKind;
@@ -35,6 +36,7 @@ pub(super) struct Core {
     pub(super) credentials: RwLock<Option<Arc<Credentials>>>,
     pub(super) server: Arc<Server>,
     pub(super) pool: Pool,
+    pub(super) bulk: BulkPool,
     /// Each outgoing peering connection holds a clone.
     pub(super) peerings: Arc<()>,
     /// Clock error detected in the last handshake with a member.

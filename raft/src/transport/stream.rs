@@ -1,7 +1,10 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quinn::{Connection, ReadError, VarInt, WriteError};
 
 use super::StreamError;
+use super::bulk::Lease;
 use super::code;
 use super::frame::FrameError;
 use super::io::{FrameInput, FrameOutput, InputError};
@@ -26,6 +29,7 @@ pub struct FrameSender {
 #[derive(Debug)]
 pub struct FrameReceiver {
     input: FrameInput,
+    lease: Option<Arc<Lease>>,
 }
 
 impl FrameStream {
@@ -36,8 +40,13 @@ impl FrameStream {
             limit,
             sending,
         };
-        let receiver = FrameReceiver { input };
+        let receiver = FrameReceiver { input, lease: None };
         Self { sender, receiver }
+    }
+
+    pub(super) fn with_lease(mut self, lease: Arc<Lease>) -> Self {
+        self.receiver.lease = Some(lease);
+        self
     }
 
     /// See [`FrameSender::send`].

@@ -36,6 +36,8 @@ const INITIAL_MTU: u16 = 1200;
 const STREAM_WINDOW: u32 = 4 << 20;
 /// Flow-control window of a member's connection, for all its streams.
 const CONNECTION_WINDOW: u32 = 16 << 20;
+/// Flow-control window of a stream that may remain unread: 35 Mbit/s with a 30 ms round trip.
+const BULK_STREAM_WINDOW: u32 = 128 << 10;
 /// Flow-control window of a stranger's connection, and of any other until the peer is authenticated.
 const STRANGER_WINDOW: u32 = 256 << 10;
 /// Flow-control window of a peering connection, whose messages are few and small.
@@ -52,6 +54,8 @@ const INCOMING_BUFFER: u64 = 16 << 10;
 pub(super) enum ConnectionPurpose {
     /// Calls and streams.
     Calls,
+    /// Streams that may remain unread.
+    Bulk,
     /// Peering.
     Peering,
 }
@@ -202,9 +206,12 @@ fn finish_client(
     protocol: ConnectionPurpose,
     limits: &TransportLimits,
 ) -> Result<quinn::ClientConfig, Error> {
-    let (alpn, window) = match protocol {
-        ConnectionPurpose::Calls => (ALPN, CONNECTION_WINDOW),
-        ConnectionPurpose::Peering => (PEERING_ALPN, PEERING_WINDOW),
+    // Twice the sum of its streams, because a window grows only after a part of it was read.
+    let bulk_window = limits.max_streams.saturating_mul(2 * BULK_STREAM_WINDOW);
+    let (alpn, window, stream_window) = match protocol {
+        ConnectionPurpose::Calls => (ALPN, CONNECTION_WINDOW, STREAM_WINDOW),
+        ConnectionPurpose::Bulk => (ALPN, bulk_window, BULK_STREAM_WINDOW),
+        ConnectionPurpose::Peering => (PEERING_ALPN, PEERING_WINDOW, STREAM_WINDOW),
     };
     tls.alpn_protocols = vec![alpn.to_vec()];
     tls.resumption = Resumption::disabled();
@@ -217,6 +224,7 @@ fn finish_client(
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .receive_window(window.into())
+        .stream_receive_window(stream_window.into())
         .keep_alive_interval(Some(limits.keep_alive));
     config.transport_config(Arc::new(transport));
     Ok(config)

@@ -125,3 +125,46 @@ async fn earlier_calls_keep_form_and_permissions() {
     }
     shut(all).await;
 }
+
+/// Sends without end, and echoes calls.
+struct Flood;
+
+impl NodeHandler for Flood {
+    fn call(&self, _: NodeId, _: Topic, body: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        Box::pin(async { Ok(body) })
+    }
+
+    fn stream(&self, _: NodeId, _: Topic, _: Vec<u8>) -> Result<StreamTask, String> {
+        Ok(Box::new(|mut stream| {
+            Box::pin(async move { while stream.send(vec![0; 1 << 16]).await.is_ok() {} })
+        }))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn unread_logs_hold_back_only_themselves() {
+    let all = manager_and_workers().await;
+    all[1].plane.serve_nodes(Arc::new(Flood));
+    let open = |topic| {
+        all[0]
+            .plane
+            .open_stream(all[1].id(), topic, Vec::new(), LONG)
+    };
+    let mut unread = Vec::new();
+    for _ in 0..crate::transport::TransportLimits::default().max_streams {
+        unread.push(open(Topic::TaskLogs).await.unwrap());
+    }
+    let refusal = open(Topic::TaskLogs).await.unwrap_err();
+    assert!(!matches!(refusal, NodeCallError::TimedOut), "{refusal}");
+    let others = [open(Topic::Assignments).await, open(Topic::Observe).await];
+    for mut stream in others.map(Result::unwrap).into_iter().chain(unread.pop()) {
+        for _ in 0..32 {
+            tokio::time::timeout(LONG, stream.recv())
+                .await
+                .unwrap()
+                .unwrap();
+        }
+    }
+    drop(unread);
+    shut(all).await;
+}
