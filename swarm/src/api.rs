@@ -55,6 +55,11 @@ async fn answer(shared: Arc<Shared>, request: Request) -> Answer {
     let (head, body) = request.into_parts();
     let call = Call::new(shared, head);
     let (method, path) = call.route();
+    let is_deploying = matches!(
+        (method, &path[..]),
+        ("GET", ["distribution", ..]) | ("POST", ["services" | "secrets" | "configs", ..])
+    );
+    let _open = is_deploying.then(|| call.shared.activity.begin());
     match (method, &path[..]) {
         ("GET" | "HEAD", ["_ping"]) => system::ping(&call).await,
         ("GET", ["version"]) => system::version(&call).await,

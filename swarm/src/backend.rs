@@ -3,14 +3,27 @@
 use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
+use tokio::sync::watch;
 use weft_api::ApiFuture;
 use weft_api::plugin::PluginBackend;
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
-use weft_model::{Endpoint, NodeId, SwarmNames};
+use weft_model::{Endpoint, EndpointId, NodeId, SwarmNames};
 
 /// Frames of a stream between nodes. An error breaks the stream.
 pub type Frames = BoxStream<'static, Result<Vec<u8>, String>>;
+
+/// Progress of a node that leaves its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Departure {
+    /// It does not leave.
+    #[default]
+    Staying,
+    /// The daemon waits for its tasks to stop.
+    Stopping,
+    /// They have stopped, or Docker cannot stop them.
+    Stopped,
+}
 
 /// A [`PluginBackend`] with access to workloads and to other nodes.
 pub trait SwarmBackend: PluginBackend {
@@ -26,6 +39,12 @@ pub trait SwarmBackend: PluginBackend {
     fn report_swarm(&self, node: NodeId, names: Arc<SwarmNames>) -> ApiFuture<'_, ()>;
     /// Takes an endpoint out of its service, and waits for its connections.
     fn drain<'a>(&'a self, row: &'a Endpoint) -> ApiFuture<'a, ()>;
+    /// Takes endpoints of any node out of their services, without waiting.
+    fn withdraw(&self, endpoints: &[EndpointId]) -> ApiFuture<'_, ()>;
+    /// Returns the MTU of endpoints whose tunnels cross an underlay with this MTU.
+    fn tunnel_mtu(&self, underlay_mtu: u32, is_encrypted: bool) -> Option<u32>;
+    /// Returns whether this node leaves.
+    fn departure(&self) -> &watch::Sender<Departure>;
     /// Calls another node.
     fn call(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Vec<u8>>;
     /// Opens a stream from another node.

@@ -3,16 +3,21 @@
 //! Level-triggered: a [`runner`] for each task compares it with its container, so a restarted agent adopts what runs.
 //! Nothing is stopped without a current assignment from a manager.
 
+mod departure;
 mod docker;
 mod endpoints;
 mod engine;
 mod files;
+mod image;
 mod link;
+mod probe;
 mod runner;
 mod sweep;
+mod volumes;
 mod writers;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, watch};
@@ -33,6 +38,8 @@ struct Executor {
     assignment: watch::Sender<Option<Arc<Assignment>>>,
     /// This host's Docker; `None` until it is known.
     engine: watch::Sender<Option<EngineInfo>>,
+    /// Counts the starts and ends of containers, which show that Docker works.
+    container_changes: AtomicUsize,
     statuses: Statuses,
     /// Of the tasks that have not ended.
     runners: Mutex<BTreeMap<TaskId, watch::Sender<Assigned>>>,
@@ -49,6 +56,7 @@ pub(crate) async fn run(shared: Arc<Shared>, has_tasks: Box<dyn Fn(bool) + Send 
         shared,
         assignment,
         engine: watch::Sender::default(),
+        container_changes: AtomicUsize::new(0),
         statuses: Statuses::default(),
         runners: Mutex::default(),
         sweep_due: Notify::new(),
@@ -59,6 +67,8 @@ pub(crate) async fn run(shared: Arc<Shared>, has_tasks: Box<dyn Fn(bool) + Send 
         executor.dispatch(),
         executor.report(),
         executor.follow_engine(),
+        executor.probe_engine(),
+        executor.follow_departure(),
         executor.sweep()
     );
 }
@@ -92,6 +102,11 @@ impl Executor {
             self.statuses
                 .send_modify(|all| all.retain(|id, _| is_open(id)));
             for (id, assigned) in tasks.iter().filter(|(id, _)| is_open(id)) {
+                let assigned = if self.shared.is_leaving() {
+                    departure::unwanted(assigned.clone())
+                } else {
+                    assigned.clone()
+                };
                 let runner = runners.entry(*id).or_insert_with(|| {
                     let (sender, receiver) = watch::channel(assigned.clone());
                     let runner =
@@ -103,7 +118,7 @@ impl Executor {
                 // The runner always gets the new row, but wakes only for another desired state.
                 runner.send_if_modified(|known| {
                     let is_changed = known.task.plan.desired != assigned.task.plan.desired;
-                    *known = assigned.clone();
+                    *known = assigned;
                     is_changed
                 });
             }
@@ -113,7 +128,7 @@ impl Executor {
                 former.is_none_or(|former| former.tasks.keys().any(|id| !tasks.contains_key(id)));
             former = Some(assignment.clone());
             if may_have_leftovers {
-                self.docker.forget_pulls(&assignment);
+                self.docker.forget_definitions(&assignment);
                 self.sweep_due.notify_one();
             }
         }

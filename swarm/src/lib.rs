@@ -10,9 +10,11 @@
 mod api;
 mod backend;
 mod beside;
+mod deployments;
 mod executor;
 mod feed;
 mod leader;
+mod leftovers;
 mod liveness;
 mod output;
 #[cfg(test)]
@@ -30,7 +32,7 @@ use weft_model::topic::Topic;
 
 use self::shared::Shared;
 
-pub use self::backend::{Frames, SwarmBackend};
+pub use self::backend::{Departure, Frames, SwarmBackend};
 
 /// This node's part in running services. Clones share it.
 #[derive(Clone)]
@@ -54,6 +56,8 @@ impl Swarm {
             liveness::follow(self.0.clone()).boxed(),
             beside::report(self.0.clone()).boxed(),
             leader::lead(self.0.clone()).boxed(),
+            leftovers::remove(self.0.clone()).boxed(),
+            deployments::follow(self.0.clone()).boxed(),
             executor::run(self.0.clone(), has_tasks).boxed(),
         ];
         parts.extend(

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use ring::rand::{SecureRandom, SystemRandom};
-use tokio::sync::watch;
+use serde_json::Value;
+use tokio::sync::{Semaphore, watch};
 use weft_api::plugin::PluginBackend;
 use weft_api::types::ApiError;
 use weft_base::mutex::lock;
@@ -16,7 +17,13 @@ use weft_model::workload::Workloads;
 use weft_model::{Labels, NodeId, TaskId, View, WatchItem};
 use weft_tasks::version::Versions;
 
-use crate::backend::SwarmBackend;
+use crate::backend::{Departure, SwarmBackend};
+use crate::deployments::Activity;
+
+/// Clients that read logs or events at the same time.
+pub(crate) const READERS: usize = 512;
+/// Streams of logs from other nodes. Each may hold its flow-control window in memory.
+pub(crate) const LOG_STREAMS: usize = 2048;
 
 pub(crate) struct Shared {
     pub(crate) backend: Arc<dyn SwarmBackend>,
@@ -26,6 +33,11 @@ pub(crate) struct Shared {
     pub(crate) changed: watch::Sender<()>,
     /// For how long nodes have been down. On managers, a stopped Docker counts too.
     pub(crate) down: Mutex<BTreeMap<NodeId, Duration>>,
+    /// Docker's last answer to `/version`.
+    pub(crate) engine_version: Mutex<Option<Value>>,
+    pub(crate) activity: Activity,
+    pub(crate) readers: Arc<Semaphore>,
+    pub(crate) log_streams: Semaphore,
     versions: Mutex<Arc<Versions>>,
 }
 
@@ -37,6 +49,10 @@ impl Shared {
             config,
             changed: watch::Sender::new(()),
             down: Mutex::default(),
+            engine_version: Mutex::default(),
+            activity: Activity::default(),
+            readers: Arc::new(Semaphore::new(READERS)),
+            log_streams: Semaphore::new(LOG_STREAMS),
             versions: Mutex::default(),
         }
     }
@@ -57,6 +73,24 @@ impl Shared {
     pub(crate) async fn until(&self, holds: impl Fn() -> bool) {
         let mut items = self.backend.watch();
         while items.next().await.is_some() && !holds() {}
+    }
+
+    pub(crate) fn is_engine_hung(&self) -> bool {
+        self.backend.docker_report().borrow().is_hung
+    }
+
+    /// Waits for an answer of Docker, unless or until it hangs.
+    pub(crate) async fn unless_hung<T>(&self, request: impl Future<Output = T>) -> Option<T> {
+        let mut report = self.backend.docker_report().subscribe();
+        tokio::select! {
+            biased;
+            Ok(()) = async { report.wait_for(|now| now.is_hung).await.map(drop) } => None,
+            answer = request => Some(answer),
+        }
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        *self.backend.departure().borrow() != Departure::Staying
     }
 
     pub(crate) fn versions(&self, workloads: &Workloads) -> Arc<Versions> {

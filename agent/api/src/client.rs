@@ -120,7 +120,8 @@ impl Client {
 
     /// See [`crate::ApiBackend::leave`].
     pub async fn leave(&self, request: &LeaveRequest) -> Result<(), CliError> {
-        self.post("/v1/leave", request).await
+        let (body, limit) = (self.encode(request)?, DRAIN_TIMEOUT + TIMEOUT_MARGIN);
+        self.decode(&self.ask(Method::POST, "/v1/leave", body, limit).await?)
     }
 
     /// See [`crate::ApiBackend::ca`].

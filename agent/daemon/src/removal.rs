@@ -17,7 +17,7 @@ use weft_runtimes::container;
 
 use crate::node::kernel_state::KernelState;
 
-/// Time limit for the removal. Commands of `weft run` and tasks have ten seconds to end.
+/// Time limit for the removal. Commands of `weft run` have ten seconds to end, and the grace period of tasks is added.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Signals for the supervisors of remaining containers, and their delays. Those of release 0.1.0 do not notice the
 /// removal. A supervisor passes `SIGTERM` on, and its command ends with it.
@@ -39,6 +39,7 @@ pub(super) async fn finished(
     mut kernel: watch::Receiver<Arc<KernelState>>,
 ) -> Result<(), anyhow::Error> {
     let started = Instant::now();
+    let limit = TIMEOUT.saturating_add(weft_docker::longest_grace(config).await);
     let mut signals = SIGNALS.into_iter().peekable();
     while kernel.changed().await.is_ok() {
         let left = leftovers(config).await?;
@@ -51,7 +52,7 @@ pub(super) async fn finished(
                 let _ = kill(supervisor, signal);
             }
         }
-        if started.elapsed() > TIMEOUT {
+        if started.elapsed() > limit {
             bail!("cannot remove {}", left.join(", "));
         }
     }

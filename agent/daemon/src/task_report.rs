@@ -49,6 +49,22 @@ impl TaskReader {
     }
 }
 
+/// Returns warnings about other nodes whose Docker hangs. Only managers know them.
+pub(crate) fn hung_engines(control: &ControlPlane) -> Vec<String> {
+    let workloads = control.workloads().unwrap_or_default();
+    let this = control.member().ok().map(|member| member.node);
+    let hung = { workloads.engines.iter() }.filter(|(id, it)| it.is_hung && Some(**id) != this);
+    control.with_view(|view| {
+        let nodes = hung.filter_map(|(id, _)| view.nodes.get(id));
+        let nodes = nodes.filter(|node| !view.is_down(node.id));
+        let warning = |node: &Arc<Node>| {
+            let name = &node.name;
+            format!("node {name}: Docker does not answer, so the node takes no tasks; restart Docker there")
+        };
+        nodes.map(warning).collect()
+    })
+}
+
 fn describe(summary: &Summary<'_>, nodes: &BTreeMap<NodeId, Arc<Node>>) -> Workload {
     let (service, mode) = (&summary.spec.name, &summary.spec.mode);
     let name = |id: NodeId| nodes.get(&id).map_or(id.to_string(), |it| it.name.clone());

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
@@ -16,7 +16,7 @@ use weft_api::types::ApiError;
 use weft_base::backoff::Backoff;
 use weft_base::mutex::lock;
 use weft_engine::objects::{Connection, Container, Event};
-use weft_engine::{EngineError, REQUESTS, TIMEOUT};
+use weft_engine::{EngineError, REQUESTS, TIMEOUT, Turns};
 use weft_model::command::EndpointChange;
 use weft_model::protocol::REPLICAS;
 use weft_model::{Endpoint, Hold, NetworkId, Revision};
@@ -48,7 +48,7 @@ struct Shared {
     tasks: Mutex<BTreeMap<String, (watch::Sender<Signals>, AbortHandle)>>,
     /// Notified after changes of the cluster.
     cluster: watch::Sender<()>,
-    requests: Semaphore,
+    requests: Turns,
 }
 
 /// Signals that a container has received since its start, each with the last time.
@@ -61,7 +61,7 @@ impl Followers {
             report,
             tasks: Mutex::default(),
             cluster: watch::Sender::new(()),
-            requests: Semaphore::new(REQUESTS),
+            requests: Turns::new(REQUESTS),
         }))
     }
 
@@ -265,8 +265,8 @@ impl Follower {
 
     /// Blocks while Docker starts the container.
     async fn inspect(&mut self) -> Result<(), EngineError> {
-        let (driver, _permit) = (&self.shared.driver, self.shared.requests.acquire().await);
-        let container = driver.engine.container(&self.id).await?;
+        let (driver, requests) = (&self.shared.driver, &self.shared.requests);
+        let container = requests.run(driver.engine.container(&self.id)).await?;
         let labels = &container.config.labels;
         let identity = identity(Settings {
             id: &container.id,

@@ -29,6 +29,7 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
@@ -116,6 +117,19 @@ pub async fn task_containers(config: &Config) -> BTreeSet<String> {
     names
         .map(|name| name.trim_start_matches('/').to_owned())
         .collect()
+}
+
+/// Returns the longest time that a container of this agent's tasks may take to stop.
+pub async fn longest_grace(config: &Config) -> Duration {
+    let (engine, mut longest) = (Engine::new(config.docker.socket.clone()), 0);
+    for name in task_containers(config).await {
+        if let Ok(container) = engine.container(&name).await
+            && container.is_started()
+        {
+            longest = container.config.stop_timeout.unsigned_abs().max(longest);
+        }
+    }
+    Duration::from_secs(longest)
 }
 
 /// Returns weft's networks in Docker with the names of their containers.

@@ -11,8 +11,8 @@ use weft_api::name::{to_label, to_name};
 use weft_dataplane::dns::PlaceSpec;
 use weft_lb::dns::{OWN_ADDRESS, SrvTarget, Zone, address_for, is_pod_name};
 use weft_model::{
-    CONTAINER, Change, Endpoint, EndpointKind, EndpointMode, Network, NetworkId, Node, NodeId,
-    POD_NAMESPACE, Service, ServiceId, View, aliases_in,
+    BackendState, CONTAINER, Change, Endpoint, EndpointKind, EndpointMode, LABEL_LISTED, Network,
+    NetworkId, Node, NodeId, POD_NAMESPACE, Service, ServiceId, View, aliases_in,
 };
 use weft_netns::NamespaceIdentity;
 
@@ -169,7 +169,7 @@ fn names_of(row: &Endpoint) -> impl Iterator<Item = String> {
 
 /// Sets the record of a name that these endpoints have, or removes it if there are none. Endpoints on a node that is
 /// down count only if the name has no others. An endpoint that is not a ready backend of its service resolves only
-/// by its own name.
+/// by its own name. A starting task also resolves by those of its other names that no ready backend has.
 fn set_name(view: &View, name: &String, rows: &[&Endpoint], zone: &mut Zone) {
     set_converted(name, !rows.is_empty(), zone);
     let records = if name.contains('.') {
@@ -181,11 +181,13 @@ fn set_name(view: &View, name: &String, rows: &[&Endpoint], zone: &mut Zone) {
         return records.remove(name);
     }
     let has_owner = rows.iter().any(|row| !is_substitute(row, name));
+    let is_ready = |row: &Endpoint| weight(view, row).is_some_and(|weight| weight > 0);
+    let is_served = { rows.iter() }.any(|row| is_ready(row) && !view.is_down(row.node));
     let resolves = |row: &&&Endpoint| {
         let is_own = row.name.eq_ignore_ascii_case(name) || is_pod_name(name);
-        let is_ready = || weight(view, row).is_some_and(|weight| weight > 0);
+        let is_early = !is_served && is_starting_task(row);
         view.nodes.contains_key(&row.node)
-            && (is_own || row.service.is_none() || is_ready())
+            && (is_own || row.service.is_none() || is_ready(row) || is_early)
             && !(has_owner && is_substitute(row, name))
     };
     let rows = rows.iter().filter(resolves);
@@ -193,6 +195,10 @@ fn set_name(view: &View, name: &String, rows: &[&Endpoint], zone: &mut Zone) {
     let rows = rows.filter(|row| all_down || !view.is_down(row.node));
     let addresses = rows.flat_map(|row| row.addresses());
     records.insert(name.clone(), addresses.collect());
+}
+
+fn is_starting_task(row: &Endpoint) -> bool {
+    row.is_of_task() && row.backend == BackendState::Starting
 }
 
 /// Whether an endpoint has this name only because its container's is not a valid one: `my-app` for `my.app`, which
@@ -235,8 +241,14 @@ fn service(view: &View, network: &Network, row: &Service, members: &[&Endpoint],
     ready.retain(|(_, weight)| *weight > 0);
     let own = row.name.to_ascii_lowercase();
     let tasks = format!("tasks.{own}");
-    let all = ready.iter().flat_map(|(member, _)| member.addresses());
-    let all: Vec<IpAddr> = all.collect();
+    // As in Swarm, peers find a task without a health check from its start.
+    let early = members.iter().copied().filter(|member| {
+        is_starting_task(member)
+            && member.labels.contains_key(LABEL_LISTED)
+            && !view.is_down(member.node)
+    });
+    let all = ready.iter().map(|(member, _)| *member).chain(early);
+    let all: Vec<IpAddr> = all.flat_map(Endpoint::addresses).collect();
     let vips = on.vips().filter(|_| row.mode == EndpointMode::Vip);
     let vips: Vec<IpAddr> = vips.collect();
     let targets = |port: u16| -> Vec<SrvTarget> {

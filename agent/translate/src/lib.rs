@@ -201,12 +201,18 @@ fn nodes_of<'a>(
 
 /// Largest endpoint MTU in bytes that all these nodes carry without fragmentation.
 fn fitting_mtu(encrypted: bool, nodes: &[&Node]) -> u32 {
-    let left = |(node, carried): (&Node, u32)| match encrypted {
-        true => sealed_mtu(node, carried).unwrap_or(MIN_MTU),
-        false => path_mtu(node, carried),
-    };
+    let left = |(node, carried)| tunnel_mtu(encrypted, node, carried);
     let left = underlays(nodes).into_iter().map(left);
     left.min().unwrap_or(MIN_MTU).max(MIN_MTU)
+}
+
+/// Largest endpoint MTU in bytes that fits a node's tunnels on an underlay with this MTU.
+pub fn tunnel_mtu(encrypted: bool, node: &Node, underlay_mtu: u32) -> u32 {
+    if encrypted {
+        sealed_mtu(node, underlay_mtu).unwrap_or(MIN_MTU)
+    } else {
+        path_mtu(node, underlay_mtu)
+    }
 }
 
 /// Returns each node's smallest underlay path MTU to the other nodes, at most the MTU of its device.

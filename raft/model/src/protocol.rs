@@ -33,3 +33,13 @@ pub const VOLUME_RECORDS: u16 = 13;
 
 /// Protocol version from which nodes report the names in a Swarm that they manage, and the containers of its tasks.
 pub const SWARM_REPORTS: u16 = 13;
+
+/// Protocol version from which changed files wait for their deployment, and removed services and networks stay until
+/// their tasks have stopped.
+pub const DEPLOYMENTS: u16 = 13;
+
+/// Protocol version from which nodes report a Docker that hangs.
+pub const ENGINE_PROBES: u16 = 13;
+
+/// Protocol version from which a worker cannot undo a manager's pause or drain.
+pub const MANAGED_AVAILABILITY: u16 = 13;

@@ -7,7 +7,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
 
+use nix::unistd::{SysconfVar, sysconf};
 use weft_base::mutex::lock;
 
 /// Flags of a listening socket in `/proc/net/unix` (`__SO_ACCEPTCON`).
@@ -37,6 +39,19 @@ impl Listener {
         let this = self.clone();
         let served = tokio::task::spawn_blocking(move || this.look(Path::new("/proc")));
         served.await.unwrap_or(false)
+    }
+
+    /// Returns the start of the dockerd that has last held the socket.
+    pub(super) fn holder_since(&self) -> Option<SystemTime> {
+        let (link, _) = lock(&self.held).clone()?;
+        let process = link.ancestors().nth(2)?;
+        let stat = fs::read_to_string(process.join("stat")).ok()?;
+        // Field 22 of proc_pid_stat(5), in ticks since the boot. The second one may have spaces.
+        let ticks: f64 = stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
+        let uptime = fs::read_to_string(process.with_file_name("uptime")).ok()?;
+        let uptime: f64 = uptime.split(' ').next()?.parse().ok()?;
+        let age = uptime - ticks / sysconf(SysconfVar::CLK_TCK).ok()?? as f64;
+        SystemTime::now().checked_sub(Duration::try_from_secs_f64(age).ok()?)
     }
 
     fn look(&self, proc: &Path) -> bool {

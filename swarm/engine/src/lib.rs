@@ -7,11 +7,12 @@
 mod activation;
 pub mod objects;
 mod tasks;
+mod turns;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -28,6 +29,8 @@ use weft_model::Labels;
 
 use self::activation::Listener;
 use self::objects::{Connection, Container, Event, Image, Info, Listed, Membership, Network};
+
+pub use self::turns::Turns;
 
 /// Timeout for questions during a call to the plugin.
 pub const DURING_CALL: Duration = Duration::from_millis(500);
@@ -78,6 +81,16 @@ impl Engine {
             listener: Arc::new(Listener::new(socket.clone())),
             socket,
         }
+    }
+
+    /// Succeeds if Docker answers a request that needs no lock and no other process.
+    pub async fn ping(&self, limit: Duration) -> Result<(), EngineError> {
+        self.ask(Method::GET, "/_ping", None, limit).await.map(drop)
+    }
+
+    /// Returns when the dockerd that has last answered was started, if that is known. Its API does not tell.
+    pub fn started_at(&self) -> Option<SystemTime> {
+        self.listener.holder_since()
     }
 
     /// Lists all networks.

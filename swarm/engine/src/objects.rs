@@ -95,6 +95,10 @@ pub struct Volume {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Image {
+    pub id: String,
+    /// Without the containerd image store, only an image from a registry has any.
+    #[serde(default, deserialize_with = "or_default")]
+    pub repo_digests: Vec<String>,
     #[serde(default, deserialize_with = "or_default")]
     pub config: ContainerConfig,
 }
@@ -106,6 +110,8 @@ pub struct Info {
     pub root: PathBuf,
     #[serde(rename = "Swarm", default)]
     pub swarm: Membership,
+    #[serde(rename = "SecurityOptions", default, deserialize_with = "or_default")]
+    pub security_options: Vec<String>,
 }
 
 /// The engine's part in a Swarm.
@@ -167,6 +173,8 @@ pub struct ContainerState {
     /// Why it could not be started; empty otherwise.
     pub error: String,
     pub pid: u32,
+    /// RFC 3339.
+    pub started_at: String,
     pub exit_code: i32,
     #[serde(rename = "OOMKilled")]
     pub oom_killed: bool,
@@ -251,6 +259,17 @@ impl Network {
     }
 }
 
+impl Info {
+    /// Returns the host's user and group IDs of root in containers. With `--userns-remap`, they name the data directory.
+    pub fn remapped_root(&self) -> Option<(u32, u32)> {
+        self.security_options
+            .iter()
+            .find(|it| *it == "name=userns")?;
+        let (user, group) = self.root.file_name()?.to_str()?.split_once('.')?;
+        user.parse().ok().zip(group.parse().ok())
+    }
+}
+
 impl Membership {
     pub fn is_member(&self) -> bool {
         !matches!(self.state.as_str(), "" | "inactive")
@@ -303,6 +322,10 @@ impl Container {
             .collect()
     }
 
+    pub fn has_health_check(&self) -> bool {
+        !matches!(self.state.health.status.as_str(), "" | "none")
+    }
+
     /// Whether its processes exist.
     pub fn is_started(&self) -> bool {
         matches!(self.state.status.as_str(), "running" | "paused")
@@ -332,4 +355,24 @@ fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     source: D,
 ) -> Result<T, D::Error> {
     Ok(Option::deserialize(source)?.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remapped_root_needs_the_security_option() {
+        let root = |option: &str| {
+            let info =
+                serde_json::json!({"DockerRootDir": "/d/2000.3000", "SecurityOptions": [option]});
+            serde_json::from_value::<Info>(info)
+                .unwrap()
+                .remapped_root()
+        };
+        assert_eq!(
+            (root("name=userns"), root("name=seccomp")),
+            (Some((2000, 3000)), None)
+        );
+    }
 }

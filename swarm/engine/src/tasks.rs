@@ -7,21 +7,26 @@ use serde_json::Value;
 use tokio::time::timeout;
 use weft_base::http::{Lines, segment};
 
+use crate::objects::{Image, Volume};
 use crate::{Engine, EngineError, MAX_EVENT_BYTES, START_TIMEOUT, TIMEOUT, read};
 
 /// Time without progress after which a pull fails.
 const STALLED: Duration = Duration::from_mins(10);
 
 impl Engine {
-    /// Returns the ID of an image; `None` if this host lacks it.
-    pub async fn image_id(&self, image: &str) -> Result<Option<String>, EngineError> {
-        match self
-            .get::<Value>(&format!("/images/{}/json", segment(image)), TIMEOUT)
-            .await
-        {
+    /// Inspects an image; `None` if this host lacks it.
+    pub async fn image(&self, image: &str) -> Result<Option<Image>, EngineError> {
+        let path = format!("/images/{}/json", segment(image));
+        match self.get(&path, TIMEOUT).await {
             Err(EngineError::NotFound(_)) => Ok(None),
-            found => Ok(found?["Id"].as_str().map(str::to_owned)),
+            found => found.map(Some),
         }
+    }
+
+    /// Inspects a volume.
+    pub async fn volume(&self, name: &str, limit: Duration) -> Result<Volume, EngineError> {
+        self.get(&format!("/volumes/{}", segment(name)), limit)
+            .await
     }
 
     /// Pulls an image. `credentials` is the value of `X-Registry-Auth`, or empty.

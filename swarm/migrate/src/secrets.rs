@@ -75,11 +75,11 @@ async fn through_task(swarm: &System, node: &str, secrets: &[&Value]) -> Result<
     // Swarm pulls no image that is named by its ID.
     let image = swarm
         .engine
-        .image_id(&called)
+        .image(&called)
         .await?
         .context("Docker has not created an empty image")?;
     let service = swarm
-        .create("service", &reader(&called, &image, node, secrets))
+        .create("service", &reader(&called, &image.id, node, secrets))
         .await?;
     let running = swarm.until(PATIENCE, |tasks| {
         let task = tasks_of(tasks, &service).find(|task| task.is_serving());

@@ -12,13 +12,14 @@ use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 use weft_api::types::{ApiError, ErrorCode};
 use weft_model::Revision;
 use weft_model::workload::Stamp;
 use weft_tasks::filter::Filters;
 use weft_tasks::short_line;
 
-use crate::shared::Shared;
+use crate::shared::{READERS, Shared};
 
 /// Largest body that weft reads: the largest config in base64, with room for labels.
 const BODY_BYTES: usize = 2 << 20;
@@ -187,15 +188,23 @@ pub(super) fn without_nulls(mut value: Value) -> Value {
 /// Takes the parts of a streamed answer.
 pub(super) type Chunks = tokio::sync::mpsc::Sender<Vec<u8>>;
 
-/// Returns a body that runs `produce` for as long as the client reads.
+/// Returns a body that runs `produce` for as long as the client reads. Refuses it if there are too many.
 pub(super) fn streamed<F: Future<Output = ()> + Send + 'static>(
+    readers: &Arc<Semaphore>,
     produce: impl FnOnce(Chunks) -> F,
-) -> Body {
+) -> Answer<Body> {
+    let place = readers.clone().try_acquire_owned().map_err(|_| {
+        let message = format!("this node has {READERS} of {READERS} readers of logs and events; end some, or use another manager");
+        Failure::new(StatusCode::TOO_MANY_REQUESTS, message)
+    })?;
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let producing = stream::once(produce(sender)).map(|()| Vec::new());
     let chunks = stream::select(
         stream::poll_fn(move |context| receiver.poll_recv(context)),
         producing,
     );
-    Body::from_stream(chunks.map(Ok::<_, std::convert::Infallible>))
+    Ok(Body::from_stream(chunks.map(move |chunk| {
+        let _held = &place;
+        Ok::<_, std::convert::Infallible>(chunk)
+    })))
 }

@@ -297,7 +297,7 @@ fn check_host_ports(cluster: &Cluster, spec: &Spec, id: ServiceId) -> Result<(),
             .map(|version| keys(&version.spec, PublishMode::Host))
             .unwrap_or_default();
         let published = other
-            .ports
+            .claimed_ports()
             .iter()
             .map(|port| (port.protocol, port.published));
         let mut shared = published

@@ -12,7 +12,7 @@ use weft_tasks::filter::Filters;
 use weft_tasks::summary::update_state;
 
 use super::call::{Answer, Call, Chunks, streamed};
-use super::networks::TASK_NETWORK;
+use super::networks::is_listed;
 use crate::shared::{Shared, now_ms};
 
 const LONGEST_EVENT: usize = 1 << 20;
@@ -41,7 +41,8 @@ pub(super) async fn stream(call: &Call) -> Answer {
         .uri
         .path_and_query()
         .map_or("/events", |path| path.as_str());
-    let engine = match shared.engine.stream(path).await {
+    let opened = shared.unless_hung(shared.engine.stream(path)).await;
+    let engine = match opened.unwrap_or(Err(EngineError::TimedOut(Duration::ZERO))) {
         Err(EngineError::Refused { message }) => return Err(message.into()),
         Err(_) if known.is_none() => {
             return super::proxy::pass(call, axum::body::Body::empty()).await;
@@ -53,7 +54,7 @@ pub(super) async fn stream(call: &Call) -> Answer {
         .parse()
         .ok()
         .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    let body = streamed(|chunks| async move {
+    let body = streamed(&call.shared.readers, |chunks| async move {
         let of_cluster = async {
             while changed.changed().await.is_ok() {
                 let now = objects(&shared);
@@ -69,7 +70,7 @@ pub(super) async fn stream(call: &Call) -> Answer {
             () = of_engine(engine, until, &chunks) => {}
             () = of_cluster => {}
         }
-    });
+    })?;
     Ok(([("content-type", "application/json")], body).into_response())
 }
 
@@ -151,11 +152,7 @@ fn objects(shared: &Shared) -> Option<Objects> {
                 },
             );
         }
-        for row in view
-            .networks
-            .values()
-            .filter(|row| row.name != TASK_NETWORK)
-        {
+        for row in view.networks.values().filter(|row| is_listed(row)) {
             all.insert(("network", row.id.0), named(&row.name, row.revision));
         }
     });

@@ -87,6 +87,7 @@ pub(super) async fn update(call: &Call, cluster: &Cluster, file: &File, body: &[
         spec,
         data,
     };
+    call.shared.activity.note_file(file.id);
     call.shared.backend.submit(command).await?;
     Ok(().into_response())
 }

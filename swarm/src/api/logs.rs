@@ -16,7 +16,7 @@ use weft_tasks::version::Version;
 use super::call::{Answer, Call, Chunks, streamed};
 use super::cluster::Cluster;
 use crate::output::{self, LogOptions, LogRequest};
-use crate::shared::{Shared, now_ms};
+use crate::shared::{LOG_STREAMS, Shared, now_ms};
 
 /// Pause before a node's logs are followed again.
 const RETRY: Duration = Duration::from_secs(1);
@@ -71,7 +71,9 @@ fn answer(
         task,
         has_details: call.flag("details"),
     };
-    let body = streamed(|chunks| collector.run(options, chunks));
+    let body = streamed(&call.shared.readers, |chunks| {
+        collector.run(options, chunks)
+    })?;
     Ok((
         [(
             "content-type",
@@ -189,11 +191,15 @@ impl Collector {
         chunks: &Chunks,
     ) -> Result<(), String> {
         let shared = &self.shared;
+        let _place;
         let mut frames = if shared.backend.local_node() == Some(node) {
             output::read(shared.clone(), request.clone())
         } else if shared.plugin().with_view(|view| view.is_down(node)) {
             return Err("it is down".to_owned());
         } else {
+            _place = shared.log_streams.try_acquire().map_err(|_| {
+                format!("this manager has {LOG_STREAMS} of {LOG_STREAMS} streams of logs; end other readers")
+            })?;
             let opened = shared
                 .backend
                 .open(node, Topic::TaskLogs, crate::feed::encode(request)?)

@@ -8,6 +8,7 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use hyper::StatusCode;
+use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -15,6 +16,8 @@ use weft_api::lookup;
 use weft_api::types::ErrorCode;
 use weft_docker::{task_network, weft_network};
 use weft_engine::TIMEOUT;
+use weft_model::protocol::DEPLOYMENTS;
+use weft_model::workload::WorkloadCommand;
 use weft_model::{EndpointId, EndpointKind, IpFamily, Labels, Network, NetworkId, View};
 
 use super::call::{Answer, Call, Failure, created, list_of, object, ok, time, without_nulls};
@@ -28,8 +31,12 @@ use crate::shared::Shared;
 pub(super) const BUILT_IN: [&str; 2] = ["host", "bridge"];
 /// The network of services that publish ports and have no other. Lists and events omit it, because Swarm has none.
 pub(super) const TASK_NETWORK: &str = "weft-tasks";
-/// Time for the tasks of removed services to stop, before the removal of their network disconnects them.
-const STOPPING: Duration = Duration::from_secs(2);
+/// Longest wait for a retired network to release a subnet.
+const SUBNET_RELEASE: Duration = Duration::from_mins(10);
+
+pub(super) fn is_listed(row: &Network) -> bool {
+    row.name != TASK_NETWORK && !row.is_retired()
+}
 
 /// Returns the name of the weft network that a network of the engine stands for.
 fn stands_for(network: &Value) -> Option<String> {
@@ -43,7 +50,7 @@ fn is_local(network: &Value) -> bool {
 
 pub(super) async fn list(call: &Call) -> Answer {
     let filters = call.filters(&["id", "name", "label", "driver", "scope", "type", "dangling"])?;
-    let local = proxy::ask(call).await?.unwrap_or_default();
+    let local = proxy::ask(call, TIMEOUT).await?.unwrap_or_default();
     let local = local
         .as_array()
         .into_iter()
@@ -51,7 +58,7 @@ pub(super) async fn list(call: &Call) -> Answer {
         .filter(|one| is_local(one) && stands_for(one).is_none());
     let view = current_view(&call.shared).await;
     let own = view.networks.values().filter(|row| {
-        row.name != TASK_NETWORK
+        is_listed(row)
             && filters.prefix("id", &row.id.to_string())
             && filters.any("name", |pattern| {
                 format!("^{}$", row.name).contains(pattern)
@@ -69,11 +76,9 @@ pub(super) async fn list(call: &Call) -> Answer {
 
 /// `wanted` is a segment of a path.
 async fn of_engine(shared: &Shared, wanted: &str) -> Option<Value> {
-    shared
-        .engine
-        .get(&format!("/networks/{wanted}"), TIMEOUT)
-        .await
-        .ok()
+    let path = format!("/networks/{wanted}");
+    let request = shared.engine.get(&path, TIMEOUT);
+    shared.unless_hung(request).await?.ok()
 }
 
 /// Finds a network of the cluster, also by the engine's ID. `None` leaves the request to the engine.
@@ -88,7 +93,9 @@ async fn find(call: &Call, wanted: &str) -> Answer<Option<Arc<Network>>> {
         if wants_local {
             None
         } else {
-            lookup::network(&view, name).ok()
+            lookup::network(&view, name)
+                .ok()
+                .filter(|row| !row.is_retired())
         }
     };
     if let Some(row) = own(wanted) {
@@ -131,7 +138,7 @@ pub(super) async fn create(call: &Call, body: Bytes) -> Answer {
         return proxy::pass(call, body.into()).await;
     }
     Cluster::current(&call.shared).await?;
-    let (request, warnings) = network_spec::parse(&body)?;
+    let (mut request, warnings) = network_spec::parse(&body)?;
     if BUILT_IN.contains(&request.name.as_str()) || request.name == "none" {
         return Err(Failure::new(
             StatusCode::FORBIDDEN,
@@ -141,8 +148,33 @@ pub(super) async fn create(call: &Call, body: Bytes) -> Answer {
             ),
         ));
     }
-    let network = call.shared.backend.network_create(request).await?;
+    let shared = &call.shared;
+    // Swarm takes the option as the MTU of the underlay.
+    if request.driver.as_deref() == Some("overlay") {
+        let is_encrypted = request.settings.encrypted;
+        request.mtu = { request.mtu }.and_then(|mtu| shared.backend.tunnel_mtu(mtu, is_encrypted));
+    }
+    let is_free = || {
+        shared
+            .plugin()
+            .with_view(|view| !is_retained(view, &request.subnets))
+    };
+    let _ = timeout(SUBNET_RELEASE, shared.until(is_free)).await;
+    let network = shared.backend.network_create(request).await?;
     created(json!({"Id": network.id, "Warning": warnings.join("; ")}))
+}
+
+/// Whether a retired network still has a part of these subnets.
+fn is_retained(view: &View, subnets: &[IpNet]) -> bool {
+    let retired = view.networks.values().filter(|row| row.is_retired());
+    let overlaps = |held: IpNet| {
+        subnets
+            .iter()
+            .any(|it| it.contains(&held) || held.contains(it))
+    };
+    retired
+        .flat_map(|row| &row.subnets)
+        .any(|held| overlaps(held.cidr))
 }
 
 /// Connects or disconnects a container. The engine does not know the cluster's IDs.
@@ -181,28 +213,40 @@ pub(super) async fn remove(call: &Call, wanted: &str) -> Answer {
         )
         .into());
     }
+    if cluster.view.is_at(DEPLOYMENTS) {
+        let command = WorkloadCommand::RetireNetwork(row.id);
+        shared.backend.submit(command).await?;
+    } else {
+        remove_during_upgrade(shared, row.id).await?;
+    }
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Managers of 0.3.0 cannot retire a network, so its stopping tasks are disconnected after a moment.
+async fn remove_during_upgrade(shared: &Shared, network: NetworkId) -> Answer<()> {
+    const STOPPING: Duration = Duration::from_secs(2);
     let _ = timeout(
         STOPPING,
-        shared.until(|| leaving(shared, row.id).is_empty()),
+        shared.until(|| leaving(shared, network).is_empty()),
     )
     .await;
     loop {
         // The removal reports whatever remains.
         let detached = join_all(
-            leaving(shared, row.id)
+            leaving(shared, network)
                 .iter()
                 .map(|id| shared.backend.detach(id.to_string(), true)),
         )
         .await;
         let may_succeed_now = || {
             if detached.is_empty() {
-                !leaving(shared, row.id).is_empty()
+                !leaving(shared, network).is_empty()
             } else {
                 detached.iter().any(Result::is_ok)
             }
         };
-        match shared.backend.network_remove(id.clone()).await {
-            Ok(_) => return Ok(StatusCode::NO_CONTENT.into_response()),
+        match shared.backend.network_remove(network.to_string()).await {
+            Ok(_) => return Ok(()),
             // A task was just starting.
             Err(error)
                 if error.code == ErrorCode::InUse

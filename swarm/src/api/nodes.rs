@@ -144,8 +144,11 @@ fn describe(cluster: &Cluster, node: &Node, leader: Option<NodeId>) -> Value {
     };
     let manager =
         json!({"Leader": leader == Some(node.id), "Reachability": reachability, "Addr": node.addr});
-    let message =
-        (!engine.is_up).then_some("Docker is stopped or excluded; this node takes no tasks");
+    let message = if engine.is_hung {
+        Some("Docker does not answer; this node takes no tasks")
+    } else {
+        (!engine.is_up).then_some("Docker is stopped or excluded; this node takes no tasks")
+    };
     let fields = json!({
         "Spec": {"Labels": node.labels, "Role": node.role, "Availability": node.availability},
         "Description": {

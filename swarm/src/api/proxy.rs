@@ -1,5 +1,7 @@
 //! Passes requests to this host's engine, with streamed bodies and upgraded connections.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::response::Response;
 use hyper::client::conn::http1;
@@ -10,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::io::copy_bidirectional;
 use tokio::net::UnixStream;
-use weft_engine::{EngineError, TIMEOUT};
+use weft_engine::EngineError;
 
 use super::call::{Answer, Call, Failure};
 
@@ -55,15 +57,13 @@ async fn join(client: OnUpgrade, engine: OnUpgrade) {
     }
 }
 
-/// Returns the engine's answer to this call; `None` if it does not run or lacks the object.
-pub(super) async fn ask(call: &Call) -> Answer<Option<Value>> {
-    let path = call
-        .head
-        .uri
-        .path_and_query()
-        .map_or("/", |path| path.as_str());
-    match call.shared.engine.get(path, TIMEOUT).await {
-        Err(EngineError::Refused { message }) => Err(message.into()),
-        answer => Ok(answer.ok()),
+/// Returns the engine's answer to this call; `None` if it does not run, hangs, takes longer than `limit`, or lacks the
+/// object.
+pub(super) async fn ask(call: &Call, limit: Duration) -> Answer<Option<Value>> {
+    let (shared, path) = (&call.shared, call.head.uri.path_and_query());
+    let request = shared.engine.get(path.map_or("/", |it| it.as_str()), limit);
+    match shared.unless_hung(request).await {
+        Some(Err(EngineError::Refused { message })) => Err(message.into()),
+        answer => Ok(answer.and_then(Result::ok)),
     }
 }

@@ -1,9 +1,13 @@
-//! Routes that describe the engine and the cluster. They also work on a manager without Docker.
+//! Routes that describe the engine and the cluster. They also work on a manager whose Docker is stopped or hangs.
+
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::IntoResponse;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
+use tokio::time::timeout;
+use weft_base::mutex::lock;
 use weft_model::workload::Stamp;
 use weft_model::{Role, View, limits};
 
@@ -13,6 +17,10 @@ use super::proxy;
 
 /// The newest API whose Swarm fields weft knows.
 const NEWEST_API: &str = "1.52";
+/// Time for the engine to answer `/_ping`, with which every `docker` command begins.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for it to describe itself.
+const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn is_known(version: &str) -> bool {
     let numbers = |text: &str| {
@@ -24,8 +32,18 @@ fn is_known(version: &str) -> bool {
 }
 
 pub(super) async fn ping(call: &Call) -> Answer {
-    let answer = proxy::pass(call, Body::empty()).await;
-    let mut answer = answer.unwrap_or_else(|_| ([("ostype", "linux")], "OK").into_response());
+    let passed = call.shared.unless_hung(proxy::pass(call, Body::empty()));
+    let mut answer = match timeout(PING_TIMEOUT, passed).await {
+        Ok(Some(Ok(answer))) => answer,
+        _ => {
+            // The client goes on to use this version with an engine that was only slow.
+            let last = lock(&call.shared.engine_version)
+                .clone()
+                .unwrap_or_default();
+            let api = last["ApiVersion"].as_str().unwrap_or(NEWEST_API);
+            ([("ostype", "linux"), ("api-version", api)], "OK").into_response()
+        }
+    };
     let headers = answer.headers_mut();
     if !headers
         .get("api-version")
@@ -44,8 +62,9 @@ pub(super) async fn ping(call: &Call) -> Answer {
 
 pub(super) async fn version(call: &Call) -> Answer {
     let own = json!({"Version": concat!("weft-", env!("CARGO_PKG_VERSION")), "MinAPIVersion": "1.24", "Os": "linux"});
-    let mut version = proxy::ask(call)
+    let mut version = proxy::ask(call, DESCRIPTION_TIMEOUT)
         .await?
+        .or_else(|| lock(&call.shared.engine_version).clone())
         .filter(Value::is_object)
         .unwrap_or(own);
     if !version["ApiVersion"].as_str().is_some_and(is_known) {
@@ -55,7 +74,7 @@ pub(super) async fn version(call: &Call) -> Answer {
 }
 
 pub(super) async fn info(call: &Call) -> Answer {
-    let mut info = proxy::ask(call)
+    let mut info = proxy::ask(call, DESCRIPTION_TIMEOUT)
         .await?
         .filter(Value::is_object)
         .unwrap_or_else(|| json!({"OSType": "linux"}));

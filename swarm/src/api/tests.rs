@@ -215,3 +215,13 @@ fn objects_are_found_by_id_then_name_then_prefix() {
         assert_eq!(node.map_err(|it| it.status.as_u16()), found, "{wanted}");
     }
 }
+
+#[test]
+fn excess_readers_are_refused_until_one_ends() {
+    let readers = Arc::new(tokio::sync::Semaphore::new(1));
+    let open = || super::call::streamed(&readers, |_| std::future::pending());
+    let first = open().unwrap();
+    assert_eq!(open().unwrap_err().status, 429);
+    drop(first);
+    assert!(open().is_ok());
+}

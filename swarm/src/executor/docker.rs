@@ -9,23 +9,26 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use weft_base::mutex::lock;
 use weft_docker::blames_weft;
-use weft_engine::objects::Container;
-use weft_engine::{EngineError, OWNER};
+use weft_engine::objects::{Container, Info};
+use weft_engine::{EngineError, OWNER, TIMEOUT, Turns};
 use weft_model::workload::{Definition, Task};
 use weft_model::{Revision, ServiceId, TaskId};
 use weft_tasks::container::{self, HostPaths};
 use weft_tasks::template::Context;
 use weft_tasks::version::Version;
 
-use super::runner::{Fault, Runtime, Step};
-use super::{endpoints, files, writers};
+use super::image::Pull;
+use super::runner::{End, Fault, Runtime, Step};
+use super::{endpoints, files, volumes, writers};
 use crate::feed::{self, Assigned, Assignment, FileContent, Question};
 use crate::shared::Shared;
 
-/// Labels of a container: the number of its networks, its stop delay in milliseconds, and the socket that it binds.
+/// Labels of a container: the number of its networks, its stop delay in milliseconds, the socket that it binds, and how
+/// it differs from its spec.
 const NETWORKS: &str = "weft.networks";
 const STOP_DELAY: &str = "weft.stop-delay-ms";
 const SOCKET: &str = "weft.socket";
+const WARNING: &str = "weft.warning";
 
 /// Containers that are created or started at the same time. More would only slow each other down, until they time out.
 const AT_ONCE: usize = 8;
@@ -34,15 +37,19 @@ const NETWORK_ATTEMPTS: u32 = 3;
 /// Time for this node's view to include a task's service.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether the image of a definition has been pulled. Its tasks wait for each other.
-type Pull = Arc<tokio::sync::Mutex<bool>>;
+/// What the tasks of one definition share.
+struct PerDefinition {
+    pull: Pull,
+    /// Many replicas of one service must not queue ahead of all others, least of all if their starts hang.
+    turns: Semaphore,
+}
 
 pub(super) struct Docker {
     shared: Arc<Shared>,
     assignment: watch::Receiver<Option<Arc<Assignment>>>,
-    pulls: Mutex<BTreeMap<(ServiceId, Revision), Pull>>,
+    definitions: Mutex<BTreeMap<(ServiceId, Revision), Arc<PerDefinition>>>,
     failed_starts: Mutex<BTreeMap<TaskId, u32>>,
-    turns: Semaphore,
+    turns: Turns,
 }
 
 impl From<EngineError> for Fault {
@@ -81,14 +88,14 @@ impl Docker {
         Self {
             shared,
             assignment,
-            pulls: Mutex::default(),
+            definitions: Mutex::default(),
             failed_starts: Mutex::default(),
-            turns: Semaphore::new(AT_ONCE),
+            turns: Turns::new(AT_ONCE),
         }
     }
 
-    pub(super) fn forget_pulls(&self, assignment: &Assignment) {
-        lock(&self.pulls).retain(|key, _| {
+    pub(super) fn forget_definitions(&self, assignment: &Assignment) {
+        lock(&self.definitions).retain(|key, _| {
             assignment
                 .tasks
                 .values()
@@ -96,37 +103,21 @@ impl Docker {
         });
     }
 
-    /// Pulls a tag once for each definition, so that restarts neither wait for the registry nor use up its quota. A local
-    /// image serves if the pull fails.
-    async fn provide_image(&self, task: &Task, definition: &Definition, image: &str) -> Step {
-        let engine = &self.shared.engine;
-        let pull = lock(&self.pulls)
-            .entry((task.service, task.plan.definition))
-            .or_default()
-            .clone();
-        let mut is_pulled = pull.lock().await;
-        let present = engine.image_id(image).await?;
-        let is_fixed = |id: &String| {
-            image.contains('@')
-                || id
-                    .trim_start_matches("sha256:")
-                    .starts_with(image.trim_start_matches("sha256:"))
+    fn for_definition(&self, task: &Task) -> Arc<PerDefinition> {
+        let mut all = lock(&self.definitions);
+        let entry = all.entry((task.service, task.plan.definition));
+        let new = || PerDefinition {
+            pull: Pull::default(),
+            turns: Semaphore::new(AT_ONCE),
         };
-        if present
-            .as_ref()
-            .is_some_and(|id| *is_pulled || is_fixed(id))
-        {
-            return Ok(());
-        }
-        let pulled = engine.pull(image, &definition.registry_auth.0).await;
-        *is_pulled = true;
-        match pulled.map_err(Fault::from) {
-            Err(Fault::Final(why)) if present.is_none() => {
-                Err(Fault::Final(format!("No such image: {image}: {why}")))
-            }
-            Err(fault) if present.is_none() => Err(fault),
-            _ => Ok(()),
-        }
+        entry.or_insert_with(|| Arc::new(new())).clone()
+    }
+
+    /// Creates or starts a container when its turn has come.
+    async fn in_turn<T>(&self, task: &Task, request: impl Future<Output = T>) -> T {
+        let own = self.for_definition(task);
+        let _turn = own.turns.acquire().await;
+        self.turns.run(request).await
     }
 
     fn context(&self, assigned: &Assigned, version: &Version) -> Context {
@@ -154,7 +145,12 @@ impl Docker {
     }
 
     /// Writes the task's files, and returns the request that creates its container without networks.
-    async fn request(&self, assigned: &Assigned, version: &Version) -> Step<Value> {
+    async fn request(
+        &self,
+        assigned: &Assigned,
+        version: &Version,
+        of_image: Option<String>,
+    ) -> Step<Value> {
         let (config, id, context) = (
             &self.shared.config,
             assigned.task.id,
@@ -170,7 +166,15 @@ impl Docker {
                 .map_err(transient)?;
             contents.push(content.ok_or_else(missing)?);
         }
-        files::write(config, id, &spec, &context, &contents).map_err(Fault::Final)?;
+        let engine = &self.shared.engine;
+        let remapped = if contents.is_empty() {
+            None
+        } else {
+            let info: Info = engine.get("/info", TIMEOUT).await.map_err(transient)?;
+            info.remapped_root()
+        };
+        let root = remapped.unwrap_or_default();
+        files::write(config, id, &spec, &context, &contents, root).map_err(Fault::Final)?;
         let paths = HostPaths {
             files: &files::directory(config, id),
             engine_socket: &config.docker.socket,
@@ -187,6 +191,14 @@ impl Docker {
             })?;
             body["Labels"][SOCKET] = files::socket_identity(config).into();
         }
+        // Always set, or it could come from an image that was committed from a task.
+        let warnings = Vec::from_iter(
+            volumes::warning(engine, &spec)
+                .await
+                .into_iter()
+                .chain(of_image),
+        );
+        body["Labels"][WARNING] = warnings.join("; ").into();
         body["Labels"][OWNER] = self.shared.owner().into();
         body["Labels"][STOP_DELAY] = version.options.stop_delay.as_millis().to_string().into();
         Ok(body)
@@ -243,9 +255,10 @@ impl Runtime for Docker {
             .await
             .map_err(transient)?;
         let version = Version::of(&definition).map_err(Fault::Final)?;
-        self.provide_image(task, &definition, &version.spec.container().image)
-            .await?;
-        let mut body = self.request(assigned, &version).await?;
+        let (image, credentials) = (&version.spec.container().image, &definition.registry_auth.0);
+        let pull = &self.for_definition(task).pull;
+        let warning = pull.provide(&shared.engine, image, credentials).await?;
+        let mut body = self.request(assigned, &version, warning).await?;
         let networks = endpoints::connections(shared, assigned, &definition, &version.spec).await?;
         body["Labels"][NETWORKS] = networks.len().to_string().into();
         if let Some((name, first)) = networks.first() {
@@ -253,8 +266,10 @@ impl Runtime for Docker {
             body["NetworkingConfig"] =
                 json!({"EndpointsConfig": {name: {"DriverOpts": first.options}}});
         }
-        let _turn = self.turns.acquire().await;
-        match shared.engine.create(&assigned.name, &body).await {
+        match self
+            .in_turn(task, shared.engine.create(&assigned.name, &body))
+            .await
+        {
             // The request of the previous agent is still in progress.
             Err(error) if error.to_string().contains("is already in use by container") => {
                 return Err(transient(error));
@@ -278,10 +293,11 @@ impl Runtime for Docker {
         if has_networks(container) && !self.has_rebooted(assigned) {
             writers::await_others(&self.shared, &self.assignment, assigned, container).await?;
             endpoints::remove_stale(&self.shared, id).await?;
-            let _turn = self.turns.acquire().await;
-            match engine.start(&container.id).await.map_err(Fault::from) {
+            let started = self.in_turn(&assigned.task, engine.start(&container.id));
+            match started.await.map_err(Fault::from) {
                 Err(Fault::Final(error)) if self.may_retry(id, &error) => why = error,
                 Err(Fault::Final(error)) => {
+                    let error = container::without_arguments(&error);
                     return Err(Fault::Final(format!("starting container failed: {error}")));
                 }
                 started => return started,
@@ -289,6 +305,10 @@ impl Runtime for Docker {
         }
         engine.remove(&container.id).await.map_err(transient)?;
         Err(Fault::Transient(why))
+    }
+
+    async fn announce(&self, assigned: &Assigned, container: &Container) -> Step {
+        endpoints::announce(&self.shared, &assigned.task, container).await
     }
 
     async fn admit(&self, assigned: &Assigned, container: &Container) -> Step {
@@ -303,7 +323,10 @@ impl Runtime for Docker {
         } else if endpoints::is_in_service(&self.shared, &assigned.task) {
             sleep(Duration::from_millis(number(container, STOP_DELAY))).await;
         }
-        endpoints::drain(&self.shared, &assigned.task).await?;
+        // A node may be forced to leave without its managers.
+        if self.shared.backend.has_leader() || !self.shared.is_leaving() {
+            endpoints::drain(&self.shared, &assigned.task).await?;
+        }
         self.shared
             .engine
             .stop(&container.id, container.config.stop_timeout.unsigned_abs())
@@ -311,30 +334,43 @@ impl Runtime for Docker {
             .map_err(transient)
     }
 
-    fn defect(&self, assigned: &Assigned, container: &Container) -> Option<String> {
+    fn defect(&self, assigned: &Assigned, container: &Container) -> Option<End> {
         let socket = container.config.labels.get(SOCKET);
         let is_replaced = |bound: &String| *bound != files::socket_identity(&self.shared.config);
         let health = &container.state.health;
         let is_unhealthy = container.state.status == "running"
             && health.failing_streak > 0
             && health.status == "unhealthy";
-        let defect = if !container.is_started() {
+        if !container.is_started() {
             self.has_rebooted(assigned)
-                .then_some("its node was rebooted")?
+                .then(|| End::Interruption("its node was rebooted".into()))
         } else if is_unhealthy {
             // Without a leader, nothing would replace it.
-            self.shared
-                .backend
-                .has_leader()
-                .then_some("unhealthy container: its health check fails")?
+            let failure = || End::Failure("unhealthy container: its health check fails".into());
+            self.shared.backend.has_leader().then(failure)
         } else if !has_networks(container) {
-            "it was disconnected from a network"
+            Some(End::Failure("it was disconnected from a network".into()))
         } else if socket.is_some_and(is_replaced) {
-            "its Docker socket ended together with all of weft's processes"
+            let why = "its Docker socket ended together with all of weft's processes";
+            Some(End::Interruption(why.into()))
         } else {
-            return None;
-        };
-        Some(defect.to_owned())
+            None
+        }
+    }
+
+    fn warning(&self, container: &Container) -> String {
+        container
+            .config
+            .labels
+            .get(WARNING)
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    fn has_restarted_since(&self, container: &Container) -> bool {
+        let started = container.state.started_at.parse::<jiff::Timestamp>().ok();
+        let times = self.shared.engine.started_at().zip(started);
+        times.is_some_and(|(engine, container)| engine > container.into())
     }
 
     fn release(&self, assigned: &Assigned) {

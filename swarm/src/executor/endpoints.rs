@@ -17,7 +17,9 @@ use weft_engine::objects::{Connection, Container};
 use weft_model::command::EndpointChange;
 use weft_model::name::SHORT_ID;
 use weft_model::workload::{Cause, Definition, Task};
-use weft_model::{BackendState, Endpoint, Hold, LABEL_TASK, Labels, NetworkId, Protocol, TaskId};
+use weft_model::{
+    BackendState, Endpoint, Hold, LABEL_LISTED, LABEL_TASK, Labels, NetworkId, Protocol, TaskId,
+};
 use weft_netns::listeners::{IPPROTO_TCP, parse_table_line};
 use weft_tasks::plan::LOST_AFTER;
 use weft_tasks::spec::Spec;
@@ -109,12 +111,13 @@ fn rows(shared: &Shared, task: TaskId) -> Vec<Arc<Endpoint>> {
 
 /// Whether a task has neither lost its service nor begun to drain.
 pub(super) fn is_in_service(shared: &Shared, task: &Task) -> bool {
-    shared
-        .plugin()
-        .with_view(|view| view.services.contains_key(&task.service))
-        && rows(shared, task.id)
-            .iter()
-            .all(|row| row.service.is_none() || row.backend == BackendState::Ready)
+    shared.plugin().with_view(|view| {
+        view.services
+            .get(&task.service)
+            .is_some_and(|row| !row.is_retired())
+    }) && rows(shared, task.id)
+        .iter()
+        .all(|row| row.service.is_none() || row.backend == BackendState::Ready)
 }
 
 /// Removes the endpoints of an interrupted start, which have the task's name.
@@ -132,18 +135,20 @@ pub(super) async fn remove_stale(shared: &Shared, task: TaskId) -> Step {
 /// Releases a task's endpoints, and waits until they get requests.
 pub(super) async fn admit(shared: &Shared, assigned: &Assigned, container: &Container) -> Step {
     let task = &assigned.task;
-    if !shared.backend.has_state() {
-        return Err(transient(
-            "this node has not received the cluster's state yet",
-        ));
-    }
     let replaces =
         task.plan.starts_first || matches!(task.plan.cause, Cause::Update | Cause::Eviction);
     if replaces && container.state.health.status != "healthy" {
         let _ = timeout(LISTEN_TIMEOUT, listening(shared, task, container)).await;
     }
     let own = rows(shared, task.id);
-    try_join_all(own.iter().map(|row| release(shared, row, container))).await?;
+    let releases = own.iter().map(|row| {
+        let change = EndpointChange {
+            hold: (row.hold == Some(Hold::Starting)).then_some(None),
+            ..EndpointChange::default()
+        };
+        shared.plugin().change(row, change)
+    });
+    try_join_all(releases).await.map_err(transient)?;
     let is_waiting = |row: &Arc<Endpoint>| {
         let is_starting = row.service.is_some() && row.backend == BackendState::Starting;
         row.attachment.is_reserved() || is_starting
@@ -154,32 +159,43 @@ pub(super) async fn admit(shared: &Shared, assigned: &Assigned, container: &Cont
         .map_err(|_| transient("its endpoints are not ready; see 'weft endpoint ls'"))
 }
 
-/// Also adds the names that Docker has chosen.
-async fn release(shared: &Shared, row: &Arc<Endpoint>, container: &Container) -> Step {
-    let names = [
-        container.id.get(..SHORT_ID).unwrap_or_default(),
-        &container.config.hostname,
-    ];
-    let released = EndpointChange {
-        hold: (row.hold == Some(Hold::Starting)).then_some(None),
+/// Lets peers find a task that has started. Requests to its service still wait for [`admit`].
+pub(super) async fn announce(shared: &Shared, task: &Task, container: &Container) -> Step {
+    if !shared.backend.has_state() {
+        return Err(transient(
+            "this node has not received the cluster's state yet",
+        ));
+    }
+    let own = rows(shared, task.id);
+    let named = try_join_all(own.iter().map(|row| add_names(shared, row, container)));
+    named.await.map(drop)
+}
+
+/// Adds the names that Docker has chosen.
+async fn add_names(shared: &Shared, row: &Arc<Endpoint>, container: &Container) -> Step {
+    let id = container.id.get(..SHORT_ID).unwrap_or_default();
+    if row.aliases.iter().any(|alias| alias == id) {
+        return Ok(());
+    }
+    let label = (LABEL_LISTED.to_owned(), "true".to_owned());
+    let change = |names: &[&str]| EndpointChange {
+        aliases_add: names.iter().copied().filter_map(to_alias).collect(),
+        labels_add: Labels::from_iter((!container.has_health_check()).then(|| label.clone())),
         ..EndpointChange::default()
     };
-    let named = EndpointChange {
-        aliases_add: names.into_iter().filter_map(to_alias).collect(),
-        ..released.clone()
-    };
-    match shared.plugin().change(row, named).await {
+    let plugin = shared.plugin();
+    match plugin
+        .change(row, change(&[id, &container.config.hostname]))
+        .await
+    {
         Err(error) if is_refusal(&error) => {
-            shared
-                .plugin()
-                .change(row, released)
-                .await
-                .map_err(transient)?;
             warn!(endpoint = row.name, %error, "the hostname of a task does not resolve");
-            Ok(())
+            plugin.change(row, change(&[])).await
         }
-        changed => changed.map(drop).map_err(transient),
+        changed => changed,
     }
+    .map(drop)
+    .map_err(transient)
 }
 
 /// Waits until a container listens on one of its published or exposed TCP ports, or has ended.

@@ -1,5 +1,6 @@
 //! Follows this host's Docker: its description, and events about the containers of tasks.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -18,6 +19,8 @@ use super::Executor;
 /// Time for a starting agent to connect to Docker, before Docker counts as down.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(500);
+/// Time for Docker to list its volumes. It asks every volume plugin, and one may hang.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Executor {
     pub(super) async fn follow_engine(&self) {
@@ -53,6 +56,9 @@ impl Executor {
         self.sweep_due.notify_one();
         let dispatch = async {
             while let Some(event) = events.next().await {
+                if matches!(event.action.as_str(), "start" | "die") {
+                    self.container_changes.fetch_add(1, Ordering::Relaxed);
+                }
                 let task = event
                     .actor
                     .attributes
@@ -72,9 +78,13 @@ impl Executor {
         let describe = async {
             loop {
                 match self.describe().await {
-                    Ok(info) => {
+                    Ok((info, is_complete)) => {
                         self.engine.send_replace(Some(info));
-                        outdated.notified().await;
+                        if is_complete {
+                            outdated.notified().await;
+                        } else {
+                            sleep(LIST_TIMEOUT).await;
+                        }
                     }
                     Err(_) => sleep(RETRY).await,
                 }
@@ -86,15 +96,28 @@ impl Executor {
         }
     }
 
-    async fn describe(&self) -> Result<EngineInfo, EngineError> {
+    /// Also returns whether Docker has listed its volumes.
+    async fn describe(&self) -> Result<(EngineInfo, bool), EngineError> {
         let get = |path| self.shared.engine.get::<Value>(path, TIMEOUT);
-        let volumes = self.shared.engine.get("/volumes", TIMEOUT);
+        let volumes = self.shared.engine.get("/volumes", LIST_TIMEOUT);
         let (info, plugins, volumes) = tokio::join!(get("/info"), get("/plugins"), volumes);
         let mut described = description(&info?, &plugins.unwrap_or_default());
-        // An empty list would mean that all volumes were deleted.
-        add_volumes(&mut described, &volumes?);
         described.is_up = self.shared.config.docker.tasks;
-        Ok(described)
+        let known = self.assignment().and_then(|it| it.engine.clone());
+        match (volumes, known.filter(|known| known.id == described.id)) {
+            (Ok(volumes), _) => {
+                add_volumes(&mut described, &volumes);
+                Ok((described, true))
+            }
+            // An empty list would mean that all volumes were deleted.
+            (Err(EngineError::TimedOut(_)), Some(known)) => {
+                described.volumes.clone_from(&known.volumes);
+                described.remote_volumes.clone_from(&known.remote_volumes);
+                described.omits_volumes = true;
+                Ok((described, false))
+            }
+            (Err(error), _) => Err(error),
+        }
     }
 }
 

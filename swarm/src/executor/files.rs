@@ -59,13 +59,15 @@ pub(super) fn erase(config: &Config, task: TaskId) {
     }
 }
 
-/// Writes the files of a task. `contents` are in the order of [`ContainerSpec::files`].
+/// Writes the files of a task. `contents` are in the order of [`ContainerSpec::files`]. `root` has the host's user
+/// and group IDs of the container's root.
 pub(super) fn write(
     config: &Config,
     task: TaskId,
     spec: &ContainerSpec,
     context: &Context,
     contents: &[FileContent],
+    root: (u32, u32),
 ) -> Result<(), String> {
     let dir = directory(config, task);
     remove(config, task);
@@ -80,7 +82,7 @@ pub(super) fn write(
             .transpose()
             .map_err(|why| format!("{path}: {why}"))?;
         let data = expanded.as_ref().map_or(&*content.data.0, String::as_bytes);
-        write_one(&dir.join(place.to_string()), data, target)
+        write_one(&dir.join(place.to_string()), data, target, root)
             .map_err(|error| format!("cannot provide {path}: {error}"))?;
     }
     Ok(())
@@ -112,14 +114,19 @@ fn with_files(context: &Context, spec: &ContainerSpec, contents: &[FileContent])
     }
 }
 
-fn write_one(path: &Path, data: &[u8], target: &FileTarget) -> io::Result<()> {
+fn write_one(path: &Path, data: &[u8], target: &FileTarget, root: (u32, u32)) -> io::Result<()> {
     fs::write(path, data)?;
     set_access(
         path,
         target.mode.unwrap_or(DEFAULT_MODE),
-        target.uid.parse().ok(),
-        target.gid.parse().ok(),
+        on_host(&target.uid, root.0),
+        on_host(&target.gid, root.1),
     )
+}
+
+/// Returns the host's number for a user or group of the container; by default for root.
+fn on_host(id: &str, root: u32) -> Option<u32> {
+    root.checked_add(id.parse().unwrap_or(0))
 }
 
 /// Sets the mode first, because the agent lacks `CAP_FOWNER`.

@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 use weft_base::backoff::Backoff;
-use weft_model::protocol::{TASKS, VOLUME_RECORDS};
+use weft_model::protocol::{ENGINE_PROBES, TASKS, VOLUME_RECORDS};
 use weft_model::topic::Topic;
 use weft_model::workload::{Desired, EngineInfo, TaskState, TaskStatus, WorkloadCommand};
 use weft_model::{NodeId, TaskId};
@@ -169,11 +169,21 @@ impl Executor {
     /// Returns the description of Docker, if the cluster has another.
     fn engine_news(&self, assignment: &Assignment) -> Option<EngineInfo> {
         let known = assignment.engine.as_deref();
-        let mut now = self.engine.borrow().clone()?;
+        let is_hung = self.shared.is_engine_hung();
+        let mut now = if is_hung || self.shared.is_leaving() {
+            EngineInfo::default()
+        } else {
+            self.engine.borrow().clone()?
+        };
         if !now.is_up {
             // A stopped Docker keeps its description.
             now = EngineInfo {
                 is_up: false,
+                is_hung: is_hung
+                    && self
+                        .shared
+                        .plugin()
+                        .with_view(|view| view.is_at(ENGINE_PROBES)),
                 ..known?.clone()
             };
         } else if known.is_some_and(|known| !known.is_up) && !self.has_inspected(assignment) {

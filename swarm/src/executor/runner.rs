@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::info;
 use weft_base::backoff::Backoff;
 use weft_engine::objects::Container;
@@ -21,6 +21,9 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 const RESYNC: Duration = Duration::from_secs(30);
 /// Consecutive failures from which the status names their reason.
 const PERSISTENT: u32 = 3;
+/// Times after which the status names a step that has not returned.
+const SLOW_PREPARATION: Duration = Duration::from_secs(120);
+const SLOW_START: Duration = Duration::from_secs(20);
 /// Released, so filters of `--log-level` may name it.
 const LOG_TARGET: &str = "weft_swarm::executor::worker";
 
@@ -38,6 +41,14 @@ pub(super) enum Fault {
 
 pub(super) type Step<T = ()> = Result<T, Fault>;
 
+/// Why a task that should run ends.
+pub(super) enum End {
+    /// It counts as an attempt of the restart policy.
+    Failure(String),
+    /// Its host has caused it, so it is neither a success nor an attempt.
+    Interruption(String),
+}
+
 /// Runs containers. Every operation may be repeated or abandoned.
 pub(super) trait Runtime: Send + Sync + 'static {
     /// Returns the task's container, if it exists.
@@ -45,12 +56,19 @@ pub(super) trait Runtime: Send + Sync + 'static {
     /// Creates it, with its image and files.
     fn prepare(&self, task: &Assigned) -> impl Future<Output = Step> + Send;
     fn start(&self, task: &Assigned, container: &Container) -> impl Future<Output = Step> + Send;
+    /// Makes its names resolve.
+    fn announce(&self, task: &Assigned, container: &Container)
+    -> impl Future<Output = Step> + Send;
     /// Lets it take requests.
     fn admit(&self, task: &Assigned, container: &Container) -> impl Future<Output = Step> + Send;
     /// Lets its requests end, and stops it.
     fn stop(&self, task: &Assigned, container: &Container) -> impl Future<Output = Step> + Send;
     /// Returns what has gone wrong with a container, beyond its exit status.
-    fn defect(&self, task: &Assigned, container: &Container) -> Option<String>;
+    fn defect(&self, task: &Assigned, container: &Container) -> Option<End>;
+    /// Returns how a container differs from its spec; usually nothing.
+    fn warning(&self, container: &Container) -> String;
+    /// Whether Docker was started after a container.
+    fn has_restarted_since(&self, container: &Container) -> bool;
     /// Frees what a task no longer needs after its end.
     fn release(&self, task: &Assigned);
 }
@@ -62,10 +80,12 @@ pub(super) struct TaskRunner<R> {
     task: watch::Receiver<Assigned>,
     statuses: Statuses,
     status: TaskStatus,
-    /// Why the task fails, once its container has stopped.
-    failure: Option<String>,
+    /// Why the task ends, once its container has stopped.
+    failure: Option<End>,
     /// Whether Docker has been away since the container last ran. It stops containers in a way that looks like success.
     was_docker_down: bool,
+    /// Whether this agent has started the container, or seen it run.
+    has_watched: bool,
 }
 
 /// What follows a step.
@@ -88,6 +108,7 @@ impl<R: Runtime> TaskRunner<R> {
             status,
             failure: None,
             was_docker_down: false,
+            has_watched: false,
         }
     }
 
@@ -116,7 +137,7 @@ impl<R: Runtime> TaskRunner<R> {
                     RESYNC
                 }
                 Err(Fault::Final(why)) => {
-                    self.failure = Some(why);
+                    self.failure = Some(End::Failure(why));
                     continue;
                 }
                 Err(Fault::Transient(why)) => {
@@ -145,9 +166,10 @@ impl<R: Runtime> TaskRunner<R> {
             Some(container) if container.state.status != "created" => {
                 self.conclude(task, &container)
             }
-            _ if must_end || self.status.has_started => {
-                self.end(task, Some("its container was removed".to_owned()))
-            }
+            _ if must_end || self.status.has_started => self.end(
+                task,
+                Some(End::Failure("its container was removed".to_owned())),
+            ),
             Some(container) if self.status.container != container.id => {
                 self.status.container = container.id
             }
@@ -156,27 +178,51 @@ impl<R: Runtime> TaskRunner<R> {
                 return Ok(Next::Event);
             }
             Some(container) => {
-                self.was_docker_down = false;
-                self.runtime.start(task, &container).await?;
+                (self.was_docker_down, self.has_watched) = (false, true);
+                let why =
+                    "Docker has not started its container yet; check the storage of its mounts";
+                let start = self.runtime.start(task, &container);
+                self.explain_if_slow(start, SLOW_START, why).await?;
             }
             None => {
                 self.reach(TaskState::Preparing, &self.status.error.clone());
-                self.runtime.prepare(task).await?;
+                let why = "Docker is still pulling its image, or filling its volumes";
+                let prepare = self.runtime.prepare(task);
+                self.explain_if_slow(prepare, SLOW_PREPARATION, why).await?;
             }
         }
         Ok(Next::Step)
     }
 
+    /// The next status replaces the explanation.
+    async fn explain_if_slow(
+        &self,
+        step: impl Future<Output = Step>,
+        after: Duration,
+        why: &str,
+    ) -> Step {
+        let explain = async {
+            sleep(after).await;
+            self.publish(TaskStatus {
+                error: why.to_owned(),
+                ..self.status.clone()
+            });
+            std::future::pending().await
+        };
+        tokio::select! {
+            stepped = step => stepped,
+            never = explain => never,
+        }
+    }
+
     async fn supervise(&mut self, task: &Assigned, container: &Container) -> Step<Next> {
         let is_restarted = self.status.has_started && self.status.pid != container.state.pid;
-        let defect = self
-            .runtime
-            .defect(task, container)
-            .or(is_restarted.then(|| "its container was restarted".to_owned()));
-        self.was_docker_down = false;
+        let restart = is_restarted.then(|| End::Failure("its container was restarted".to_owned()));
+        let defect = self.runtime.defect(task, container).or(restart);
+        (self.was_docker_down, self.has_watched) = (false, true);
         self.observe(container);
         if self.status.state == TaskState::Running {
-            self.reach(TaskState::Running, "");
+            self.reach(TaskState::Running, &self.runtime.warning(container));
         }
         if self.failure.is_none() && task.task.is_wanted() {
             self.failure = defect;
@@ -187,6 +233,7 @@ impl<R: Runtime> TaskRunner<R> {
         }
         if self.status.state < TaskState::Running {
             self.reach(TaskState::Starting, &self.status.error.clone());
+            self.runtime.announce(task, container).await?;
             // A container without a health check has no such status.
             let health = container.state.health.status.as_str();
             if !matches!(health, "starting" | "unhealthy") {
@@ -196,7 +243,7 @@ impl<R: Runtime> TaskRunner<R> {
                 if !now.is_some_and(|now| now.is_started()) {
                     return Ok(Next::Step);
                 }
-                self.reach(TaskState::Running, "");
+                self.reach(TaskState::Running, &self.runtime.warning(container));
             }
         }
         Ok(Next::Event)
@@ -218,30 +265,33 @@ impl<R: Runtime> TaskRunner<R> {
         } else {
             ""
         };
-        let error = self
-            .runtime
-            .defect(task, container)
-            .or(self
-                .was_docker_down
-                .then(|| format!("it ended while Docker was down, with status {code}")))
-            .or((code != 0).then(|| format!("task: non-zero exit ({code}){memory}")));
-        self.end(task, error);
+        let was_docker_down = self.was_docker_down
+            || (!self.has_watched && self.runtime.has_restarted_since(container));
+        let of_exit = if was_docker_down {
+            let why = format!("it ended while Docker was down, with status {code}");
+            Some(End::Interruption(why))
+        } else {
+            (code != 0).then(|| End::Failure(format!("task: non-zero exit ({code}){memory}")))
+        };
+        self.end(task, self.runtime.defect(task, container).or(of_exit));
     }
 
-    /// `error` counts only if nothing else has ended the task.
-    fn end(&mut self, task: &Assigned, error: Option<String>) {
+    /// `cause` counts only if nothing else has ended the task.
+    fn end(&mut self, task: &Assigned, cause: Option<End>) {
         let is_wanted = task.task.is_wanted();
-        let own_error = if is_wanted { error } else { None };
-        let error = self.failure.take().or(own_error);
-        let state = match &error {
-            Some(_) if self.status.container.is_empty() => TaskState::Rejected,
-            Some(_) => TaskState::Failed,
-            None if is_wanted => TaskState::Complete,
-            None => TaskState::Shutdown,
+        let own_cause = if is_wanted { cause } else { None };
+        let (state, error) = match self.failure.take().or(own_cause) {
+            Some(End::Failure(why)) if self.status.container.is_empty() => {
+                (TaskState::Rejected, why)
+            }
+            Some(End::Failure(why)) => (TaskState::Failed, why),
+            Some(End::Interruption(why)) => (TaskState::Shutdown, why),
+            None if is_wanted => (TaskState::Complete, String::new()),
+            None => (TaskState::Shutdown, String::new()),
         };
         self.status.pid = 0;
         self.runtime.release(task);
-        self.reach(state, &error.unwrap_or_default());
+        self.reach(state, &error);
     }
 
     fn reach(&mut self, state: TaskState, error: &str) {
@@ -253,8 +303,13 @@ impl<R: Runtime> TaskRunner<R> {
                 info!(target: LOG_TARGET, task = task.name, %state, "a task has a new state");
             }
         }
+        self.publish(self.status.clone());
+    }
+
+    fn publish(&self, status: TaskStatus) {
+        let id = self.task.borrow().task.id;
         self.statuses
-            .send_modify(|all| drop(all.insert(task.task.id, self.status.clone())));
+            .send_modify(|all| drop(all.insert(id, status)));
     }
 }
 

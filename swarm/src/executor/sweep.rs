@@ -1,32 +1,35 @@
 //! Removes the containers and files of tasks that the cluster has forgotten.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::debug;
 use weft_api::plugin::Findings;
 use weft_base::mutex::lock;
 use weft_engine::objects::Listed;
-use weft_engine::{EngineError, OWNER, TIMEOUT};
+use weft_engine::{Engine, EngineError, OWNER, TIMEOUT};
 use weft_model::TaskId;
 use weft_tasks::container::{NODE_ID, SERVICE_NAME};
 
 use super::{Executor, files};
-use crate::feed::{self, Assignment, Question};
+use crate::feed::{self, Question};
 
 /// Interval while something is left to do.
 const RETRY: Duration = Duration::from_secs(2);
-/// Containers that are stopped at the same time, and their time to end in seconds.
+/// Containers that are stopped or removed at the same time.
 const AT_ONCE: usize = 128;
-const GRACE_S: u64 = 10;
 /// Key of the warning about strays in the status.
 const STRAYS: &str = "stray tasks";
 
+/// The stops and removals in progress, by task. Each takes its own time, so none delays another.
+type Endings = BTreeMap<TaskId, JoinHandle<()>>;
+
 impl Executor {
     pub(super) async fn sweep(&self) {
+        let mut endings = Endings::new();
         loop {
             self.sweep_due.notified().await;
             let is_connected = || {
@@ -38,7 +41,8 @@ impl Executor {
                     .is_some()
             };
             while is_connected() {
-                match self.sweep_once().await {
+                endings.retain(|_, ending| !ending.is_finished());
+                match self.sweep_once(&mut endings).await {
                     Ok(true) => break,
                     Ok(false) => {}
                     Err(error) => debug!(%error, "cannot remove former tasks yet"),
@@ -49,7 +53,7 @@ impl Executor {
     }
 
     /// Returns whether nothing is left to do.
-    async fn sweep_once(&self) -> Result<bool, EngineError> {
+    async fn sweep_once(&self, endings: &mut Endings) -> Result<bool, EngineError> {
         let shared = &self.shared;
         let owner = format!("{OWNER}={}", shared.owner());
         let directories = files::list(&shared.config);
@@ -58,49 +62,36 @@ impl Executor {
         let Some(assignment) = self.assignment() else {
             return Ok(true);
         };
-        let own = listed
-            .iter()
-            .filter_map(|it| Some((shared.task_of(it.names.first()?, &it.labels)?, it)));
-        let results: Vec<_> = own
-            .map(|(id, container)| self.sweep_container(&assignment, id, container))
-            .collect();
-        let results: Vec<_> = stream::iter(results)
-            .buffer_unordered(AT_ONCE)
-            .collect()
-            .await;
-        let strays: Vec<_> = results.into_iter().collect::<Result<_, _>>()?;
-        let (kept, names): (BTreeSet<TaskId>, Vec<String>) = strays.into_iter().flatten().unzip();
+        let (mut left, mut strays) = (BTreeSet::new(), Vec::new());
+        for container in &listed {
+            let Some(id) = shared.task_of(container.name(), &container.labels) else {
+                continue;
+            };
+            let row = assignment.tasks.get(&id);
+            let runs = matches!(container.state.as_str(), "running" | "paused");
+            if row.is_some_and(|row| !runs || !row.task.status.state.has_ended()) {
+                continue;
+            }
+            left.insert(id);
+            if endings.contains_key(&id) {
+                continue;
+            }
+            if runs && row.is_none() && self.is_stray(container).await {
+                strays.push(container.name().to_owned());
+            } else if endings.len() < AT_ONCE {
+                let ending = end(shared.engine.clone(), container.id.clone(), row.is_none());
+                endings.insert(id, weft_base::task::spawn(ending));
+            }
+        }
         for id in directories
             .into_iter()
-            .filter(|id| !assignment.tasks.contains_key(id) && !kept.contains(id))
+            .filter(|id| !assignment.tasks.contains_key(id) && !left.contains(id))
         {
             files::remove(&shared.config, id);
         }
-        (self.has_tasks)(!kept.is_empty() || !lock(&self.runners).is_empty());
-        self.warn_of(&names);
-        Ok(kept.is_empty())
-    }
-
-    /// Returns the container's task and name if it is a stray.
-    async fn sweep_container(
-        &self,
-        assignment: &Assignment,
-        id: TaskId,
-        container: &Listed,
-    ) -> Result<Option<(TaskId, String)>, EngineError> {
-        let (engine, row) = (&self.shared.engine, assignment.tasks.get(&id));
-        if matches!(container.state.as_str(), "running" | "paused") {
-            if row.is_none() && self.is_stray(container).await {
-                return Ok(Some((id, container.names.concat().replace('/', ""))));
-            }
-            if row.is_none_or(|row| row.task.status.state.has_ended()) {
-                engine.stop(&container.id, GRACE_S).await?;
-            }
-        }
-        if row.is_none() {
-            engine.remove(&container.id).await?;
-        }
-        Ok(None)
+        (self.has_tasks)(!left.is_empty() || !lock(&self.runners).is_empty());
+        self.warn_of(&strays);
+        Ok(left.is_empty())
     }
 
     /// Whether a restore has lost a running task with its whole service. It continues, because nothing would replace it.
@@ -140,5 +131,20 @@ impl Executor {
                 );
                 former != findings
             });
+    }
+}
+
+/// Stops a container within its grace period, and removes it if its task is forgotten.
+async fn end(engine: Engine, id: String, is_forgotten: bool) {
+    let ending = async {
+        let grace_s = engine.container(&id).await?.config.stop_timeout;
+        engine.stop(&id, grace_s.unsigned_abs()).await?;
+        if is_forgotten {
+            engine.remove(&id).await?;
+        }
+        Ok::<_, EngineError>(())
+    };
+    if let Err(error) = ending.await {
+        debug!(%error, "cannot end a former task yet");
     }
 }

@@ -20,7 +20,8 @@
 //!  Shutdown                                   |
 //!    |  its slot or its workload              +---the program exits with status 0------> Complete
 //!    v  is removed                            +---desired is Shutdown or Remove--------> Shutdown
-//!  Remove                                     +---any other end------------------------> Failed
+//!  Remove                                     +---its host stops it--------------------> Shutdown
+//!                                             +---any other end------------------------> Failed
 //! ```
 //!
 //! Both states only advance, and may skip steps: a task can fail before it runs. The one exception is a restore, which
@@ -51,6 +52,7 @@
 //!
 //! - A head that must be replaced and does not serve is stopped at once, so it never becomes a predecessor.
 //! - A predecessor serves on while new heads fail. It becomes the head again if the restart policy permits no more.
+//! - A head that its host has ended uses no attempt. During an update, its successor belongs to the update [Update].
 //! - A drain also stops the predecessor if the head fits no node, keeps failing, or takes five minutes.
 //! - A slot that is held by its volumes or by `weft.reschedule=never` keeps its head while the node is lost.
 //!
@@ -76,8 +78,10 @@
 //! A rollback is an update with `is_rollback` and its own settings. It pauses instead of rolling back in turn. A client
 //! can begin one in any state. `Completed` counts as none when a slot is outdated again.
 
+mod blame;
 mod home;
 mod hosts;
+mod parallelism;
 mod placement;
 mod records;
 mod restart;

@@ -137,6 +137,7 @@ fn problem_of(slot: &[&Task]) -> Option<String> {
     let task = slot.iter().find(|task| task.is_wanted()).or(slot.first())?;
     let error = slot
         .iter()
+        .filter(|task| task.status.state != TaskState::Running)
         .map(|task| &task.status.error)
         .find(|error| !error.is_empty());
     let plan = &task.plan;
@@ -153,6 +154,8 @@ fn problem_of(slot: &[&Task]) -> Option<String> {
         None
     } else if plan.restarts.streak >= FAILING && !task.is_serving() {
         Some(format!("keeps failing: {}", error?))
+    } else if task.is_serving() {
+        task.remark().cloned()
     } else if !task.status.error.is_empty() && !task.status.state.has_ended() {
         Some(format!("does not start: {}", task.status.error))
     } else {

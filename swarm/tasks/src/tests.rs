@@ -3,6 +3,8 @@
 mod beside;
 mod data_simulation;
 mod decoding;
+mod endings;
+mod faults;
 mod machine;
 mod placement;
 mod simulation;

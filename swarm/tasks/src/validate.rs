@@ -134,6 +134,10 @@ fn check_template(spec: &Spec) -> Result<(), String> {
         is_zero(&task.plugin_spec),
         "PluginSpec: plugins are not supported; use ContainerSpec"
     );
+    ensure!(
+        resources.swap_bytes.is_none() || resources.limits.memory_bytes > 0,
+        "Resources.SwapBytes: it needs a memory limit; set Limits.MemoryBytes too"
+    );
     for (field, amounts) in [
         ("Limits", &resources.limits),
         ("Reservations", &resources.reservations),

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use serde_json::json;
-use weft_model::workload::{Definition, EngineInfo, Task, Workload, Workloads};
+use weft_model::workload::{Definition, EngineInfo, Hidden, Task, TaskState, Workload, Workloads};
 use weft_model::{Node, PublishMode, Revision, ServiceId};
 
 use crate::constraint::{Constraint, Property, architecture};
@@ -24,6 +24,7 @@ pub struct Version {
     pub(crate) preferences: Vec<Property>,
     /// Equal for versions whose containers are equal. It is never stored.
     pub(crate) fingerprint: u64,
+    registry_auth: Hidden,
 }
 
 /// Cache of all versions.
@@ -51,6 +52,7 @@ impl Version {
                 .filter_map(|text| Property::parse(text).ok())
                 .collect(),
             fingerprint: 0,
+            registry_auth: Hidden::default(),
             spec,
         })
     }
@@ -90,6 +92,7 @@ impl Version {
             networks,
             &definition.files,
         ));
+        version.registry_auth = definition.registry_auth.clone();
         Ok(version)
     }
 
@@ -176,8 +179,11 @@ impl Versions {
             let (old, new) = (&own.spec.task_template, &current.spec.task_template);
             let host_fits =
                 || host.is_some_and(|(node, engine)| current.violated(node, engine).is_none());
-            // Another restart policy may let a finished slot run again.
-            let may_resume = task.plan.is_final && old.restart_policy != new.restart_policy;
+            // Another restart policy may let a finished slot run again, and other credentials a failed one.
+            let has_new_credentials = task.status.state >= TaskState::Failed
+                && own.registry_auth != current.registry_auth;
+            let may_resume = task.plan.is_final
+                && (old.restart_policy != new.restart_policy || has_new_credentials);
             own.fingerprint == current.fingerprint
                 && (old.placement == new.placement || host_fits())
                 && !may_resume

@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 
 /// Environment variable with the seed of a run to repeat.
 pub const SEED_VARIABLE: &str = "WEFT_TEST_SEED";
+const FAULTS_VARIABLE: &str = "WEFT_TEST_FAULTS";
 
 /// SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number generators, 2014): small,
 /// with identical results on every platform.
@@ -55,5 +56,13 @@ impl Random {
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         let limit = u64::try_from(from.len()).ok().filter(|len| *len > 0)?;
         from.get(usize::try_from(self.below(limit)).ok()?)
+    }
+}
+
+/// Returns the minimum number of faults that the environment asks for. Every run has each kind of fault at least once.
+pub fn faults() -> Result<usize> {
+    match std::env::var(FAULTS_VARIABLE) {
+        Ok(text) => (text.parse()).with_context(|| format!("{FAULTS_VARIABLE}={text}")),
+        Err(_) => Ok(0),
     }
 }

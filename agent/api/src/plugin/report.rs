@@ -17,6 +17,8 @@ pub struct DockerReport {
     pub held: BTreeSet<String>,
     /// Why Docker cannot use any network.
     pub error: Option<String>,
+    /// Whether Docker runs, but does not answer.
+    pub is_hung: bool,
     /// Containers with findings, by id.
     pub containers: BTreeMap<String, Findings>,
 }

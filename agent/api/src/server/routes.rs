@@ -25,7 +25,7 @@ use crate::{ApiFuture, DEFAULT_WAIT, DRAIN_TIMEOUT, MAX_WAIT, WaitFor};
 pub(super) fn is_long(method: &Method, path: &str) -> bool {
     let drains =
         [Method::DELETE, Method::PATCH].contains(method) && path.starts_with("/v1/endpoints/");
-    drains || ["/v1/wait", "/v1/events", "/v1/trace"].contains(&path)
+    drains || ["/v1/wait", "/v1/events", "/v1/trace", "/v1/leave"].contains(&path)
 }
 
 /// Time by which the backend may exceed the requested timeout before it counts as stuck.
@@ -150,7 +150,7 @@ async fn join(
     (status = "default", description = "refused", body = ApiError)
 ))]
 async fn leave(State(api): State<Api>, JsonBody(request): JsonBody<LeaveRequest>) -> ApiResult<()> {
-    Ok(Json(api.backend.leave(request).await?))
+    draining(&api, api.backend.leave(request)).await
 }
 
 /// Get the join token for a role
@@ -372,11 +372,11 @@ async fn detach(
     draining(&api, api.backend.detach(endpoint, query.force)).await
 }
 
-/// Runs a request that may drain an endpoint.
-async fn draining(api: &Api, work: ApiFuture<'_, Endpoint>) -> ApiResult<Endpoint> {
+/// Runs a request that may drain endpoints.
+async fn draining<T>(api: &Api, work: ApiFuture<'_, T>) -> ApiResult<T> {
     let _permit = api.waiters.try_acquire().map_err(|_| too_many_requests())?;
     match timeout(DRAIN_TIMEOUT, work).await {
-        Ok(endpoint) => Ok(Json(endpoint?)),
+        Ok(result) => Ok(Json(result?)),
         Err(_) => Err(timeout_error(DRAIN_TIMEOUT).into()),
     }
 }

@@ -135,6 +135,8 @@ impl Problem {
     pub const MTU: &str = "mtu";
     /// Its message ends with a remedy, like that of [`Self::MTU`].
     pub const ROUTE: &str = "route";
+    /// This host's Docker hangs.
+    pub const ENGINE: &str = "Docker engine";
 }
 
 /// Validity of a node certificate.

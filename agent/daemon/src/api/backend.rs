@@ -76,6 +76,8 @@ impl ApiBackend for Daemon {
                 let of_swarm = self.task_reader.of_swarm(&self.control);
                 task_report::status(tasks, of_swarm)
             });
+            let hung = task_report::hung_engines(&self.control);
+            status.warnings.extend(hung);
             let of_underlay = underlay::problems(self, &status).await;
             status.problems.extend(of_underlay);
             status
@@ -106,10 +108,7 @@ impl ApiBackend for Daemon {
     }
 
     fn leave(&self, request: LeaveRequest) -> ApiFuture<'_, ()> {
-        let control = self.control.clone();
-        Box::pin(detached(
-            async move { Ok(control.leave(request.force).await?) },
-        ))
+        Box::pin(detached(self.clone().depart(request.force)))
     }
 
     fn rejoin(&self) -> ApiFuture<'_, ()> {

@@ -19,6 +19,7 @@ use weft_overlay::IPV6;
 use weft_overlay::fast::FastPath;
 use weft_raft::control::{ControlPlane, Everything};
 use weft_runtimes::runtime::records::Records;
+use weft_swarm::Departure;
 use weft_translate::dns::ExpectedEndpoints;
 
 use super::former::FormerAddresses;
@@ -53,6 +54,7 @@ pub(crate) struct Daemon {
     pub(super) names: watch::Receiver<Arc<NamesReport>>,
     /// State of networks in this host's Docker.
     pub(super) docker: watch::Sender<Arc<DockerReport>>,
+    pub(super) departure: watch::Sender<Departure>,
     /// Reserved endpoints whose namespace exists, for DNS.
     pub(super) expected: watch::Sender<ExpectedEndpoints>,
     pub(super) node_name: Option<String>,
@@ -125,6 +127,7 @@ impl Daemon {
             encryption: parts.encryption,
             names: parts.names,
             docker: watch::Sender::default(),
+            departure: watch::Sender::default(),
             expected: parts.expected,
             node_name: config.node_name.clone(),
             gateway_subnet: config.gateway_subnet,

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use tokio::sync::watch;
 use weft_api::ApiFuture;
 use weft_api::types::{ApiError, Port};
 use weft_model::command::{Command, NodeChange, ServiceSpec};
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
-use weft_model::{Endpoint, NodeId, SwarmNames};
-use weft_swarm::{Frames, SwarmBackend};
+use weft_model::{BackendState, Endpoint, EndpointId, NodeId, Role, SwarmNames};
+use weft_swarm::{Departure, Frames, SwarmBackend};
 
 use super::daemon::Daemon;
 use super::service_spec::check_ports;
@@ -68,6 +69,24 @@ impl SwarmBackend for Daemon {
         Box::pin(drain::drain(self, row))
     }
 
+    fn withdraw(&self, endpoints: &[EndpointId]) -> ApiFuture<'_, ()> {
+        let states = endpoints.iter().map(|id| (*id, BackendState::Draining));
+        let command = Command::SetBackends(states.collect());
+        Box::pin(async { self.propose(command).await.map(drop) })
+    }
+
+    fn tunnel_mtu(&self, underlay_mtu: u32, is_encrypted: bool) -> Option<u32> {
+        self.control.with_view(|view| {
+            let fitting =
+                |node: &Arc<_>| weft_translate::tunnel_mtu(is_encrypted, node, underlay_mtu);
+            view.nodes.values().map(fitting).min()
+        })
+    }
+
+    fn departure(&self) -> &watch::Sender<Departure> {
+        &self.departure
+    }
+
     fn call(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Vec<u8>> {
         let calling = self.control.call(node, topic, body, CALL_TIMEOUT);
         Box::pin(async {
@@ -98,6 +117,19 @@ impl SwarmBackend for Daemon {
 }
 
 impl Daemon {
+    /// Leaves the cluster. Its tasks stop first, while they still have their networks.
+    pub(super) async fn depart(self, force: bool) -> Result<(), ApiError> {
+        let is_permitted = |role| force || (role == Role::Worker && self.leader().is_some());
+        if self.control.member().is_ok_and(|it| is_permitted(it.role)) {
+            self.departure.send_replace(Departure::Stopping);
+            let mut changes = self.departure.subscribe();
+            let _ = changes.wait_for(|now| *now != Departure::Stopping).await;
+        }
+        let left = self.control.leave(force).await;
+        self.departure.send_replace(Departure::Staying);
+        Ok(left?)
+    }
+
     /// Checks the ports of a workload like those of other services. `None` if it has no new ones.
     async fn prepare_ports(&self, spec: &ServiceSpec) -> Result<Option<PriorState>, ApiError> {
         let ports: Vec<Port> = spec.ports.iter().map(Port::from).collect();

@@ -250,3 +250,31 @@ fn services_share_aliases_and_keep_their_names() {
     assert_eq!(hosts(&zone.names["s2"]), [202]);
     assert!(!names(&known, 2).names.contains_key("web"));
 }
+
+#[test]
+fn starting_task_has_its_own_names() {
+    let task = |number, aliases: &[&str], labels: &[&str]| Endpoint {
+        kind: EndpointKind::Docker {
+            endpoint: String::new(),
+        },
+        backend: BackendState::Starting,
+        aliases: aliases.iter().map(ToString::to_string).collect(),
+        labels: labels
+            .iter()
+            .map(|key| (key.to_string(), String::new()))
+            .collect(),
+        ..member(number, 1, 1, 1)
+    };
+    let ready = Endpoint {
+        backend: BackendState::Ready,
+        ..task(1, &["shared"], &[LABEL_TASK])
+    };
+    let checked = task(2, &["db2", "shared"], &[LABEL_TASK]);
+    let unchecked = task(3, &[], &[LABEL_TASK, LABEL_LISTED]);
+    let row = service(1, &[1]);
+    let tasks = format!("tasks.{}", row.name);
+    let zone = names(&IndexedView::of(&[row], &[ready, checked, unchecked]), 1);
+    assert_eq!(hosts(&zone.names["db2"]), [2]);
+    assert_eq!(hosts(&zone.names["shared"]), [1]);
+    assert_eq!(hosts(&zone.names[tasks.as_str()]), [1, 3]);
+}

@@ -260,7 +260,10 @@ pub fn published(
     let mut relay = RelaySpec::new();
     let mut yielding = BTreeSet::new();
     let mut down = DownBackends::new();
-    for service in view.services.values() {
+    // A retired service may share its ports with a new one, and only adds its draining backends.
+    let (retired, current): (Vec<_>, Vec<_>) =
+        view.services.values().partition(|row| row.is_retired());
+    for service in current.into_iter().chain(retired) {
         let gateway = host_addresses(gateway4, SUBNET6);
         let backends = Backends::of(view, index, local, service, gateway, legs);
         for port in service.ports.iter().filter(|port| backends.is_needed(port)) {
@@ -268,7 +271,7 @@ pub fn published(
                 continue;
             };
             let name = (protocol(port.protocol), published);
-            if port.source == SourceMode::Snat {
+            if port.source == SourceMode::Snat && !service.is_retired() {
                 rules.snat_ports.insert(name);
             }
             if !port.allow_from.is_empty() {
@@ -281,8 +284,14 @@ pub fn published(
                 let own = backends.address(port, family).filter(|_| !port.force);
                 yielding.extend(made.keys().filter(|key| Some(key.address) == own));
                 down.extend(backends.at_down_nodes(port, family));
-                balance.extend(made);
-                relay.extend(backends.listener(view, service, port, family));
+                let listener = backends.listener(view, service, port, family);
+                if service.is_retired() {
+                    add_draining(&mut balance, made);
+                    relay.extend(listener.filter(|(key, _)| !relay.contains_key(key)));
+                } else {
+                    balance.extend(made);
+                    relay.extend(listener);
+                }
             }
         }
     }
@@ -301,6 +310,17 @@ pub fn published(
         down,
         yielding,
         reserved,
+    }
+}
+
+/// Adds backends that keep their flows, and get no new ones.
+fn add_draining(balance: &mut Spec, draining: Spec) {
+    for (key, mut service) in draining {
+        let backends = std::mem::take(&mut service.backends);
+        let present = &mut balance.entry(key).or_insert(service).backends;
+        for backend in backends.into_keys() {
+            present.entry(backend).or_insert(0);
+        }
     }
 }
 

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ServiceSpec;
 use crate::codec::{self, since};
-use crate::protocol::TASKS;
-use crate::rows::{FileId, Labels, NodeId, Revision, ServiceId, TaskId};
+use crate::protocol::{DEPLOYMENTS, TASKS};
+use crate::rows::{FileId, Labels, NetworkId, NodeId, Revision, ServiceId, TaskId};
 
 pub use task::{Cause, Desired, Restarts, Slot, Task, TaskPlan, TaskState, TaskStatus};
 pub use volume::{VolumeKey, VolumeRecord, VolumeUse};
@@ -61,6 +61,12 @@ pub struct Workloads {
         deserialize_with = "since::read::<13, _, _>"
     )]
     pub restored: Revision,
+    /// Workers that have paused or drained themselves, and so may undo that.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub self_restricted: BTreeSet<NodeId>,
 }
 
 /// Bytes that `Debug` output omits.
@@ -97,9 +103,14 @@ pub struct Workload {
     pub previous: Option<Revision>,
     /// Progress of the last update that has replaced tasks.
     pub update: Option<Update>,
-    /// Whether changed files have begun an update. `docker stack deploy` sends the spec next, and a rollback must
-    /// undo both.
+    /// Whether changed files have begun an update. A spec may follow, and a rollback must undo both.
     pub has_new_files: bool,
+    /// Files whose new data it takes with its next definition. `docker stack deploy` sends the spec after the files.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub pending_files: BTreeSet<FileId>,
 }
 
 /// One version of a workload.
@@ -227,6 +238,12 @@ pub struct EngineInfo {
         deserialize_with = "since::read::<13, _, _>"
     )]
     pub omits_volumes: bool,
+    /// Whether it is not up because it hangs.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub is_hung: bool,
 }
 
 /// Change of [`Workloads`]. Each `base` is the version that the client has read.
@@ -246,9 +263,10 @@ pub enum WorkloadCommand {
         /// Its version.
         base: Revision,
     },
-    /// Removes a workload and its service. Its tasks remain until they have stopped.
+    /// Removes a workload. Its tasks remain until they have stopped, and so does its [retired](crate::Service::is_retired)
+    /// service.
     Remove(ServiceId),
-    /// Creates or changes a secret or config. New data begins an update of the workloads that use it.
+    /// Creates or changes a secret or config. New data becomes [pending](Workload::pending_files) for its users.
     PutFile {
         /// The file.
         id: FileId,
@@ -278,6 +296,10 @@ pub enum WorkloadCommand {
     Report(NodeId, Vec<(TaskId, TaskStatus)>),
     /// Records a node's Docker.
     SetEngine(NodeId, Box<EngineInfo>),
+    /// Begins an update with the pending files of a workload, if it has any.
+    TakeFiles(#[serde(serialize_with = "since::always::<13, _, _>")] ServiceId),
+    /// Removes a network, or [retires](crate::Network::is_retired) it if only stopping tasks use it.
+    RetireNetwork(#[serde(serialize_with = "since::always::<13, _, _>")] NetworkId),
 }
 
 /// The planner's changes to one workload.
@@ -300,6 +322,7 @@ impl WorkloadCommand {
     pub(crate) fn protocol(&self) -> u16 {
         match self {
             Self::Plan { .. } | Self::SetEngine(..) => codec::required_version(self).max(TASKS),
+            Self::TakeFiles(_) | Self::RetireNetwork(_) => DEPLOYMENTS,
             _ => TASKS,
         }
     }

@@ -99,6 +99,9 @@ impl fmt::Display for Hold {
 /// Label of an endpoint: the ID of its task.
 pub const LABEL_TASK: &str = "weft.task";
 
+/// Label of a task's endpoint that `tasks.NAME` lists while it is starting, because it has no health check.
+pub const LABEL_LISTED: &str = "weft.listed";
+
 impl Endpoint {
     /// Whether it belongs to a task.
     pub fn is_of_task(&self) -> bool {

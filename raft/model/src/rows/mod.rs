@@ -32,8 +32,8 @@ pub use backup::BackupFile;
 pub use ca_digest::CaDigest;
 pub use driver::{Driver, Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
 pub use endpoint::{
-    Attachment, CONTAINER, Endpoint, EndpointKind, Hold, LABEL_TASK, POD_NAMESPACE, REPLICA_SET,
-    pod_replicas,
+    Attachment, CONTAINER, Endpoint, EndpointKind, Hold, LABEL_LISTED, LABEL_TASK, POD_NAMESPACE,
+    REPLICA_SET, pod_replicas,
 };
 pub use endpoint_index::EndpointIndex;
 pub use host_port::{HostPort, LABEL_HOST_PORTS};
@@ -45,8 +45,8 @@ pub use node::{Availability, Listener, Node, NodeCertificate, NodeStatus, Notice
 pub use numbers::{BackendNumbers, NumbersOf};
 pub use route::Route;
 pub use service::{
-    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, LABEL_WORKLOAD, Probe,
-    Protocol, PublishMode, PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
+    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, LABEL_RETIRED, LABEL_WORKLOAD,
+    Probe, Protocol, PublishMode, PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
     aliases_in, aliases_label,
 };
 pub use swarm::{SwarmNames, SwarmService};

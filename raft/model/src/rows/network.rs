@@ -60,6 +60,11 @@ pub enum IpFamily {
 }
 
 impl Network {
+    /// Whether a client has removed it, and it remains only for stopping tasks.
+    pub fn is_retired(&self) -> bool {
+        self.labels.contains_key(super::LABEL_RETIRED)
+    }
+
     /// Compares two networks by the order in which DNS searches them: by name, without case.
     pub fn search_order(&self, other: &Self) -> Ordering {
         let [own, other] =

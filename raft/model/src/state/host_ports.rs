@@ -35,7 +35,7 @@ pub fn check_host_ports<'a>(
             ports.iter().any(|port| port.includes(held))
                 && (held.mode == PublishMode::Ingress || has_member())
         };
-        if let Some(held) = service.ports.iter().find(obstructs) {
+        if let Some(held) = service.claimed_ports().iter().find(obstructs) {
             return Err(conflict(format_args!(
                 "port {}/{} is already published by service {}; choose another host port",
                 held.published, held.protocol, service.name

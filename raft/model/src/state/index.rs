@@ -310,7 +310,7 @@ impl StateIndex {
     fn link_service(&mut self, service: &Service) {
         self.bytes += cost::of_service(service);
         self.service_names.insert(&service.name, service.id);
-        for port in &service.ports {
+        for port in service.claimed_ports() {
             self.published.insert(port, service.id);
         }
         for on in &service.networks {
@@ -328,7 +328,7 @@ impl StateIndex {
         let Some(service) = service else { return };
         self.bytes = self.bytes.saturating_sub(cost::of_service(service));
         self.service_names.remove(&service.name);
-        for port in &service.ports {
+        for port in service.claimed_ports() {
             self.published.remove(port);
         }
         for on in &service.networks {

@@ -11,6 +11,7 @@
 //! managers support.
 
 mod address;
+mod availability;
 mod backend;
 mod ca;
 mod check;
@@ -34,6 +35,7 @@ mod refuse;
 mod removed;
 mod requests;
 mod restored;
+mod retired;
 mod role;
 mod route;
 mod service;
@@ -50,6 +52,7 @@ use crate::codec::since;
 use crate::command::workload::Workloads;
 use crate::command::{Command, CommandResult, Object, Outcome, Proposal, Refusal, Secrets};
 use crate::limits;
+use crate::protocol::DEPLOYMENTS;
 use crate::rows::{Change, Cluster, NetworkId, Node, NodeId, Revision, View};
 use index::{Floors, StateIndex};
 use pool::AddressPool;
@@ -154,8 +157,10 @@ impl State {
                 self.settle_protocol(&mut decision.changes);
                 self.settle_workloads(index, &mut decision.changes);
                 if let Command::Workload(command) = &proposal.command {
-                    Arc::make_mut(&mut self.workloads).apply(index, proposal.time_ms, command);
+                    let (now, defers_files) = ((index, proposal.time_ms), self.is_at(DEPLOYMENTS));
+                    Arc::make_mut(&mut self.workloads).apply(now, command, defers_files);
                 }
+                self.note_restriction(proposal);
                 self.commit(index, proposal.time_ms, decision)
             }
             Err(refusal) => (Err(refusal), Vec::new()),

@@ -54,6 +54,13 @@ impl State {
             Command::RemoveService { id } => {
                 worker.may_change_service(*id, &ServiceChange::default())
             }
+            Command::UpdateNode { id, change }
+                if change
+                    .availability
+                    .is_some_and(|it| !self.may_choose(*id, it)) =>
+            {
+                Err(worker.refused("a worker may not undo a manager's pause or drain"))
+            }
             // Constraints on labels decide which nodes receive a service's secrets.
             Command::UpdateNode { change, .. }
                 if !self.workloads.services.is_empty()

@@ -51,7 +51,8 @@ impl State {
                 })?;
                 return self.define_service(index, previous);
             }
-            WorkloadCommand::Remove(id) => return self.remove_service(index, *id),
+            WorkloadCommand::Remove(id) => return self.retire_service(index, *id),
+            WorkloadCommand::RetireNetwork(id) => return self.retire_network(index, *id),
             WorkloadCommand::PutFile {
                 id,
                 base,
@@ -62,7 +63,7 @@ impl State {
             WorkloadCommand::Plan { base, .. } if *base != all.planned => {
                 return Err(outdated("another plan came first"));
             }
-            WorkloadCommand::Plan { .. } => {}
+            WorkloadCommand::Plan { .. } | WorkloadCommand::TakeFiles(_) => {}
             WorkloadCommand::Report(_, statuses) => statuses
                 .iter()
                 .try_for_each(|(_, status)| check_status(status))?,

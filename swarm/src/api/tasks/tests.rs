@@ -105,7 +105,7 @@ fn status_has_container_ports_and_error() {
             "PortStatus": {"Ports": [{"Protocol": "udp", "TargetPort": 53, "PublishedPort": 5353, "PublishMode": "host"}]},
         })
     );
-    task.status.error = "exit 1".to_owned();
+    (task.status.state, task.status.error) = (TaskState::Failed, "exit 1".to_owned());
     assert_eq!(status(&cluster, &task)["Err"], "exit 1");
 }
 

@@ -4,7 +4,8 @@ use weft_base::mutex::lock;
 
 use super::*;
 
-/// Docker's status of the container (empty without one, `away` without Docker, `pulling` for ever), and the operations so far.
+/// Docker's status of the container (empty without one, `away` without Docker, `pulling` for ever,
+/// `mounting` for ever, `outlived` if it has exited and Docker is newer), and the operations so far.
 struct Fake(Mutex<(&'static str, Vec<&'static str>)>);
 
 impl Fake {
@@ -25,6 +26,8 @@ impl Runtime for Fake {
         match lock(&self.0).0 {
             "" | "pulling" => return Ok(None),
             "away" => return Err(Fault::Transient("away".to_owned())),
+            "mounting" => container.state.status = "created".to_owned(),
+            "outlived" => container.state.status = "exited".to_owned(),
             status => container.state.status = status.to_owned(),
         }
         Ok(Some(container))
@@ -38,7 +41,14 @@ impl Runtime for Fake {
     }
 
     async fn start(&self, _: &Assigned, _: &Container) -> Step {
+        if lock(&self.0).0 == "mounting" {
+            return std::future::pending().await;
+        }
         self.act("start", "running")
+    }
+
+    async fn announce(&self, _: &Assigned, _: &Container) -> Step {
+        self.act("announce", "running")
     }
 
     async fn admit(&self, _: &Assigned, _: &Container) -> Step {
@@ -49,15 +59,23 @@ impl Runtime for Fake {
         self.act("stop", "exited")
     }
 
-    fn defect(&self, _: &Assigned, _: &Container) -> Option<String> {
+    fn defect(&self, _: &Assigned, _: &Container) -> Option<End> {
         None
+    }
+
+    fn warning(&self, _: &Container) -> String {
+        "differs".to_owned()
+    }
+
+    fn has_restarted_since(&self, _: &Container) -> bool {
+        lock(&self.0).0 == "outlived"
     }
 
     fn release(&self, _: &Assigned) {}
 }
 
-/// Applies each status and desired state for a minute. Returns the task's last state and the operations.
-async fn run(script: &[(&'static str, Desired)]) -> (TaskState, String) {
+/// Applies each status and desired state for a minute. Returns the task's last status and the operations.
+async fn run(script: &[(&'static str, Desired)]) -> (TaskStatus, String) {
     let assigned = |desired| Assigned {
         task: Arc::new(crate::samples::task(desired)),
         name: String::new(),
@@ -68,10 +86,10 @@ async fn run(script: &[(&'static str, Desired)]) -> (TaskState, String) {
     for (status, desired) in script {
         lock(&fake.0).0 = status;
         sender.send_replace(assigned(*desired));
-        tokio::time::sleep(Duration::from_mins(1)).await;
+        sleep(Duration::from_mins(1)).await;
     }
     (
-        statuses.borrow()[&TaskId::MIN].state,
+        statuses.borrow()[&TaskId::MIN].clone(),
         lock(&fake.0).1.join(" "),
     )
 }
@@ -84,7 +102,7 @@ async fn task_follows_its_container() {
         (
             &[("", Running), ("running", Shutdown)],
             TaskState::Shutdown,
-            "prepare start admit stop",
+            "prepare start announce admit stop",
         ),
         (
             &[
@@ -93,22 +111,30 @@ async fn task_follows_its_container() {
                 ("running", Running),
             ],
             TaskState::Running,
-            "admit",
+            "announce admit",
         ),
         (
             &[("running", Running), ("exited", Running)],
             TaskState::Complete,
-            "admit",
+            "announce admit",
         ),
         (
             &[("running", Running), ("away", Running), ("exited", Running)],
-            TaskState::Failed,
-            "admit",
+            TaskState::Shutdown,
+            "announce admit",
         ),
         (
             &[("running", Running), ("", Running)],
             TaskState::Failed,
-            "admit",
+            "announce admit",
+        ),
+        (&[("outlived", Running)], TaskState::Shutdown, ""),
+        (&[("exited", Running)], TaskState::Complete, ""),
+        // Its container has outlasted a restart of Docker, and ends by itself later.
+        (
+            &[("running", Running), ("outlived", Running)],
+            TaskState::Complete,
+            "announce admit",
         ),
         (
             &[("pulling", Running), ("pulling", Shutdown)],
@@ -116,10 +142,19 @@ async fn task_follows_its_container() {
             "",
         ),
     ] {
+        let (status, done) = run(script).await;
         assert_eq!(
-            run(script).await,
-            (state, operations.to_owned()),
+            (status.state, done.as_str()),
+            (state, operations),
             "{script:?}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_names_a_stuck_start_and_a_warning() {
+    for (container, text) in [("mounting", "check the storage"), ("running", "differs")] {
+        let (status, _) = run(&[(container, Desired::Running)]).await;
+        assert!(status.error.contains(text), "{status:?}");
     }
 }

@@ -135,13 +135,13 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                     presence.slots += 1;
                     counted = Some(node);
                 }
-                if self.now_ms().abs_diff(task.plan.since_ms) < FAILURE_MS
-                    && !self.is_outdated(task)
-                {
-                    presence.failures += match task.status.state {
-                        // The cause, such as a missing mount, is likely to last.
-                        TaskState::Rejected => FAILURES,
-                        state => usize::from(state == TaskState::Failed),
+                let is_telling = !self.is_outdated(task) || self.evidence.broken.contains(&node);
+                if is_telling && self.now_ms().abs_diff(task.plan.since_ms) < FAILURE_MS {
+                    // The cause of a failed start, such as a missing mount or a full disk, is likely to last.
+                    presence.failures += if task.has_failed_to_start() {
+                        FAILURES
+                    } else {
+                        usize::from(task.status.state == TaskState::Failed)
                     };
                 }
             }

@@ -14,10 +14,17 @@ use crate::spec::{Condition, RestartPolicy};
 
 /// Delays of the restarts after the first, unless the policy has one.
 const DELAYS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
+/// Shortest such delay if the attempts are limited. It is Swarm's, on which stack files count.
+const LIMITED_DELAY_MS: u64 = 5000;
 /// A run of this length ends a streak of failures.
 const STABLE_MS: u64 = 10_000;
 /// Restarts that a slot remembers within the policy's window.
 const REMEMBERED: usize = 100;
+
+/// Whether the host has ended a task that was given up while it should run: its node is lost, or has stopped it.
+fn is_interrupted(task: &Task) -> bool {
+    !task.status.state.has_ended() || task.status.state == TaskState::Shutdown
+}
 
 impl WorkloadPlanner<'_, '_> {
     pub(super) fn policy(&self) -> RestartPolicy {
@@ -66,15 +73,25 @@ impl WorkloadPlanner<'_, '_> {
             }
             return;
         }
+        if self.deserves_other_node(slot, &task) {
+            self.add(slot, Cause::Update).restarts = task.plan.restarts;
+            return;
+        }
         let restart = self.restart(&task);
-        // Status 0 is a failure too if the program shall keep running. The loss of a node is not the update's fault.
+        // Status 0 is a failure too if the program shall keep running.
         let is_finished = restart.is_none() && task.status.state == TaskState::Complete;
-        if task.status.state.has_ended() && !is_finished {
+        if !is_finished && !is_interrupted(&task) && !self.is_fault_of_node(slot, &task) {
             self.count_failure(&task);
         }
+        // The update waits for this successor, or it would take a further replica away.
+        let cause = if is_interrupted(&task) && self.is_updating() {
+            Cause::Update
+        } else {
+            Cause::Restart
+        };
         match restart {
             Some((restarts, delay_ms)) => {
-                let plan = self.add(slot, Cause::Restart);
+                let plan = self.add(slot, cause);
                 (plan.restarts, plan.delay_ms) = (restarts, delay_ms);
             }
             None => self.edit(slot, head).is_final = true,
@@ -134,10 +151,12 @@ impl WorkloadPlanner<'_, '_> {
     fn restart(&self, task: &Task) -> Option<(Restarts, u64)> {
         let (policy, now) = (self.policy(), self.now_ms());
         let mut restarts = task.plan.restarts.clone();
-        let is_lost = !task.status.state.has_ended();
-        // It was never told to start, so it has used no attempt.
-        if is_lost && task.plan.desired == Desired::Ready {
-            return Some((restarts, 0));
+        // It has used no attempt. Only a program that must never run twice stays down.
+        if is_interrupted(task) {
+            let has_never_run = task.plan.desired == Desired::Ready
+                || (task.status.state.has_ended() && !task.status.has_started);
+            let may_repeat = policy.condition != Some(Condition::None);
+            return (has_never_run || may_repeat).then_some((restarts, 0));
         }
         let is_due = match policy.condition.unwrap_or_default() {
             Condition::None => false,
@@ -169,13 +188,14 @@ impl WorkloadPlanner<'_, '_> {
             .streak
             .checked_sub(1)
             .map_or(0, |earlier| DELAYS.nth(earlier).as_millis() as u64);
+        let least = if limit > 0 { LIMITED_DELAY_MS } else { 0 };
         restarts.count += 1;
         restarts.streak = restarts.streak.saturating_add(1);
         // Clients send 0 for no setting, and a loop of failures must not occupy the cluster.
         let delay = policy
             .delay
             .filter(|delay| *delay > 0)
-            .map_or(growing, millis);
-        Some((restarts, if is_lost { 0 } else { delay }))
+            .map_or(growing.max(least), millis);
+        Some((restarts, delay))
     }
 }

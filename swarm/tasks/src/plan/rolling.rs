@@ -1,27 +1,21 @@
 //! Replaces tasks a few at a time: outdated ones, and those that must leave their node.
 
 use weft_model::Availability;
-use weft_model::workload::{Cause, Desired, Slot, Task, TaskState, Update, UpdatePhase};
+use weft_model::workload::{Cause, Desired, Slot, Task, Update, UpdatePhase};
 
 use super::millis;
+use super::parallelism::lacks_node;
 use super::slot::SlotTasks;
 use super::workload::WorkloadPlanner;
 use crate::short_line;
 use crate::spec::{Condition, FailureAction};
 use crate::version::Version;
 
-/// Time for which a drain waits for a replacement that does not get ready.
-const DRAIN_TIMEOUT_MS: u64 = 300_000;
-/// Failed replacements after which a drain continues.
-const DRAIN_ATTEMPTS: u32 = 5;
+/// Time by which the monitoring outlasts the delay, as in Swarm.
+const BEYOND_DELAY_MS: u64 = 1000;
 
 pub(super) fn is_rolling_back(update: &Update) -> bool {
     update.is_rollback && update.phase == UpdatePhase::Running
-}
-
-/// Whether the planner has looked for a node, and found none.
-fn fits_nowhere(task: &Task) -> bool {
-    task.plan.node.is_none() && task.plan.reason != super::workload::UNPLACED
 }
 
 impl WorkloadPlanner<'_, '_> {
@@ -48,7 +42,7 @@ impl WorkloadPlanner<'_, '_> {
     }
 
     /// Whether a task's node is drained, or has ceased to satisfy its constraints. New constraints cause an update instead.
-    fn must_leave(&self, task: &Task) -> bool {
+    pub(super) fn must_leave(&self, task: &Task) -> bool {
         self.round.hosts.of(task).is_some_and(|host| {
             let excludes = |version: &Version| version.violated(host.node, host.engine).is_some();
             let own_version = self.round.input.versions.of_task(task);
@@ -72,17 +66,31 @@ impl WorkloadPlanner<'_, '_> {
             .is_some_and(|task| task.plan.is_final && task.plan.definition == self.workload.current)
     }
 
-    fn is_updating(&self) -> bool {
+    pub(super) fn is_updating(&self) -> bool {
         self.update
             .as_ref()
             .is_some_and(|update| update.phase == UpdatePhase::Running)
     }
 
+    /// Returns the time for which the end of a new task counts as a failure.
+    fn monitor_ms(&self) -> u64 {
+        let (monitor, delay) = (millis(self.config.monitor), millis(self.config.delay));
+        if delay >= monitor {
+            delay + BEYOND_DELAY_MS
+        } else {
+            monitor
+        }
+    }
+
     /// Begins an update if slots need one. The number of slots, on which the failure ratio rests, only grows.
     pub(super) fn begin_update(&mut self, slots: &[SlotTasks<'_>]) {
+        // A task without a node may outlast its update.
+        let phase = self.update.as_ref().map(|update| update.phase);
+        let is_completed = matches!(phase, Some(UpdatePhase::Completed(_)));
         // A repeated deployment clears the status while tasks are still being replaced.
         let is_under_way = |task: &Task| {
-            task.is_wanted() && task.plan.cause == Cause::Update && task.plan.settled_ms.is_none()
+            let is_new = task.plan.cause == Cause::Update && task.plan.settled_ms.is_none();
+            task.is_wanted() && is_new && !is_completed
         };
         let affected = slots
             .iter()
@@ -109,7 +117,7 @@ impl WorkloadPlanner<'_, '_> {
         let is_early = task
             .plan
             .settled_ms
-            .is_none_or(|at| self.now_ms() - at <= millis(self.config.monitor));
+            .is_none_or(|at| self.now_ms() - at <= self.monitor_ms());
         let counts = is_early && task.plan.cause == Cause::Update && self.is_updating();
         if !counts {
             return;
@@ -140,11 +148,6 @@ impl WorkloadPlanner<'_, '_> {
     /// Begins as many replacements as the parallelism allows.
     pub(super) fn roll(&mut self, slots: &mut [SlotTasks<'_>]) {
         self.each(slots, Self::replace_idle);
-        let parallelism = self
-            .config
-            .parallelism
-            .filter(|count| *count > 0)
-            .map_or(usize::MAX, |count| count as usize);
         for cause in [Cause::Eviction, Cause::Update] {
             let mut due: Vec<usize> = (0..slots.len())
                 .filter(|place| self.is_due(&slots[*place], cause))
@@ -154,11 +157,7 @@ impl WorkloadPlanner<'_, '_> {
             }
             // Slots that do not serve go first, because replacing them interrupts nothing.
             due.sort_by_key(|place| slots[*place].is_serving());
-            let busy = slots
-                .iter()
-                .filter(|slot| self.is_busy(slot, cause))
-                .count();
-            for place in due.into_iter().take(parallelism.saturating_sub(busy)) {
+            for place in due.into_iter().take(self.room(slots, cause)) {
                 if self.round.has_room() {
                     self.replace(&mut slots[place], cause);
                 }
@@ -220,76 +219,64 @@ impl WorkloadPlanner<'_, '_> {
         }
     }
 
-    /// Whether a slot counts against the parallelism of replacements with this cause.
-    fn is_busy(&mut self, slot: &SlotTasks<'_>, cause: Cause) -> bool {
-        let head = slot.head().map(|head| &*slot.tasks[head]);
-        let starting = head.filter(|task| !task.is_serving() || slot.predecessor().is_some());
-        if cause == Cause::Eviction {
-            return starting.is_some_and(|task| !self.drain_gives_up_on(task));
-        }
-        // After a failure, the failure action decides whether the update continues.
-        let is_first_attempt = |task: &Task| match task.plan.cause {
-            Cause::Update => true,
-            Cause::Eviction => !fits_nowhere(task),
-            Cause::Vacancy | Cause::Restart => false,
-        };
-        starting.is_some_and(is_first_attempt)
-            || !self.has_settled_for(slot, millis(self.config.delay))
-    }
-
-    /// Whether a time has passed since the slot's task of this update has settled.
-    fn has_settled_for(&mut self, slot: &SlotTasks<'_>, length_ms: u64) -> bool {
-        let updated = slot
-            .tasks
-            .iter()
-            .find(|task| task.plan.cause == Cause::Update && !self.is_outdated(task));
-        updated
-            .and_then(|task| task.plan.settled_ms)
-            .is_none_or(|at| self.round.has_passed(at, length_ms))
-    }
-
-    /// Whether a drain no longer waits for a task.
-    fn drain_gives_up_on(&mut self, task: &Task) -> bool {
-        fits_nowhere(task)
-            || task.plan.restarts.streak >= DRAIN_ATTEMPTS
-            || self.round.has_passed(task.plan.since_ms, DRAIN_TIMEOUT_MS)
-    }
-
-    /// Whether a task gives way to its replacement now.
-    pub(super) fn may_stop(&mut self, old: &Task, new: &Task) -> bool {
-        let needed = if new.plan.starts_first {
-            TaskState::Running
-        } else {
-            TaskState::Ready
-        };
-        // After a failure, a moment of running proves nothing.
-        let needs_monitoring = new.plan.starts_first && new.plan.cause == Cause::Restart;
-        let monitor = millis(self.config.monitor);
-        let is_unproven = needs_monitoring
-            && !new
-                .plan
-                .settled_ms
-                .is_some_and(|at| self.round.has_passed(at, monitor));
-        let is_replaced = new.status.state >= needed && !is_unproven;
-        is_replaced || (self.must_leave(old) && self.drain_gives_up_on(new))
-    }
-
     pub(super) fn finish_update(&mut self, slots: &[SlotTasks<'_>]) {
         if !self.is_updating() || !self.round.has_room() {
             return;
         }
-        let monitor = millis(self.config.monitor);
-        let is_starting = |task: &Task| {
-            task.is_wanted() && task.plan.cause == Cause::Update && !task.is_serving()
-        };
+        let monitor = self.monitor_ms();
         let is_done = slots.iter().all(|slot| {
+            let is_starting = |task: &Task| {
+                let is_awaited = !lacks_node(task) || slot.predecessor().is_some();
+                task.is_wanted()
+                    && task.plan.cause == Cause::Update
+                    && !task.is_serving()
+                    && is_awaited
+            };
             !self.needs_update(slot)
                 && !slot.current().is_some_and(is_starting)
                 && self.has_settled_for(slot, monitor)
         });
-        let now = self.now_ms();
-        if is_done && let Some(update) = &mut self.update {
-            update.phase = UpdatePhase::Completed(now);
+        // Without any new task that runs, nothing shows that the release works.
+        let is_untried = slots
+            .iter()
+            .any(|slot| slot.current().is_some_and(lacks_node))
+            && !slots.iter().any(SlotTasks::is_serving);
+        if !is_done || is_untried {
+            return;
         }
+        let (now, obstacle) = (self.now_ms(), self.obstacle_to_completion(slots));
+        if let Some(update) = &mut self.update {
+            match obstacle {
+                Some(reason) => (update.phase, update.reason) = (UpdatePhase::Paused, reason),
+                None => update.phase = UpdatePhase::Completed(now),
+            }
+        }
+    }
+
+    /// Returns why an old task still serves, unless the update's settings have accepted failures.
+    fn obstacle_to_completion(&self, slots: &[SlotTasks<'_>]) -> Option<String> {
+        let is_lenient = self.config.failure_action == Some(FailureAction::Continue)
+            || self
+                .config
+                .max_failure_ratio
+                .is_some_and(|ratio| ratio > 0.0);
+        if is_lenient {
+            return None;
+        }
+        let keeps_old_task = |slot: &&SlotTasks<'_>| {
+            slot.tasks
+                .iter()
+                .any(|task| task.is_serving() && self.is_outdated(task))
+        };
+        let mut tasks = slots
+            .iter()
+            .filter(keeps_old_task)
+            .flat_map(|slot| &slot.tasks);
+        let failed = tasks.find(|task| task.has_failed_to_start() && !self.is_outdated(task))?;
+        Some(short_line(&format!(
+            "node {} keeps its old task, because the new one cannot start there: {}",
+            self.round.hosts.of(failed)?.node.name,
+            failed.status.error
+        )))
     }
 }

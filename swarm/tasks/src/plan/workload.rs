@@ -10,6 +10,7 @@ use weft_model::workload::{
 use weft_model::{NodeId, TaskId, limits};
 
 use super::Round;
+use super::blame::Evidence;
 use super::slot::SlotTasks;
 use crate::short_line;
 use crate::spec::{Order, UpdateConfig};
@@ -28,6 +29,7 @@ pub(super) struct WorkloadPlanner<'r, 'a> {
     pub(super) config: UpdateConfig,
     /// New homes of slots whose tasks are elsewhere.
     pub(super) moves: BTreeMap<Slot, NodeId>,
+    pub(super) evidence: Evidence,
 }
 
 impl<'r, 'a> WorkloadPlanner<'r, 'a> {
@@ -47,6 +49,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             update,
             config,
             moves: BTreeMap::new(),
+            evidence: Evidence::default(),
         }
     }
 
@@ -59,6 +62,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
                 tasks: tasks.iter().copied().map(Cow::Borrowed).collect(),
             });
         let mut slots: Vec<SlotTasks<'_>> = slots.collect();
+        self.evidence = Evidence::of(tasks, self.workload.current);
         // Surplus slots end first, so that no later step restarts or updates them.
         self.shrink(&mut slots);
         self.moves = self.moves(&slots);
@@ -69,6 +73,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
         self.roll(&mut slots);
         // All new tasks exist now, and get their nodes in the same plan.
         self.place(&mut slots);
+        self.hand_over(&mut slots);
         self.each(&mut slots, Self::advance);
         self.each(&mut slots, Self::warn);
         self.finish_update(&slots);
@@ -172,14 +177,9 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
         self.edit(slot, 0)
     }
 
-    /// Stops the predecessor and starts the head, each when its time has come.
+    /// Starts the head when its time has come.
     fn advance(&mut self, slot: &mut SlotTasks<'_>) {
         let Some(head) = slot.head() else { return };
-        if let Some(old) = slot.predecessor()
-            && self.may_stop(&slot.tasks[old], &slot.tasks[head])
-        {
-            self.desire(slot, old, Desired::Shutdown);
-        }
         let plan = &slot.tasks[head].plan;
         if plan.desired == Desired::Ready && plan.node.is_some() {
             match self.reason_to_wait(slot, &slot.tasks[head]) {

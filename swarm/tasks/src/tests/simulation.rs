@@ -1,13 +1,13 @@
 //! Random changes, crashes and leaders, with checks after each plan and at the end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 use serde_json::json;
 use weft_model::codec::{decode, encode};
 use weft_model::state::testing::*;
 use weft_model::workload::*;
-use weft_model::{Availability, NodeStatus};
+use weft_model::{Availability, NodeStatus, ServiceId};
 
 use super::world::*;
 
@@ -18,7 +18,10 @@ const SERVICES: std::ops::RangeInclusive<u8> = 1..=3;
 const PARALLELISM: usize = 2;
 const PER_NODE: usize = 2;
 
-fn random_spec(number: u8, image: &str, random: &mut Rng) -> Definition {
+/// Replicas that all nodes can hold of each service. With more, some fit nowhere.
+const FITTING: u64 = 7;
+
+fn random_spec(number: u8, image: &str, most: u64, random: &mut Rng) -> Definition {
     let config = json!({
         "Parallelism": PARALLELISM,
         "Order": if number == 2 { "start-first" } else { "stop-first" },
@@ -34,13 +37,83 @@ fn random_spec(number: u8, image: &str, random: &mut Rng) -> Definition {
         ("T/Resources/Reservations/MemoryBytes", json!(800 << 20)),
     ];
     fields.extend((number == 3).then(|| ("Mode", json!({"Global": {}}))));
-    definition(number, &spec(image, random.u64(..8), &fields))
+    definition(number, &spec(image, random.u64(..=most), &fields))
+}
+
+/// The slots whose serving task an update has stopped, and that have no other yet. Each has its first successor.
+#[derive(Default)]
+struct TakenAway(BTreeMap<(ServiceId, Slot), TaskPlan>);
+
+impl TakenAway {
+    fn describe(&self, service: ServiceId, world: &World) -> String {
+        let tasks = world
+            .tasks(|it| it.service == service && self.0.contains_key(&(service, it.plan.slot)));
+        let line = |Task { plan, status, .. }: &Task| {
+            let TaskPlan {
+                slot,
+                definition,
+                cause,
+                desired,
+                reason,
+                ..
+            } = plan;
+            format!(
+                "{slot} {definition} {cause:?} {desired:?} {} {reason}\n",
+                status.state
+            )
+        };
+        tasks.iter().map(|task| line(task)).collect()
+    }
+
+    fn check(&mut self, before: &Workloads, world: &World) {
+        let of_slot = |key| world.tasks(|it| (it.service, it.plan.slot) == key);
+        self.0.retain(|key, first| {
+            let mut later = of_slot(*key);
+            later.retain(|it| it.plan.serial >= first.serial);
+            // After a failure, the failure action decides. A later update need not wait for a node.
+            let is_over = |it: &Task| {
+                it.status.state == TaskState::Running || it.status.state >= TaskState::Failed
+            };
+            let is_awaited = |it: &Task| {
+                let is_same_update = it.plan.definition == first.definition;
+                it.is_wanted()
+                    && it.plan.cause != Cause::Vacancy
+                    && (it.plan.node.is_some() || is_same_update)
+            };
+            !later.iter().any(|it| is_over(it)) && later.iter().any(|it| is_awaited(it))
+        });
+        for old in world.tasks(|it| it.plan.desired == Desired::Shutdown) {
+            let (key, node) = ((old.service, old.plan.slot), old.plan.node.unwrap());
+            let row = &world.state.view().nodes[&node];
+            let is_evicted = row.availability == Availability::Drain
+                || row.labels.get("zone").is_some_and(|it| it == "closed");
+            let head = of_slot(key)
+                .pop()
+                .filter(|it| it.is_wanted() && !it.is_serving());
+            if before.tasks.get(&old.id).is_some_and(|it| it.is_serving())
+                && !world.down.contains_key(&node)
+                && !is_evicted
+                && let Some(head) = head
+                // The failure action has accepted that this release crashes.
+                && !of_slot(key).iter().any(|it| it.plan.definition == head.plan.definition && it.status.state == TaskState::Failed)
+            {
+                self.0.insert(key, head.plan.clone());
+                let count = self.0.keys().filter(|(id, _)| *id == old.service).count();
+                assert!(
+                    count <= PARALLELISM,
+                    "an update has taken {count} replicas away:\n{}",
+                    self.describe(old.service, world)
+                );
+            }
+        }
+    }
 }
 
 /// Plans once, and checks the decisions.
-fn lead(world: &mut World) {
+fn lead(world: &mut World, taken: &mut TakenAway) {
     let before = world.all().clone();
     world.lead();
+    taken.check(&before, world);
     let is_lost = |task: &Task| {
         task.plan
             .node
@@ -66,6 +139,7 @@ fn lead(world: &mut World) {
                 (node.status, node.availability),
                 (NodeStatus::Ready, Availability::Active)
             );
+            assert!(world.all().engines[&id].is_up);
             assert!(node.labels.get("zone").is_none_or(|zone| zone != "closed"));
             let here = siblings
                 .iter()
@@ -85,7 +159,11 @@ fn lead(world: &mut World) {
                 "two tasks of a slot run"
             );
         }
-        let interrupts = former.is_none()
+        let was_wanted =
+            |other: &Task| before.tasks.get(&other.id).is_some_and(|it| it.is_wanted());
+        let is_first_attempt =
+            former.is_none() && slot().filter(|other| was_wanted(other)).count() == 1;
+        let interrupts = is_first_attempt
             && task.plan.cause != Cause::Restart
             && slot().any(|other| other.is_serving());
         if interrupts {
@@ -115,10 +193,10 @@ fn lead(world: &mut World) {
 
 fn disturb(world: &mut World, random: &mut Rng, delayed: &mut Vec<WorkloadCommand>) {
     let node = random.u8(1..=NODES);
-    match random.u8(..24) {
+    match random.u8(..30) {
         0..=3 => {
             let image = random.choice(["a", "b", "c", "bad", "absent"]).unwrap();
-            world.define(random_spec(random.u8(SERVICES), image, random));
+            world.define(random_spec(random.u8(SERVICES), image, 2 * FITTING, random));
         }
         4 | 5 => random
             .choice(world.tasks(Task::is_serving))
@@ -142,6 +220,17 @@ fn disturb(world: &mut World, random: &mut Rng, delayed: &mut Vec<WorkloadComman
         14 | 15 => delayed
             .drain(..)
             .for_each(|command| drop(world.submit(command))),
+        16 => world.set_hung(node, true),
+        // The node of a replacement fails for long.
+        17 | 18 => {
+            let new = world
+                .tasks(|it| it.is_wanted() && it.plan.cause == Cause::Update && !it.is_serving());
+            if let Some(node) = random.choice(new).and_then(|task| task.plan.node) {
+                world.set_status(node.bytes()[1], NodeStatus::Down);
+                world.tick(15_000);
+            }
+        }
+        19..=21 => repair(world, node),
         _ => world.tick(random.u64(..4000)),
     }
 }
@@ -150,14 +239,16 @@ fn repair(world: &mut World, node: u8) {
     world.set_status(node, NodeStatus::Ready);
     world.set_availability(node, Availability::Active);
     world.set_zone(node, "open");
+    world.set_hung(node, false);
 }
 
 fn simulate(seed: u64) {
     let (mut world, mut random, mut delayed) =
         (World::new(NODES), Rng::with_seed(seed), Vec::new());
+    let mut taken = TakenAway::default();
     for _ in 0..150 {
         disturb(&mut world, &mut random, &mut delayed);
-        lead(&mut world);
+        lead(&mut world, &mut taken);
         world
             .tasks(|_| true)
             .iter()
@@ -165,7 +256,7 @@ fn simulate(seed: u64) {
             .for_each(|task| world.execute(task));
     }
     (1..=NODES).for_each(|node| repair(&mut world, node));
-    SERVICES.for_each(|number| world.define(random_spec(number, "z", &mut random)));
+    SERVICES.for_each(|number| world.define(random_spec(number, "z", FITTING, &mut random)));
     world.wait(60_000);
     assert_eq!(world.plan().commands, []);
     for summary in crate::summary::all(world.all(), &world.versions).values() {

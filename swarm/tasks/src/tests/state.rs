@@ -71,7 +71,67 @@ fn changed_secret_rolls_and_rolls_back() {
     world.define(with_secret(2));
     assert_eq!(secret_in_use(&mut world), b"old");
     put_secret(&mut world, b"new").unwrap();
+    world
+        .submit(WorkloadCommand::TakeFiles(service_id(1)))
+        .unwrap();
     assert_eq!(secret_in_use(&mut world), b"new");
+}
+
+#[test]
+fn changed_secret_waits_for_the_spec() {
+    for (protocol, before_spec, tasks) in [(13, b"old", 2), (12, b"new", 3)] {
+        let mut world = World::at_protocol(protocol, 1);
+        put_secret(&mut world, b"old").unwrap();
+        world.define(with_secret(1));
+        world.settle();
+        put_secret(&mut world, b"new").unwrap();
+        assert_eq!(secret_in_use(&mut world), before_spec);
+        world.define(Definition {
+            files: with_secret(1).files,
+            ..definition(1, &spec("b", 1, &[]))
+        });
+        assert_eq!(secret_in_use(&mut world), b"new");
+        assert_eq!(
+            (world.serving().as_str(), world.all().tasks.len()),
+            ("b1", tasks)
+        );
+    }
+}
+
+#[test]
+fn worker_undoes_only_its_own_pause() {
+    use weft_model::Availability::{Active, Drain, Pause};
+    let (mut world, manager, worker) = (World::new(2), None, Some(node_id(2)));
+    for (step, (by, availability, is_accepted)) in [
+        (worker, Drain, true),
+        (worker, Active, true),
+        (manager, Pause, true),
+        (worker, Active, false),
+        (worker, Pause, true),
+        (worker, Drain, true),
+        (worker, Pause, false),
+        (worker, Active, false),
+        (manager, Active, true),
+        (worker, Drain, true),
+        (manager, Drain, true),
+        (worker, Active, false),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let change = Box::new(NodeChange {
+            availability: Some(availability),
+            ..NodeChange::default()
+        });
+        let outcome = world.apply(
+            by,
+            Command::UpdateNode {
+                id: node_id(2),
+                change,
+            },
+        );
+        assert_eq!(outcome.is_ok(), is_accepted, "step {step}");
+    }
 }
 
 #[test]

@@ -27,6 +27,8 @@ pub(super) struct World {
     pub(super) versions: Versions,
     pub(super) now_ms: u64,
     pub(super) down: BTreeMap<NodeId, Duration>,
+    /// Nodes that reject every new task.
+    pub(super) full_disks: Vec<NodeId>,
 }
 
 /// Returns a spec with further fields by their paths. `T` is the task template, `C` its container.
@@ -86,6 +88,7 @@ impl World {
             versions: Versions::default(),
             now_ms: 1 << 40,
             down: BTreeMap::new(),
+            full_disks: Vec::new(),
         };
         let mut init = init_cluster();
         (init.cluster.protocol, init.node.protocol) = (protocol, protocol);
@@ -222,8 +225,30 @@ impl World {
 
     pub(super) fn set_status(&mut self, node: u8, status: NodeStatus) {
         self.done(Command::SetNodeStatus(vec![(node_id(node), status)]));
-        self.down.entry(node_id(node)).or_default();
-        self.down.retain(|id, _| self.state.view().is_down(*id));
+        self.measure(node);
+    }
+
+    pub(super) fn set_hung(&mut self, node: u8, is_hung: bool) {
+        let is_up = !is_hung;
+        self.set_engine(
+            node,
+            EngineInfo {
+                is_up,
+                is_hung,
+                ..engine()
+            },
+        );
+        self.measure(node);
+    }
+
+    /// Begins or ends the time for which a node is down.
+    fn measure(&mut self, node: u8) {
+        let (id, view) = (node_id(node), self.state.view());
+        if view.is_down(id) || self.all().engines.get(&id).is_some_and(|it| it.is_hung) {
+            self.down.entry(id).or_default();
+        } else {
+            self.down.remove(&id);
+        }
     }
 
     pub(super) fn plan(&self) -> Decisions {
@@ -275,9 +300,14 @@ impl World {
 
     /// Takes a task one state further.
     pub(super) fn execute(&mut self, task: &Task) {
+        let is_full = task
+            .plan
+            .node
+            .is_some_and(|it| self.full_disks.contains(&it));
         let next = match (task.plan.desired, task.status.state, self.image(task)) {
             (Desired::Shutdown | Desired::Remove, ..) => TaskState::Shutdown,
             (.., "absent") => TaskState::Rejected,
+            (_, TaskState::Pending, _) if is_full => TaskState::Rejected,
             (Desired::Ready, ..) | (_, TaskState::Pending, _) => TaskState::Ready,
             (_, TaskState::Ready, _) => TaskState::Starting,
             (.., "bad") => TaskState::Failed,

@@ -197,6 +197,11 @@ fn problems(status: &Status, explained: &[&str]) -> impl Iterator<Item = Finding
                 message.clone(),
                 "run 'weft join' on the host with the copy",
             ),
+            Problem::ENGINE => (
+                "docker",
+                format!("Docker {message}"),
+                "see 'journalctl -u docker -u containerd', and restart them",
+            ),
             "clock" => ("clock", message.clone(), SYNCHRONISE),
             object => (
                 "kernel-state",

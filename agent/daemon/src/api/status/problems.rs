@@ -72,6 +72,10 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         object: "Docker".to_owned(),
         message: message.clone(),
     });
+    let hung = docker.is_hung.then(|| Problem {
+        object: Problem::ENGINE.to_owned(),
+        message: "does not answer, so this node takes no tasks".to_owned(),
+    });
     let not_in_docker = docker.conflicts.iter().map(|(name, message)| Problem {
         object: format!("network {name}"),
         message: message.clone(),
@@ -109,6 +113,7 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         .chain(answered)
         .chain(unopened)
         .chain(plugin)
+        .chain(hung)
         .chain(not_in_docker)
         .chain(containers)
         .chain(networks)

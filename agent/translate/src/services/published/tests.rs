@@ -428,3 +428,32 @@ fn docker_container_gets_only_ipv6_egress() {
         ]
     );
 }
+
+#[test]
+fn retired_service_keeps_its_flows_beside_a_new_one() {
+    let port = port(PublishMode::Ingress);
+    let retired = Service {
+        ports: vec![port.clone()],
+        ends_with_endpoints: true,
+        labels: [LABEL_WORKLOAD, LABEL_RETIRED]
+            .map(|key| (key.to_owned(), String::new()))
+            .into(),
+        ..service(2, &[1])
+    };
+    let stopping = Endpoint {
+        backend: BackendState::Draining,
+        ..member(3, 1, 1, 2)
+    };
+    let mut known = known(&with_port(port), &[member(2, 1, 1, 1)]);
+    known.apply(&[
+        Change::Service(Arc::new(retired)),
+        Change::Endpoint(Arc::new(stopping)),
+    ]);
+    let made = made(&known, &legs(&[2, 3]));
+    let expected = [
+        ("192.168.240.2:80".to_owned(), 1),
+        ("192.168.240.3:80".to_owned(), 0),
+    ];
+    assert_eq!(backends(&made, Address::Local(Family::V4)), expected);
+    assert_eq!(backends(&made, own()), expected);
+}

@@ -55,7 +55,13 @@ impl Workloads {
         self.bytes + ROW * (self.tasks.len() + self.volumes.len())
     }
 
-    pub(crate) fn apply(&mut self, index: Revision, time_ms: u64, command: &WorkloadCommand) {
+    /// Without `defers_files`, new data begins updates at once, as managers of 0.3.0 have it.
+    pub(crate) fn apply(
+        &mut self,
+        (index, time_ms): (Revision, u64),
+        command: &WorkloadCommand,
+        defers_files: bool,
+    ) {
         let now = Stamp {
             version: index,
             created_ms: time_ms,
@@ -67,8 +73,14 @@ impl Workloads {
             WorkloadCommand::Rollback { id, .. } => self.roll_back(now, *id),
             WorkloadCommand::Remove(id) => self.remove(now, *id),
             WorkloadCommand::PutFile { id, spec, data, .. } => {
-                self.put_file(now, *id, spec, data.as_ref())
+                self.put_file(now, *id, spec, data.as_ref());
+                if !defers_files {
+                    let users = Vec::from_iter(self.services.keys().copied());
+                    users.into_iter().for_each(|id| self.take_files(id));
+                }
             }
+            WorkloadCommand::TakeFiles(id) => self.take_files(*id),
+            WorkloadCommand::RetireNetwork(_) => {}
             WorkloadCommand::RemoveFile(id) => drop(self.files.remove(id)),
             WorkloadCommand::Plan { plans, volumes, .. } => {
                 self.planned = index;
@@ -99,6 +111,7 @@ impl Workloads {
         self.engines.remove(&node);
         self.assigned.remove(&node);
         self.unheard.remove(&node);
+        self.self_restricted.remove(&node);
     }
 
     /// Prepares a state that may lack later changes: volumes may have been created or moved since.
@@ -124,22 +137,35 @@ impl Workloads {
         }
     }
 
-    /// Keeps the versions of files: after a rollback, scaling must not bring the rejected data back.
     fn put(&mut self, now: Stamp, definition: &Definition) {
+        let old = self.services.get(&definition.service.id);
+        let stamp = now.after(old.map(|old| old.stamp));
+        self.define(stamp, self.with_contents(definition), false);
+    }
+
+    /// The stamp remains, so that no job runs again and no client's update becomes stale.
+    fn take_files(&mut self, id: ServiceId) {
+        if let Some((row, definition)) = self.services.get(&id).zip(self.current(id))
+            && !row.pending_files.is_empty()
+        {
+            self.define(row.stamp, self.with_contents(definition), true);
+        }
+    }
+
+    /// Sets the versions of a definition's files. Only pending and added files get the newest: after a rollback, scaling
+    /// must not bring the rejected data back.
+    fn with_contents(&self, definition: &Definition) -> Definition {
         let (id, mut definition) = (definition.service.id, definition.clone());
+        let old = self.services.get(&id).zip(self.current(id));
         for (file, content) in &mut definition.files {
-            let kept = self
-                .current(id)
-                .and_then(|old| old.files.get(file).copied());
+            let kept = old
+                .filter(|(row, _)| !row.pending_files.contains(file))
+                .and_then(|(_, old)| old.files.get(file).copied());
             *content = kept
                 .or(self.files.get(file).map(|file| file.content))
                 .unwrap_or_default();
         }
-        self.define(
-            now.after(self.services.get(&id).map(|old| old.stamp)),
-            definition,
-            false,
-        );
+        definition
     }
 
     /// Makes a definition current.
@@ -157,6 +183,7 @@ impl Workloads {
             previous,
             update: None,
             has_new_files,
+            pending_files: BTreeSet::new(),
         };
         self.services.insert(id, Arc::new(workload));
     }
@@ -206,13 +233,11 @@ impl Workloads {
         self.files.insert(id, Arc::new(file));
         let Some(data) = data else { return };
         self.contents.insert((id, content), data.clone());
-        let users = self.lagging(id).filter_map(|definition| {
-            let mut definition = Definition::clone(definition);
-            definition.files.insert(id, content);
-            Some((self.services.get(&definition.service.id)?.stamp, definition))
-        });
-        for (stamp, definition) in users.collect::<Vec<_>>() {
-            self.define(stamp, definition, true);
+        let users = Vec::from_iter(self.lagging(id).map(|definition| definition.service.id));
+        for user in users {
+            if let Some(row) = self.services.get_mut(&user) {
+                Arc::make_mut(row).pending_files.insert(id);
+            }
         }
     }
 

@@ -121,7 +121,7 @@ pub enum TaskState {
     Running,
     /// Its program has exited with status 0.
     Complete,
-    /// It was stopped on request.
+    /// It was stopped on request, or by its host: in a restart of Docker, in a reboot, or because the node leaves.
     Shutdown,
     /// It has ended in another way.
     Failed,
@@ -136,7 +136,7 @@ pub struct TaskStatus {
     pub state: TaskState,
     /// When it was reached, by the node's clock.
     pub time_ms: u64,
-    /// Why it has failed, or makes no progress.
+    /// Why it has failed, or makes no progress. While it runs: how it differs from its spec.
     pub error: String,
     /// Docker's ID of its container; empty without one.
     pub container: String,
@@ -171,9 +171,19 @@ impl Task {
         self.plan.desired == Desired::Running && !self.plan.reason.is_empty()
     }
 
+    /// Whether it has failed before its program started.
+    pub fn has_failed_to_start(&self) -> bool {
+        self.status.state >= TaskState::Failed && !self.status.has_started
+    }
+
     /// Returns its error, the reason why it waits, or its warning.
     pub fn remark(&self) -> Option<&String> {
-        let texts = [&self.status.error, &self.plan.reason, &self.plan.warning];
+        let (error, plan) = (&self.status.error, &self.plan);
+        let texts = if self.status.state == TaskState::Running {
+            [&plan.reason, &plan.warning, error]
+        } else {
+            [error, &plan.reason, &plan.warning]
+        };
         texts.into_iter().find(|text| !text.is_empty())
     }
 }

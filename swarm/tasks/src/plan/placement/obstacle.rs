@@ -81,6 +81,10 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                 Obstacle::Inactive("pause"),
             ),
             (
+                engine.is_hung,
+                Obstacle::Unavailable("Docker does not answer"),
+            ),
+            (
                 !engine.is_up,
                 Obstacle::Unavailable("Docker is stopped or excluded"),
             ),

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use weft_api::types::Role;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::{Cluster, options};
-use weft_cluster_tests::random::Random;
+use weft_cluster_tests::random::{Random, faults};
 use weft_cluster_tests::{disk, slow};
 
 use self::client::{CONTENDED, Client, Count, GIVEN, NAMESPACES, SUBNET};
@@ -34,8 +34,6 @@ cases![
 ];
 
 const HOSTS: usize = 5;
-/// Variable with the minimum number of faults. Every run has each kind of fault at least once.
-const FAULTS_VARIABLE: &str = "WEFT_TEST_FAULTS";
 /// Number of rounds between two restores. A round is one deck of faults and a full check.
 const ROUNDS_PER_RESTORE: usize = 3;
 
@@ -56,13 +54,6 @@ struct Chaos<'a> {
 
 fn random_faults_keep_history_linear() -> Result<()> {
     with_seed(break_and_compare)
-}
-
-fn faults() -> Result<usize> {
-    match std::env::var(FAULTS_VARIABLE) {
-        Ok(text) => (text.parse()).with_context(|| format!("{FAULTS_VARIABLE}={text}")),
-        Err(_) => Ok(0),
-    }
 }
 
 fn break_and_compare(random: &mut Random, steps: &mut Vec<String>) -> Result<()> {
