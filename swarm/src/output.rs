@@ -107,7 +107,7 @@ async fn open(
     details: String,
     options: LogOptions,
 ) -> Result<Frames, EngineError> {
-    let container = shared.engine.container(id).await?;
+    let container = shared.unless_hung(shared.engine.container(id)).await?;
     shared
         .task_of(&container.name, &container.config.labels)
         .ok_or_else(|| EngineError::NotFound(String::new()))?;

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, watch};
 use weft_api::plugin::PluginBackend;
 use weft_api::types::ApiError;
 use weft_base::mutex::lock;
-use weft_engine::Engine;
+use weft_engine::{Engine, EngineError};
 use weft_host::config::Config;
 use weft_model::workload::Workloads;
 use weft_model::{Labels, NodeId, TaskId, View, WatchItem};
@@ -80,12 +80,17 @@ impl Shared {
     }
 
     /// Waits for an answer of Docker, unless or until it hangs.
-    pub(crate) async fn unless_hung<T>(&self, request: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn unless_hung<T>(
+        &self,
+        request: impl Future<Output = Result<T, EngineError>>,
+    ) -> Result<T, EngineError> {
         let mut report = self.backend.docker_report().subscribe();
         tokio::select! {
             biased;
-            Ok(()) = async { report.wait_for(|now| now.is_hung).await.map(drop) } => None,
-            answer = request => Some(answer),
+            Ok(()) = async { report.wait_for(|now| now.is_hung).await.map(drop) } => {
+                Err(EngineError::Unreachable("it does not answer".to_owned()))
+            }
+            answer = request => answer,
         }
     }
 

@@ -31,13 +31,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use weft_api::plugin::{DockerReport, PluginBackend};
 use weft_api::socket::{ApiSocket, SocketError};
-use weft_engine::{Engine, OWNER, TIMEOUT};
+use weft_engine::{Engine, OWNER, REQUESTS, TIMEOUT};
 use weft_host::config::Config;
 
 use self::driver::Driver;
@@ -121,15 +122,20 @@ pub async fn task_containers(config: &Config) -> BTreeSet<String> {
 
 /// Returns the longest time that a container of this agent's tasks may take to stop.
 pub async fn longest_grace(config: &Config) -> Duration {
-    let (engine, mut longest) = (Engine::new(config.docker.socket.clone()), 0);
-    for name in task_containers(config).await {
-        if let Ok(container) = engine.container(&name).await
-            && container.is_started()
-        {
-            longest = container.config.stop_timeout.unsigned_abs().max(longest);
-        }
-    }
-    Duration::from_secs(longest)
+    let (engine, names) = (
+        Engine::new(config.docker.socket.clone()),
+        task_containers(config).await,
+    );
+    let inspections = Vec::from_iter(names.iter().map(|name| engine.container(name)));
+    let found: Vec<_> = stream::iter(inspections)
+        .buffer_unordered(REQUESTS)
+        .collect()
+        .await;
+    let running = found.iter().flatten().filter(|it| it.is_started());
+    let longest = running
+        .map(|it| it.config.stop_timeout.unsigned_abs())
+        .max();
+    Duration::from_secs(longest.unwrap_or_default())
 }
 
 /// Returns weft's networks in Docker with the names of their containers.

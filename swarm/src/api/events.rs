@@ -41,8 +41,7 @@ pub(super) async fn stream(call: &Call) -> Answer {
         .uri
         .path_and_query()
         .map_or("/events", |path| path.as_str());
-    let opened = shared.unless_hung(shared.engine.stream(path)).await;
-    let engine = match opened.unwrap_or(Err(EngineError::TimedOut(Duration::ZERO))) {
+    let engine = match shared.unless_hung(shared.engine.stream(path)).await {
         Err(EngineError::Refused { message }) => return Err(message.into()),
         Err(_) if known.is_none() => {
             return super::proxy::pass(call, axum::body::Body::empty()).await;

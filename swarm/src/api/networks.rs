@@ -78,7 +78,7 @@ pub(super) async fn list(call: &Call) -> Answer {
 async fn of_engine(shared: &Shared, wanted: &str) -> Option<Value> {
     let path = format!("/networks/{wanted}");
     let request = shared.engine.get(&path, TIMEOUT);
-    shared.unless_hung(request).await?.ok()
+    shared.unless_hung(request).await.ok()
 }
 
 /// Finds a network of the cluster, also by the engine's ID. `None` leaves the request to the engine.

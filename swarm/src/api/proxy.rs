@@ -63,7 +63,7 @@ pub(super) async fn ask(call: &Call, limit: Duration) -> Answer<Option<Value>> {
     let (shared, path) = (&call.shared, call.head.uri.path_and_query());
     let request = shared.engine.get(path.map_or("/", |it| it.as_str()), limit);
     match shared.unless_hung(request).await {
-        Some(Err(EngineError::Refused { message })) => Err(message.into()),
-        answer => Ok(answer.and_then(Result::ok)),
+        Err(EngineError::Refused { message }) => Err(message.into()),
+        answer => Ok(answer.ok()),
     }
 }

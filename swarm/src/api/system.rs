@@ -32,9 +32,13 @@ fn is_known(version: &str) -> bool {
 }
 
 pub(super) async fn ping(call: &Call) -> Answer {
-    let passed = call.shared.unless_hung(proxy::pass(call, Body::empty()));
-    let mut answer = match timeout(PING_TIMEOUT, passed).await {
-        Ok(Some(Ok(answer))) => answer,
+    let limit = if call.shared.is_engine_hung() {
+        Duration::ZERO
+    } else {
+        PING_TIMEOUT
+    };
+    let mut answer = match timeout(limit, proxy::pass(call, Body::empty())).await {
+        Ok(Ok(answer)) => answer,
         _ => {
             // The client goes on to use this version with an engine that was only slow.
             let last = lock(&call.shared.engine_version)

@@ -44,12 +44,14 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a request body. A backup file may have [`MAX_BACKUP_BYTES`] and gets more time.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of connections, including idle ones.
-const MAX_CONNECTIONS: usize = 512;
+/// Maximum number of connections, including idle ones. It exceeds the sum of the following limits.
+const MAX_CONNECTIONS: usize = 768;
 /// Maximum number of concurrent requests, except waits and event streams.
 const MAX_REQUESTS: usize = 128;
-/// Maximum number of concurrent waits, detaches and event streams.
+/// Maximum number of concurrent waits and drains.
 const MAX_WAITERS: usize = 256;
+/// Maximum number of concurrent traces and streams of events, flows and packets. Their clients may never read them.
+const MAX_READERS: usize = 256;
 
 /// Client process according to the kernel (SO_PEERCRED, unix(7)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +70,7 @@ pub struct Api {
     backend: Arc<dyn ApiBackend>,
     requests: Arc<Semaphore>,
     waiters: Arc<Semaphore>,
+    readers: Arc<Semaphore>,
     /// Allows one backup file at a time in memory.
     restores: Arc<Semaphore>,
     stop: CancellationToken,
@@ -118,14 +121,15 @@ impl Api {
             backend,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
             waiters: Arc::new(Semaphore::new(MAX_WAITERS)),
+            readers: Arc::new(Semaphore::new(MAX_READERS)),
             restores: Arc::new(Semaphore::new(1)),
             stop: CancellationToken::new(),
         }
     }
 
-    /// Admits a request that may last long.
-    fn waiter(&self) -> Result<OwnedSemaphorePermit, ErrorResponse> {
-        self.waiters
+    /// Admits a stream or a trace.
+    fn reader(&self) -> Result<OwnedSemaphorePermit, ErrorResponse> {
+        self.readers
             .clone()
             .try_acquire_owned()
             .map_err(|_| too_many_requests())

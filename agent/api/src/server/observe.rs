@@ -41,7 +41,7 @@ async fn events(
     let is_wanted = move |event: &Event| ready(query.tasks || event.object_type != EventType::Task);
     Ok(lines(
         &api,
-        api.waiter()?,
+        api.reader()?,
         api.backend.events().await?.filter(is_wanted),
     ))
 }
@@ -57,7 +57,7 @@ async fn history(
 ) -> Result<Response, ErrorResponse> {
     Ok(lines(
         &api,
-        api.waiter()?,
+        api.reader()?,
         api.backend.history(query).await?,
     ))
 }
@@ -71,7 +71,7 @@ async fn trace(
     State(api): State<Api>,
     JsonBody(request): JsonBody<TraceRequest>,
 ) -> ApiResult<Trace> {
-    let _permit = api.waiter()?;
+    let _permit = api.reader()?;
     let trace = api
         .stop
         .run_until_cancelled(api.backend.trace(request))
@@ -92,7 +92,7 @@ async fn flows(
 ) -> Result<Response, ErrorResponse> {
     Ok(lines(
         &api,
-        api.waiter()?,
+        api.reader()?,
         api.backend.flows(request).await?,
     ))
 }
@@ -108,7 +108,7 @@ async fn capture(
 ) -> Result<Response, ErrorResponse> {
     Ok(lines(
         &api,
-        api.waiter()?,
+        api.reader()?,
         api.backend.capture(request).await?,
     ))
 }

@@ -274,7 +274,7 @@ pub fn published(
             if port.source == SourceMode::Snat && !service.is_retired() {
                 rules.snat_ports.insert(name);
             }
-            if !port.allow_from.is_empty() {
+            if !port.allow_from.is_empty() && !service.is_retired() {
                 let allowed = port.allow_from.iter().copied().collect();
                 rules.allowed.insert(name, allowed);
             }

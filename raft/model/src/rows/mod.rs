@@ -16,6 +16,7 @@ mod network;
 mod network_settings;
 mod node;
 mod numbers;
+mod retired;
 mod route;
 mod service;
 mod swarm;
@@ -43,10 +44,11 @@ pub use network::{IpFamily, Network, Subnet, Vni};
 pub use network_settings::{NetworkSettings, NetworkSettingsChange};
 pub use node::{Availability, Listener, Node, NodeCertificate, NodeStatus, Notice, Role};
 pub use numbers::{BackendNumbers, NumbersOf};
+pub use retired::{LABEL_RETIRED, retired_name};
 pub use route::Route;
 pub use service::{
-    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, LABEL_RETIRED, LABEL_WORKLOAD,
-    Probe, Protocol, PublishMode, PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
+    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, LABEL_WORKLOAD, Probe,
+    Protocol, PublishMode, PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
     aliases_in, aliases_label,
 };
 pub use swarm::{SwarmNames, SwarmService};

@@ -62,7 +62,7 @@ pub enum IpFamily {
 impl Network {
     /// Whether a client has removed it, and it remains only for stopping tasks.
     pub fn is_retired(&self) -> bool {
-        self.labels.contains_key(super::LABEL_RETIRED)
+        super::retired::is_retired(&self.name, self.id.0, &self.labels)
     }
 
     /// Compares two networks by the order in which DNS searches them: by name, without case.

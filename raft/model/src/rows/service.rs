@@ -49,16 +49,10 @@ pub const LABEL_PORTS: &str = "weft.publish";
 /// Label of a service that a workload owns.
 pub const LABEL_WORKLOAD: &str = "weft.workload";
 
-/// Label of a retired service or network: its former name.
-pub const LABEL_RETIRED: &str = "weft.removed";
-
 impl Service {
     /// Whether a client has removed its workload, and it remains only for the connections of stopping tasks.
     pub fn is_retired(&self) -> bool {
-        self.ends_with_endpoints
-            && [LABEL_WORKLOAD, LABEL_RETIRED]
-                .iter()
-                .all(|key| self.labels.contains_key(*key))
+        super::retired::is_retired(&self.name, self.id.0, &self.labels)
     }
 
     /// Returns the published ports that nobody else may take.

@@ -9,14 +9,9 @@ use super::{Change, CommandDecision, NetworkId, Object, Revision, State};
 use crate::command::Refusal;
 use crate::protocol::DEPLOYMENTS;
 use crate::rows::{
-    BackendState, Endpoint, EndpointKind, Id, LABEL_RETIRED, LABEL_WORKLOAD, Network, Service,
-    ServiceId,
+    BackendState, Endpoint, EndpointKind, LABEL_RETIRED, LABEL_WORKLOAD, Network, Service,
+    ServiceId, retired_name,
 };
-
-/// Fits a name of 63 bytes.
-fn retired_name(name: &str, id: Id) -> String {
-    format!("{name:.42}-removed-{id:.12}")
-}
 
 impl State {
     /// The service drains, and ends with its last endpoint.

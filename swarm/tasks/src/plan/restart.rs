@@ -65,6 +65,8 @@ impl WorkloadPlanner<'_, '_> {
                 None => "its node was removed".to_owned(),
             };
             self.explain(slot, head, &reason);
+        } else if task.status.state == TaskState::Shutdown && task.status.error.is_empty() {
+            self.explain(slot, head, "its node was leaving the cluster");
         }
         // The restart policy does not apply: the successor runs another definition, or on another node.
         if self.is_outdated(&task) {

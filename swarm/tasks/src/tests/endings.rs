@@ -3,7 +3,9 @@
 use weft_model::command::{Command, EndpointSpec};
 use weft_model::state::testing::*;
 use weft_model::workload::*;
-use weft_model::{BackendState, EndpointIndex, EndpointKind, LABEL_TASK, NodeStatus};
+use weft_model::{
+    BackendState, EndpointIndex, EndpointKind, LABEL_RETIRED, LABEL_TASK, NodeStatus,
+};
 
 use super::world::*;
 use crate::leftovers::{self, Leftovers};
@@ -114,6 +116,16 @@ fn removed_stack_stays_for_its_tasks_and_frees_names_and_ports() {
             .apply(None, Command::CreateService(Box::new(rival)))
             .is_err()
     );
+}
+
+#[test]
+fn label_alone_retires_no_network() {
+    let (mut world, mut network) = (World::new(1), network_spec(1, "app"));
+    network
+        .labels
+        .insert(LABEL_RETIRED.to_owned(), "app".to_owned());
+    world.done(Command::CreateNetwork(Box::new(network)));
+    assert_eq!(leftovers(&world), Leftovers::default());
 }
 
 #[test]

@@ -434,10 +434,8 @@ fn retired_service_keeps_its_flows_beside_a_new_one() {
     let port = port(PublishMode::Ingress);
     let retired = Service {
         ports: vec![port.clone()],
-        ends_with_endpoints: true,
-        labels: [LABEL_WORKLOAD, LABEL_RETIRED]
-            .map(|key| (key.to_owned(), String::new()))
-            .into(),
+        name: retired_name("web", service(2, &[1]).id.0),
+        labels: [(LABEL_RETIRED.to_owned(), "web".to_owned())].into(),
         ..service(2, &[1])
     };
     let stopping = Endpoint {

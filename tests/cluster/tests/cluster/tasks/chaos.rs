@@ -135,7 +135,10 @@ impl Shop<'_> {
                 swarm.host(host)?.kill_agent()?;
                 swarm.start_agent(host)
             }
-            Fault::FreezeDocker => self.freeze_docker(host),
+            Fault::FreezeDocker => {
+                let pid = ["docker/pid", "docker/containerd/pid"][random.index(2)];
+                self.freeze(host, pid)
+            }
             Fault::RestartDocker => {
                 daemon(
                     swarm,
@@ -153,9 +156,10 @@ impl Shop<'_> {
         }
     }
 
-    fn freeze_docker(&self, host: usize) -> Result<()> {
+    /// Freezes the process of a PID file.
+    fn freeze(&self, host: usize, pid: &str) -> Result<()> {
         let (swarm, status) = (self.swarm, "weft status 2>&1 || :");
-        swarm.on(host, "kill -STOP $(cat docker/pid)")?;
+        swarm.on(host, &format!("kill -STOP $(cat {pid})"))?;
         swarm.on(
             host,
             "timeout 25 sh -ec 'docker service ls; docker version'",
@@ -164,6 +168,8 @@ impl Shop<'_> {
         let warning = format!("node h{host}: Docker does not answer");
         swarm.until_says(host % HOSTS + 1, status, &[&warning])?;
         self.check_without(host)?;
-        swarm.on(host, "kill -CONT $(cat docker/pid)").map(drop)
+        swarm
+            .on(host, &format!("kill -CONT $(cat {pid})"))
+            .map(drop)
     }
 }

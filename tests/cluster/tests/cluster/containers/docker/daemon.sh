@@ -32,6 +32,7 @@ disabled_plugins = ["io.containerd.grpc.v1.cri"]
 address = "/run/docker/containerd/socket"
 END
     containerd --config docker/containerd/config.toml >docker/containerd/log 2>&1 &
+    echo $! >docker/containerd/pid
     until [ -S docker/containerd/socket ]; do sleep 0.02; done
 }
 
