@@ -49,7 +49,7 @@ impl TaskReader {
     }
 }
 
-/// Returns warnings about other nodes whose Docker hangs. Only managers know them.
+/// Returns the names of other nodes whose Docker hangs. Only managers know them.
 pub(crate) fn hung_engines(control: &ControlPlane) -> Vec<String> {
     let workloads = control.workloads().unwrap_or_default();
     let this = control.member().ok().map(|member| member.node);
@@ -57,11 +57,7 @@ pub(crate) fn hung_engines(control: &ControlPlane) -> Vec<String> {
     control.with_view(|view| {
         let nodes = hung.filter_map(|(id, _)| view.nodes.get(id));
         let nodes = nodes.filter(|node| !view.is_down(node.id));
-        let warning = |node: &Arc<Node>| {
-            let name = &node.name;
-            format!("node {name}: Docker does not answer, so the node takes no tasks; restart Docker there")
-        };
-        nodes.map(warning).collect()
+        nodes.map(|node| node.name.clone()).collect()
     })
 }
 

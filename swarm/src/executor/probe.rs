@@ -52,8 +52,11 @@ fn awaits_engine(task: &Task) -> bool {
 
 impl Executor {
     pub(super) async fn probe_engine(&self) {
+        if !self.shared.config.docker.enabled {
+            return;
+        }
         let (mut last_sign, mut thorough_due) = (LastSign(Instant::now()), Instant::now());
-        while self.shared.config.docker.enabled {
+        loop {
             let assignment = self.assignment().unwrap_or_default();
             let is_awaited = assignment.tasks.values().any(|it| awaits_engine(&it.task));
             let is_thorough = is_awaited || Instant::now() >= thorough_due;

@@ -89,6 +89,7 @@ fn cluster() -> (Workloads, Nodes) {
                 previous: None,
                 update: None,
                 has_new_files: false,
+                pending_files: [].into(),
             }),
         );
     }

@@ -52,7 +52,7 @@
 //!
 //! - A head that must be replaced and does not serve is stopped at once, so it never becomes a predecessor.
 //! - A predecessor serves on while new heads fail. It becomes the head again if the restart policy permits no more.
-//! - A head that its host has ended uses no attempt. During an update, its successor belongs to the update [Update].
+//! - A head that its host has ended uses no attempt. During an update, its successor belongs to the update.
 //! - A drain also stops the predecessor if the head fits no node, keeps failing, or takes five minutes.
 //! - A slot that is held by its volumes or by `weft.reschedule=never` keeps its head while the node is lost.
 //!

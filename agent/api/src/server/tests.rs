@@ -517,6 +517,18 @@ async fn excess_requests_are_rejected() {
 }
 
 #[tokio::test]
+async fn unread_events_block_no_drain() {
+    let served = Served::start();
+    served.fake.never_end_events();
+    let mut unread = Vec::new();
+    for _ in 0..MAX_READERS {
+        unread.push(served.client.events().await.unwrap());
+    }
+    assert!(served.client.events().await.is_err());
+    served.client.detach("api", true).await.unwrap();
+}
+
+#[tokio::test]
 async fn stop_ends_event_streams_and_removes_socket() {
     let served = Served::start();
     served.fake.never_end_events();

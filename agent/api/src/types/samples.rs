@@ -210,6 +210,7 @@ pub fn a_status() -> Status {
             message: "no vxlan".into(),
         }],
         warnings: vec!["a firewall".into()],
+        hung_engines: Vec::new(),
         drops: [("control.malformed".to_owned(), 3)].into(),
         certificate: Some(Certificate {
             not_after: 2,

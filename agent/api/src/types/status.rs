@@ -43,6 +43,9 @@ pub struct Status {
     pub problems: Vec<Problem>,
     /// Obstacles on this host to reaching services, one line each.
     pub warnings: Vec<String>,
+    /// Names of other nodes whose Docker does not answer. Only managers know them.
+    #[serde(default)]
+    pub hung_engines: Vec<String>,
     /// Refused requests and dropped packets, by counter name.
     pub drops: BTreeMap<String, u64>,
     /// This node's certificate.

@@ -70,6 +70,12 @@ fn page(status: &Status, out: &mut dyn Write) -> io::Result<()> {
         "Warnings about this host:",
         status.warnings.iter().cloned(),
     )?;
+    section(
+        out,
+        "Nodes that take no tasks:",
+        { status.hung_engines.iter() }
+            .map(|name| format!("node {name}: Docker does not answer; restart it there")),
+    )?;
     let tasks = status.tasks.iter().flat_map(|tasks| &tasks.warnings);
     section(
         out,

@@ -76,8 +76,7 @@ impl ApiBackend for Daemon {
                 let of_swarm = self.task_reader.of_swarm(&self.control);
                 task_report::status(tasks, of_swarm)
             });
-            let hung = task_report::hung_engines(&self.control);
-            status.warnings.extend(hung);
+            status.hung_engines = task_report::hung_engines(&self.control);
             let of_underlay = underlay::problems(self, &status).await;
             status.problems.extend(of_underlay);
             status

@@ -76,6 +76,7 @@ pub(super) fn status(known: &LocalState<'_>, view: &View) -> Status {
         warnings: { own.into_iter().flat_map(|node| warnings(node, view)) }
             .chain(known.docker.warnings())
             .collect(),
+        hung_engines: Vec::new(),
         drops: drops(control, kernel),
         certificate: certificate(control),
         dataplane: dataplane_status(dataplane),

@@ -286,8 +286,8 @@ pub fn published(
                 down.extend(backends.at_down_nodes(port, family));
                 let listener = backends.listener(view, service, port, family);
                 if service.is_retired() {
-                    add_draining(&mut balance, made);
-                    relay.extend(listener.filter(|(key, _)| !relay.contains_key(key)));
+                    retired::add_backends(&mut balance, made);
+                    retired::add_listener(&mut relay, listener);
                 } else {
                     balance.extend(made);
                     relay.extend(listener);
@@ -310,17 +310,6 @@ pub fn published(
         down,
         yielding,
         reserved,
-    }
-}
-
-/// Adds backends that keep their flows, and get no new ones.
-fn add_draining(balance: &mut Spec, draining: Spec) {
-    for (key, mut service) in draining {
-        let backends = std::mem::take(&mut service.backends);
-        let present = &mut balance.entry(key).or_insert(service).backends;
-        for backend in backends.into_keys() {
-            present.entry(backend).or_insert(0);
-        }
     }
 }
 
@@ -449,5 +438,6 @@ fn protocol(protocol: Protocol) -> lb::Protocol {
 
 mod backends;
 mod host_ports;
+mod retired;
 #[cfg(test)]
 mod tests;

@@ -31,6 +31,7 @@ pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     findings.extend(causes.into_iter().flatten().map(|(cause, _)| cause));
     findings.extend(identities(facts));
     findings.extend(published_ports(facts));
+    findings.extend(hung_engines(status));
     findings.extend(tasks(status));
     findings
 }
@@ -226,6 +227,18 @@ fn renewal(status: &Status, why: &str) -> Finding {
         "make a manager reachable from this host, and correct the clocks of both if they differ; the agent \
          retries automatically",
     )
+}
+
+fn hung_engines(status: &Status) -> impl Iterator<Item = Finding> {
+    status.hung_engines.iter().map(|name| {
+        let message = format!("Docker on node {name} does not answer, so the node takes no tasks");
+        Finding::new(
+            Severity::Warning,
+            "docker",
+            message,
+            format!("run 'weft doctor' on {name}"),
+        )
+    })
 }
 
 /// Reports the problems of tasks as warnings: they are no fault of this host, and must not stop an upgrade.

@@ -429,9 +429,12 @@ fn docker_container_gets_only_ipv6_egress() {
     );
 }
 
-#[test]
-fn retired_service_keeps_its_flows_beside_a_new_one() {
-    let port = port(PublishMode::Ingress);
+/// Publishes one port by a service with the container 2, and by a retired one with the container 3.
+fn beside_retired(source: SourceMode) -> Published {
+    let port = PublishedPort {
+        source,
+        ..port(PublishMode::Ingress)
+    };
     let retired = Service {
         ports: vec![port.clone()],
         name: retired_name("web", service(2, &[1]).id.0),
@@ -447,7 +450,15 @@ fn retired_service_keeps_its_flows_beside_a_new_one() {
         Change::Service(Arc::new(retired)),
         Change::Endpoint(Arc::new(stopping)),
     ]);
-    let made = made(&known, &legs(&[2, 3]));
+    made(&known, &legs(&[2, 3]))
+}
+
+#[test]
+fn retired_service_keeps_its_flows_beside_a_new_one() {
+    let relay = beside_retired(SourceMode::ProxyV2).relay;
+    let relayed = relay.values().next().unwrap().backends.values();
+    assert_eq!(Vec::from_iter(relayed.map(|it| it.weight)), [1, 0]);
+    let made = beside_retired(SourceMode::Preserve);
     let expected = [
         ("192.168.240.2:80".to_owned(), 1),
         ("192.168.240.3:80".to_owned(), 0),

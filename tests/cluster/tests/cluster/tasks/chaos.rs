@@ -167,6 +167,9 @@ impl Shop<'_> {
         swarm.until_says(host, status, &["Docker engine: does not answer"])?;
         let warning = format!("node h{host}: Docker does not answer");
         swarm.until_says(host % HOSTS + 1, status, &[&warning])?;
+        for doctor in [host, host % HOSTS + 1] {
+            swarm.until_says(doctor, "weft doctor 2>&1 || :", &["does not answer"])?;
+        }
         self.check_without(host)?;
         swarm
             .on(host, &format!("kill -CONT $(cat {pid})"))
