@@ -172,6 +172,22 @@ fn broken_node_is_not_blamed_on_the_release() {
 }
 
 #[test]
+fn update_tries_another_node_and_remembers_the_broken_one() {
+    let mut world = World::new(2);
+    world.deploy("a", 1, &[rolling_back()]);
+    world.full_disks = vec![node_id(1)];
+    world.deploy("b", 1, &[rolling_back()]);
+    world.wait(5000);
+    assert_eq!(
+        (world.serving().as_str(), world.update()),
+        ("b2", "completed")
+    );
+    world.deploy("c", 2, &[rolling_back()]);
+    assert_eq!(world.serving(), "c2 c2");
+    assert_eq!(world.tasks(Task::has_failed_to_start).len(), 1);
+}
+
+#[test]
 fn release_that_no_node_can_start_is_rolled_back() {
     for (nodes, replicas, fields) in [
         (1, 1, vec![]),
