@@ -1,77 +1,23 @@
 //! Updates the services whose files have changed, unless a deployment does.
 //!
 //! `docker stack deploy` sends a stack's files first. Then it asks the registry about each image, and sends the service.
-//! A service takes its new files with that spec. Nothing marks the end of a deployment, so silence stands for it.
+//! A service takes its new files with that spec.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tracing::debug;
-use weft_base::mutex::lock;
+use weft_model::Labels;
 use weft_model::workload::{Workload, WorkloadCommand, Workloads};
-use weft_model::{FileId, Labels};
 use weft_tasks::version::Versions;
 
 use crate::shared::{Shared, now_ms};
 
 const STACK: &str = "com.docker.stack.namespace";
-/// Pause between the requests of a deployment after which it counts as ended.
-const QUIET: Duration = Duration::from_secs(10);
 /// Time without a change of a stack after which the leader acts, in case the deployment's manager has failed.
 const ABANDONED_MS: u64 = 120_000;
 const POLL: Duration = Duration::from_millis(500);
-
-/// The requests of deployments on this manager's socket.
-#[derive(Default)]
-pub(crate) struct Activity(Mutex<Requests>);
-
-#[derive(Default)]
-struct Requests {
-    open: usize,
-    last_end: Option<Instant>,
-    /// Files that were changed through this manager.
-    files: BTreeSet<FileId>,
-}
-
-/// Marks a request as open, until it is dropped.
-pub(crate) struct OpenRequest<'a>(&'a Activity);
-
-impl Activity {
-    pub(crate) fn begin(&self) -> OpenRequest<'_> {
-        lock(&self.0).open += 1;
-        OpenRequest(self)
-    }
-
-    pub(crate) fn note_file(&self, id: FileId) {
-        lock(&self.0).files.insert(id);
-    }
-
-    /// Returns the files of deployments that have ended, and forgets those that no workload waits for.
-    fn ended(&self, workloads: &Workloads) -> BTreeSet<FileId> {
-        let mut requests = lock(&self.0);
-        if requests.open > 0 || requests.last_end.is_some_and(|at| at.elapsed() < QUIET) {
-            return BTreeSet::new();
-        }
-        let is_pending = |id: &FileId| {
-            workloads
-                .services
-                .values()
-                .any(|row| row.pending_files.contains(id))
-        };
-        requests.files.retain(is_pending);
-        requests.files.clone()
-    }
-}
-
-impl Drop for OpenRequest<'_> {
-    fn drop(&mut self) {
-        let mut requests = lock(&self.0.0);
-        requests.open -= 1;
-        requests.last_end = Some(Instant::now());
-    }
-}
 
 /// Never returns.
 pub(crate) async fn follow(shared: Arc<Shared>) {

@@ -7,6 +7,7 @@
 //!          engine ◀───── executor ───────────────┘
 //! ```
 
+mod activity;
 mod api;
 mod backend;
 mod beside;

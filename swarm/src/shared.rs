@@ -17,8 +17,8 @@ use weft_model::workload::Workloads;
 use weft_model::{Labels, NodeId, TaskId, View, WatchItem};
 use weft_tasks::version::Versions;
 
+use crate::activity::Activity;
 use crate::backend::{Departure, SwarmBackend};
-use crate::deployments::Activity;
 
 /// Clients that read logs or events at the same time.
 pub(crate) const READERS: usize = 512;

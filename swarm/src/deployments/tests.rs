@@ -1,9 +1,10 @@
 use serde_json::json;
-use weft_model::ServiceId;
 use weft_model::state::testing::service_spec;
 use weft_model::workload::{Definition, File, FileKind, FileSpec, Hidden, Stamp};
+use weft_model::{FileId, ServiceId};
 
 use super::*;
+use crate::activity::{Activity, QUIET};
 
 /// A service of the stack `shop`, with a pending file of `stack`. Both have changed at time 0.
 fn with_file_of(stack: Option<&str>) -> Workloads {
