@@ -204,6 +204,7 @@ fn status_has_documented_fields() {
         },
     });
     // The macro has reached its limit of fields.
+    expected["hung_engines"] = json!([]);
     expected["data_path_port"] = json!(4789);
     expected["fast_path"] = json!([]);
     is(&a_status(), expected);
