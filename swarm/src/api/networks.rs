@@ -214,8 +214,13 @@ pub(super) async fn remove(call: &Call, wanted: &str) -> Answer {
         .into());
     }
     if cluster.view.is_at(DEPLOYMENTS) {
-        let command = WorkloadCommand::RetireNetwork(row.id);
-        shared.backend.submit(command).await?;
+        match shared.backend.network_remove(id).await {
+            Err(error) if error.code == ErrorCode::InUse => {
+                let command = WorkloadCommand::RetireNetwork(row.id);
+                shared.backend.submit(command).await?;
+            }
+            removed => drop(removed?),
+        }
     } else {
         remove_during_upgrade(shared, row.id).await?;
     }

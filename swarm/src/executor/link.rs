@@ -72,10 +72,8 @@ impl Executor {
 
     /// Whether the cluster knows that this node takes no tasks, and has none for it.
     fn is_idle(&self, engine: Option<&EngineInfo>) -> bool {
-        let is_empty = |it: Arc<Assignment>| {
-            it.tasks.is_empty() && it.engine.as_ref().is_none_or(|known| !known.is_up)
-        };
-        engine.is_none_or(|engine| !engine.is_up) && self.assignment().is_some_and(is_empty)
+        let is_absent = engine.is_none_or(|engine| !engine.is_up) && !self.shared.is_engine_hung();
+        is_absent && self.assignment().is_some_and(|it| is_dormant(&it))
     }
 
     /// Returns whether the manager has sent anything.
@@ -208,5 +206,32 @@ impl Executor {
             .iter()
             .filter(|(_, it)| it.task.is_wanted() && it.task.status.state == TaskState::Running);
         running.all(|(id, _)| statuses.contains_key(id))
+    }
+}
+
+/// Whether the cluster knows of no task and no Docker on a node. A report is repeated until the assignment confirms it, so
+/// a node must follow the cluster until its hang is over there too.
+fn is_dormant(assignment: &Assignment) -> bool {
+    let engine = assignment.engine.as_ref();
+    assignment.tasks.is_empty() && engine.is_none_or(|it| !it.is_up && !it.is_hung)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_with_a_hung_docker_keeps_following() {
+        for is_hung in [false, true] {
+            let engine = EngineInfo {
+                is_hung,
+                ..EngineInfo::default()
+            };
+            let assignment = Assignment {
+                engine: Some(Arc::new(engine)),
+                ..Assignment::default()
+            };
+            assert_eq!(is_dormant(&assignment), !is_hung);
+        }
     }
 }
