@@ -1,4 +1,4 @@
-//! Tells when the deployments on this manager's socket have ended. Nothing marks their end, so silence stands for it.
+//! Detects the end of deployments on this manager's socket by an idle timeout. Docker's client sends no final request.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

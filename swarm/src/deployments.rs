@@ -10,11 +10,11 @@ use tokio::time::sleep;
 use tracing::debug;
 use weft_model::Labels;
 use weft_model::workload::{Workload, WorkloadCommand, Workloads};
+use weft_tasks::container::STACK;
 use weft_tasks::version::Versions;
 
 use crate::shared::{Shared, now_ms};
 
-const STACK: &str = "com.docker.stack.namespace";
 /// Time without a change of a stack after which the leader acts, in case the deployment's manager has failed.
 const ABANDONED_MS: u64 = 120_000;
 const POLL: Duration = Duration::from_millis(500);

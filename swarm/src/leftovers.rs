@@ -1,4 +1,4 @@
-//! Ends what the nodes of tasks cannot, while this node leads.
+//! Applies overdue drains and removes retired rows, while this node leads.
 
 use std::sync::Arc;
 use std::time::Duration;

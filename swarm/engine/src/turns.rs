@@ -49,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns how long a request waits behind others that take these times, with two turns.
+    /// Returns a request's waiting time with two turns. `seconds` are the durations of earlier requests.
     async fn wait_behind(seconds: &[u64]) -> u64 {
         let (turns, start) = (Arc::new(Turns::new(2)), Instant::now());
         for time in seconds.iter().copied().map(Duration::from_secs) {

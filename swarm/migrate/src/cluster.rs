@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use weft_tasks::container::STACK;
 
 use crate::objects::{Node, NodeState, Task, TaskContainers, TaskState};
-
-const STACK: &str = "com.docker.stack.namespace";
 
 #[derive(Clone, Default)]
 pub(crate) struct Cluster {

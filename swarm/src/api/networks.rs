@@ -17,6 +17,7 @@ use weft_api::types::ErrorCode;
 use weft_docker::{task_network, weft_network};
 use weft_engine::TIMEOUT;
 use weft_model::protocol::DEPLOYMENTS;
+use weft_model::state::overlap;
 use weft_model::workload::WorkloadCommand;
 use weft_model::{EndpointId, EndpointKind, IpFamily, Labels, Network, NetworkId, View};
 
@@ -167,14 +168,8 @@ pub(super) async fn create(call: &Call, body: Bytes) -> Answer {
 /// Whether a retired network still has a part of these subnets.
 fn is_retained(view: &View, subnets: &[IpNet]) -> bool {
     let retired = view.networks.values().filter(|row| row.is_retired());
-    let overlaps = |held: IpNet| {
-        subnets
-            .iter()
-            .any(|it| it.contains(&held) || held.contains(it))
-    };
-    retired
-        .flat_map(|row| &row.subnets)
-        .any(|held| overlaps(held.cidr))
+    let mut held = retired.flat_map(|row| &row.subnets);
+    held.any(|held| subnets.iter().any(|wanted| overlap(held.cidr, *wanted)))
 }
 
 /// Connects or disconnects a container. The engine does not know the cluster's IDs.

@@ -111,13 +111,12 @@ fn rows(shared: &Shared, task: TaskId) -> Vec<Arc<Endpoint>> {
 
 /// Whether a task has neither lost its service nor begun to drain.
 pub(super) fn is_in_service(shared: &Shared, task: &Task) -> bool {
-    shared.plugin().with_view(|view| {
-        view.services
-            .get(&task.service)
-            .is_some_and(|row| !row.is_retired())
-    }) && rows(shared, task.id)
-        .iter()
-        .all(|row| row.service.is_none() || row.backend == BackendState::Ready)
+    shared
+        .plugin()
+        .with_view(|view| view.services.contains_key(&task.service))
+        && rows(shared, task.id)
+            .iter()
+            .all(|row| row.service.is_none() || row.backend == BackendState::Ready)
 }
 
 /// Removes the endpoints of an interrupted start, which have the task's name.

@@ -19,8 +19,6 @@ use super::Executor;
 /// Time for a starting agent to connect to Docker, before Docker counts as down.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(500);
-/// Time for Docker to list its volumes. It asks every volume plugin, and one may hang.
-const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Executor {
     pub(super) async fn follow_engine(&self) {
@@ -83,7 +81,7 @@ impl Executor {
                         if is_complete {
                             outdated.notified().await;
                         } else {
-                            sleep(LIST_TIMEOUT).await;
+                            sleep(RETRY).await;
                         }
                     }
                     Err(_) => sleep(RETRY).await,
@@ -99,7 +97,7 @@ impl Executor {
     /// Also returns whether Docker has listed its volumes.
     async fn describe(&self) -> Result<(EngineInfo, bool), EngineError> {
         let get = |path| self.shared.engine.get::<Value>(path, TIMEOUT);
-        let volumes = self.shared.engine.get("/volumes", LIST_TIMEOUT);
+        let volumes = self.shared.engine.get("/volumes", TIMEOUT);
         let (info, plugins, volumes) = tokio::join!(get("/info"), get("/plugins"), volumes);
         let mut described = description(&info?, &plugins.unwrap_or_default());
         described.is_up = self.shared.config.docker.tasks;
@@ -109,7 +107,7 @@ impl Executor {
                 add_volumes(&mut described, &volumes);
                 Ok((described, true))
             }
-            // An empty list would mean that all volumes were deleted.
+            // Docker asks every volume plugin, and one may hang. An empty list would mean that all volumes were deleted.
             (Err(EngineError::TimedOut(_)), Some(known)) => {
                 described.volumes.clone_from(&known.volumes);
                 described.remote_volumes.clone_from(&known.remote_volumes);

@@ -20,7 +20,7 @@ pub(super) async fn warning(engine: &Engine, spec: &ContainerSpec) -> Option<Str
     None
 }
 
-/// Whether a mount says how to create its volume. That of an external volume does not, and a stack labels all others.
+/// Whether a mount has settings for its volume. In a stack, only mounts of external volumes have none.
 fn is_defined(mount: &Mount) -> bool {
     let (labels, driver) = (
         &mount.volume_options.labels,

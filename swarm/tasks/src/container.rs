@@ -21,6 +21,9 @@ pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
 /// Label of a container: the name of its service.
 pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
 
+/// Label of a service, network, secret or config: the name of its stack.
+pub const STACK: &str = "com.docker.stack.namespace";
+
 /// Files of the host that a container gets.
 #[derive(Clone, Copy, Debug)]
 pub struct HostPaths<'a> {

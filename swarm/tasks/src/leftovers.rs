@@ -1,4 +1,4 @@
-//! Finds what the leader must end because the node of a task cannot: its Docker hangs, or it is down.
+//! Finds overdue drains of stopping tasks, and retired services and networks that can be removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use weft_model::{
     ServiceId, View,
 };
 
-use crate::plan::LOST_AFTER;
+use crate::plan::is_lost;
 use crate::version::Versions;
 
 /// Time for a node to begin the drain of a task, after its stop delay.
@@ -56,10 +56,6 @@ pub fn find(input: Input<'_>) -> Leftovers {
 }
 
 impl Input<'_> {
-    fn is_lost(&self, node: NodeId) -> bool {
-        self.down.get(&node).is_some_and(|time| *time >= LOST_AFTER)
-    }
-
     fn find_drains(&self, found: &mut Leftovers) {
         let tasks = || self.workloads.tasks.values();
         let stopping = tasks().filter(|task| !task.is_wanted() && !task.status.state.has_ended());
@@ -83,7 +79,7 @@ impl Input<'_> {
             let options = self.versions.of_task(task).map(|it| &it.options);
             let delay_ms = options.map_or(0, |it| it.stop_delay.as_millis() as u64);
             let is_late = self.now_ms.abs_diff(task.stamp.updated_ms) >= delay_ms + NODES_TURN_MS;
-            if is_late || self.is_lost(row.node) {
+            if is_late || is_lost(self.down, row.node) {
                 found.drains.push(row.id);
             } else {
                 found.is_waiting = true;
@@ -108,7 +104,7 @@ impl Input<'_> {
             joined.extend(networks());
             let rows = networks().flat_map(|network| self.index.endpoints(network));
             let mut members = rows.filter(|row| row.service == Some(service.id));
-            if members.all(|row| self.is_lost(row.node)) {
+            if members.all(|row| is_lost(self.down, row.node)) {
                 found.services.push(service.id);
             }
             found.is_waiting = true;
@@ -119,7 +115,7 @@ impl Input<'_> {
                     .endpoints(network.id)
                     .filter(|row| row.kind != EndpointKind::Host)
             };
-            let lost = rows().filter(|row| row.is_of_task() && self.is_lost(row.node));
+            let lost = rows().filter(|row| row.is_of_task() && is_lost(self.down, row.node));
             found.endpoints.extend(lost.map(|row| row.id));
             if rows().next().is_none() && !joined.contains(&network.id) {
                 found.networks.push(network.id);

@@ -156,6 +156,11 @@ pub fn is_up(workloads: &Workloads, node: &Node) -> bool {
             .is_some_and(|engine| engine.is_up)
 }
 
+/// Whether a node has been down for [`LOST_AFTER`], according to [`Input::down`].
+pub(crate) fn is_lost(down: &BTreeMap<NodeId, Duration>, node: NodeId) -> bool {
+    down.get(&node).is_some_and(|time| *time >= LOST_AFTER)
+}
+
 /// Returns the next changes.
 pub fn plan(input: Input<'_>) -> Decisions {
     let workloads = input.workloads;

@@ -1,4 +1,4 @@
-//! Remembers who has paused or drained a worker. A paused worker gets no secrets, so it must not end a manager's pause.
+//! Records the author of a worker's pause or drain. A worker must not undo a manager's, or it would receive secrets again.
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use weft_model::workload::{Desired, EngineInfo, Task, VolumeKey, VolumeUse};
 use weft_model::{Node, NodeId, Protocol, PublishMode};
 
-use super::{Input, LOST_AFTER, is_up};
+use super::{Input, is_lost, is_up};
 use crate::spec::PortConfig;
 use crate::version::Version;
 use crate::volumes::{self, is_docker_volume};
@@ -24,7 +24,7 @@ pub(super) struct Host<'a> {
     pub(super) engine: &'a EngineInfo,
     /// See [`is_up`].
     pub(super) is_up: bool,
-    /// Whether it has been down for [`LOST_AFTER`].
+    /// Whether it has been down for [`LOST_AFTER`](super::LOST_AFTER).
     pub(super) is_lost: bool,
     pub(super) usage: Usage,
     /// Local volumes of removed tasks that still run.
@@ -95,7 +95,7 @@ impl<'a> Hosts<'a> {
                     .get(id)
                     .map_or(&*NO_ENGINE, AsRef::as_ref),
                 is_up: is_up(input.workloads, node),
-                is_lost: input.down.get(id).is_some_and(|time| *time >= LOST_AFTER),
+                is_lost: is_lost(input.down, *id),
                 usage: Usage::default(),
                 volumes_of_removed: Vec::new(),
             };
