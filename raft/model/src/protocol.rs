@@ -43,3 +43,6 @@ pub const ENGINE_PROBES: u16 = 13;
 
 /// Protocol version from which a worker cannot undo a manager's pause or drain.
 pub const MANAGED_AVAILABILITY: u16 = 13;
+
+/// Protocol version from which nodes and networks have dates.
+pub const DATES: u16 = 13;

@@ -31,6 +31,8 @@ pub fn node(number: u8, mtu: u32) -> Node {
         protocol: 0,
         listeners: Vec::new(),
         demoted: 0,
+        created_ms: 0,
+        updated_ms: 0,
         swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
@@ -54,6 +56,7 @@ pub fn network(number: u8) -> Network {
         settings: Default::default(),
         ingress: false,
         allow_overlap: false,
+        created_ms: 0,
         labels: Labels::new(),
         revision: 1,
     }

@@ -227,6 +227,8 @@ fn row(id: NodeId, addr: SocketAddr) -> Node {
         protocol: 0,
         listeners: Vec::new(),
         demoted: 0,
+        created_ms: 0,
+        updated_ms: 0,
         swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),

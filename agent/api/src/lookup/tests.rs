@@ -180,6 +180,8 @@ fn a_node(byte: u8, name: &str) -> Node {
         protocol: 0,
         listeners: Vec::new(),
         demoted: 0,
+        created_ms: 0,
+        updated_ms: 0,
         swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
@@ -199,6 +201,7 @@ fn a_network(byte: u8, name: &str) -> Network {
         settings: Default::default(),
         ingress: false,
         allow_overlap: false,
+        created_ms: 0,
         labels: BTreeMap::new(),
         revision: 1,
     }

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::{Driver, Labels, NetworkId, NetworkSettings, Revision, Route};
+use crate::codec::since;
 
 /// An isolated layer-2 segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +38,12 @@ pub struct Network {
     pub labels: Labels,
     /// Last change.
     pub revision: Revision,
+    /// Creation in milliseconds since the Unix epoch; 0 if it is unknown.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub created_ms: u64,
 }
 
 /// One address range of a network.

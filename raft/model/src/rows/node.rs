@@ -89,6 +89,18 @@ pub struct Node {
         deserialize_with = "since::read::<13, _, _>"
     )]
     pub swarm: Arc<SwarmNames>,
+    /// When it joined, in milliseconds since the Unix epoch; 0 if that is unknown.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub created_ms: u64,
+    /// Time of `revision`, likewise.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub updated_ms: u64,
 }
 
 /// Program that listens on a host port.

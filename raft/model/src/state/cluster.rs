@@ -61,6 +61,7 @@ impl State {
             settings: NetworkSettings::default(),
             ingress: true,
             allow_overlap: false,
+            created_ms: 0,
             labels: Labels::new(),
             revision: index,
         };

@@ -17,6 +17,7 @@ mod ca;
 mod check;
 mod cluster;
 pub mod cost;
+mod dates;
 mod endpoint;
 mod endpoint_change;
 mod host;
@@ -161,6 +162,7 @@ impl State {
                     Arc::make_mut(&mut self.workloads).apply(now, command, defers_files);
                 }
                 self.note_restriction(proposal);
+                self.add_dates(proposal.time_ms, &mut decision);
                 self.commit(index, proposal.time_ms, decision)
             }
             Err(refusal) => (Err(refusal), Vec::new()),

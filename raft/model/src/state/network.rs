@@ -39,6 +39,7 @@ impl State {
             allow_overlap: spec.allow_overlap,
             labels: spec.labels.clone(),
             revision: index,
+            created_ms: 0,
         };
         subnet::check_aux(&network)?;
         check_mtu(&network)?;

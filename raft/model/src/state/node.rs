@@ -94,6 +94,8 @@ impl State {
             protocol: spec.protocol,
             listeners: Vec::new(),
             demoted: 0,
+            created_ms: 0,
+            updated_ms: 0,
             surroundings: spec.surroundings.clone(),
             interfaces: BTreeMap::new(),
             swarm: Arc::default(),
