@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use tokio::sync::watch;
 use weft_api::ApiFuture;
 use weft_api::plugin::PluginBackend;
+use weft_base::session::Session;
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
 use weft_model::{Endpoint, EndpointId, NodeId, SwarmNames};
@@ -45,6 +47,10 @@ pub trait SwarmBackend: PluginBackend {
     fn tunnel_mtu(&self, underlay_mtu: u32, is_encrypted: bool) -> Option<u32>;
     /// Returns whether this node leaves.
     fn departure(&self) -> &watch::Sender<Departure>;
+    /// Makes the listeners of Docker's API outlive this agent.
+    fn keep_sockets(&self);
+    /// Runs a session, if possible in a process that outlives this agent.
+    fn relay(&self, session: Session) -> BoxFuture<'_, ()>;
     /// Calls another node.
     fn call(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Vec<u8>>;
     /// Opens a stream from another node.

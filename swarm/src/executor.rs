@@ -45,11 +45,10 @@ struct Executor {
     runners: Mutex<BTreeMap<TaskId, watch::Sender<Assigned>>>,
     /// Notified when containers may be left over.
     sweep_due: Notify,
-    has_tasks: Box<dyn Fn(bool) + Send + Sync>,
 }
 
 /// Never returns.
-pub(crate) async fn run(shared: Arc<Shared>, has_tasks: Box<dyn Fn(bool) + Send + Sync>) {
+pub(crate) async fn run(shared: Arc<Shared>) {
     let assignment = watch::Sender::default();
     let executor = Executor {
         docker: Arc::new(Docker::new(shared.clone(), assignment.subscribe())),
@@ -60,7 +59,6 @@ pub(crate) async fn run(shared: Arc<Shared>, has_tasks: Box<dyn Fn(bool) + Send 
         statuses: Statuses::default(),
         runners: Mutex::default(),
         sweep_due: Notify::new(),
-        has_tasks,
     };
     tokio::join!(
         executor.receive(),
@@ -94,11 +92,8 @@ impl Executor {
                     .is_some_and(|it| !it.task.status.state.has_ended())
             };
             let mut runners = lock(&self.runners);
-            // Dropping its sender ends a runner. After the last one, the sweep reports that no task is left.
-            let ended = runners.extract_if(.., |id, _| !is_open(id)).count();
-            if ended > 0 && runners.is_empty() {
-                self.sweep_due.notify_one();
-            }
+            // Dropping its sender ends a runner.
+            runners.retain(|id, _| is_open(id));
             self.statuses
                 .send_modify(|all| all.retain(|id, _| is_open(id)));
             for (id, assigned) in tasks.iter().filter(|(id, _)| is_open(id)) {
@@ -112,7 +107,6 @@ impl Executor {
                     let runner =
                         TaskRunner::new(self.docker.clone(), receiver, self.statuses.clone());
                     running.spawn(weft_base::task::essential("task", runner.run()));
-                    (self.has_tasks)(true);
                     sender
                 });
                 // The runner always gets the new row, but wakes only for another desired state.

@@ -21,6 +21,7 @@ mod output;
 #[cfg(test)]
 mod samples;
 mod shared;
+mod sockets;
 
 use std::sync::Arc;
 
@@ -46,20 +47,20 @@ impl Swarm {
     }
 
     /// Plans, runs tasks and serves Docker's API, until it is dropped. Containers continue then.
-    ///
-    /// `has_tasks` learns whether containers may depend on the socket of tasks.
-    pub fn run(
-        self,
-        listeners: Vec<UnixListener>,
-        has_tasks: Box<dyn Fn(bool) + Send + Sync>,
-    ) -> BoxFuture<'static, ()> {
+    pub fn run(self, listeners: Vec<UnixListener>) -> BoxFuture<'static, ()> {
+        // Before Docker starts containers. Its socket may not exist yet.
+        let _ = sockets::share(&self.0.config);
+        // The directory exists only after the first session.
+        let _ = api::forget_cuts(&self.0.config);
         let mut parts = vec![
             liveness::follow(self.0.clone()).boxed(),
             beside::report(self.0.clone()).boxed(),
             leader::lead(self.0.clone()).boxed(),
             leftovers::remove(self.0.clone()).boxed(),
             deployments::follow(self.0.clone()).boxed(),
-            executor::run(self.0.clone(), has_tasks).boxed(),
+            executor::run(self.0.clone()).boxed(),
+            sockets::provide(self.0.clone()).boxed(),
+            api::record(self.0.clone()).boxed(),
         ];
         parts.extend(
             listeners

@@ -1,6 +1,6 @@
 //! State that all parts of this crate share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
-use weft_api::plugin::PluginBackend;
+use weft_api::plugin::{Findings, PluginBackend};
 use weft_api::types::ApiError;
 use weft_base::mutex::lock;
 use weft_engine::{Engine, EngineError};
@@ -25,6 +25,9 @@ pub(crate) const READERS: usize = 512;
 /// Streams of logs from other nodes. Each may hold its flow-control window in memory.
 pub(crate) const LOG_STREAMS: usize = 2048;
 
+/// The latest events of the cluster, as numbered lines.
+pub(crate) type ClusterEvents = VecDeque<(u64, String)>;
+
 pub(crate) struct Shared {
     pub(crate) backend: Arc<dyn SwarmBackend>,
     pub(crate) config: Config,
@@ -35,6 +38,9 @@ pub(crate) struct Shared {
     pub(crate) down: Mutex<BTreeMap<NodeId, Duration>>,
     /// Docker's last answer to `/version`.
     pub(crate) engine_version: Mutex<Option<Value>>,
+    /// Whether networks of the engine, by their IDs, are copies of the cluster's. That never changes.
+    pub(crate) copies: Mutex<BTreeMap<String, bool>>,
+    pub(crate) events: watch::Sender<ClusterEvents>,
     pub(crate) activity: Activity,
     pub(crate) readers: Arc<Semaphore>,
     pub(crate) log_streams: Semaphore,
@@ -50,6 +56,8 @@ impl Shared {
             changed: watch::Sender::new(()),
             down: Mutex::default(),
             engine_version: Mutex::default(),
+            copies: Mutex::default(),
+            events: watch::Sender::default(),
             activity: Activity::default(),
             readers: Arc::new(Semaphore::new(READERS)),
             log_streams: Semaphore::new(LOG_STREAMS),
@@ -92,6 +100,21 @@ impl Shared {
             }
             answer = request => answer,
         }
+    }
+
+    /// Shows a warning about these containers in the status, in place of the last one with this key.
+    pub(crate) fn warn_of_containers(&self, key: &str, names: &[String], warning: &str) {
+        let findings = (!names.is_empty()).then(|| Findings {
+            name: names.join(", "),
+            warnings: vec![warning.to_owned()],
+            ..Findings::default()
+        });
+        self.backend.docker_report().send_if_modified(|report| {
+            let all = &mut Arc::make_mut(report).containers;
+            let former = all.remove(key);
+            all.extend(findings.clone().map(|findings| (key.to_owned(), findings)));
+            former != findings
+        });
     }
 
     pub(crate) fn is_leaving(&self) -> bool {

@@ -25,11 +25,12 @@ const BACKLOG: i32 = 4096;
 /// Maximum number of bytes read from a lock file.
 const MAX_RECORD: u64 = 256;
 
-/// A listening socket with its lock. Dropping it removes the socket file.
+/// A listening socket with its lock. Dropping it removes the socket file, unless it is [left](Self::leave).
 #[derive(Debug)]
 pub struct ApiSocket {
     path: PathBuf,
-    identity: Inode,
+    /// `None` if the file must stay.
+    identity: Option<Inode>,
     listener: Option<UnixListener>,
     _lock: Flock<File>,
 }
@@ -85,24 +86,49 @@ impl ApiSocket {
     /// Listens at `path` and creates its directory if necessary. Replaces the socket of a dead agent, but
     /// rejects any other existing file. Members of `group` get access, too.
     pub fn bind(path: &Path, group: Option<Gid>) -> Result<Self, SocketError> {
-        if path.as_os_str().len() + suffixed(Path::new(""), NEW).as_os_str().len() > MAX_PATH {
-            return Err(SocketError::TooLong {
-                path: path.to_owned(),
-            });
-        }
-        if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent).map_err(failed("create the directory", parent))?;
-        }
-        refuse_foreign_kind(path)?;
-        let mut lock = take_lock(path)?;
+        let mut lock = claim(path)?;
         clear_stale(path, &mut lock)?;
-        let (listener, identity) = listen(path, group, &mut lock)?;
-        Ok(Self {
+        let listening = listen(path, group, &mut lock)?;
+        Ok(Self::new(path, listening, lock))
+    }
+
+    /// Like [`Self::bind`], for a socket that containers bind and that another process may hold open. `kept` is that
+    /// process's listener.
+    pub fn resume(
+        path: &Path,
+        group: Option<Gid>,
+        kept: Option<UnixListener>,
+    ) -> Result<Self, SocketError> {
+        // Docker creates an empty directory if the source of a bind mount is missing.
+        let _ = fs::remove_dir(path);
+        let mut lock = claim(path)?;
+        match (own_inode(path, &mut lock)?, kept) {
+            (Some(identity), Some(listener)) => {
+                // The configuration may no longer name a group.
+                restrict(path, group.or(Some(Gid::effective())))
+                    .map_err(failed("set the group and mode of", path))?;
+                return Ok(Self::new(path, (listener, identity), lock));
+            }
+            // A process that hangs may still hold it open.
+            (Some(_), None) => fs::remove_file(path).map_err(failed("remove", path))?,
+            (None, _) => {}
+        }
+        drop(lock);
+        Self::bind(path, group)
+    }
+
+    fn new(path: &Path, (listener, identity): (UnixListener, Inode), lock: Flock<File>) -> Self {
+        Self {
             path: path.to_owned(),
-            identity,
+            identity: Some(identity),
             listener: Some(listener),
             _lock: lock,
-        })
+        }
+    }
+
+    /// Leaves the file to the next agent.
+    pub fn leave(mut self) {
+        self.identity = None;
     }
 
     /// Returns the path of the socket.
@@ -118,7 +144,9 @@ impl ApiSocket {
 
 impl Drop for ApiSocket {
     fn drop(&mut self) {
-        if Inode::at(&self.path).is_ok_and(|found| found == Some(self.identity)) {
+        if self.identity.is_some()
+            && Inode::at(&self.path).is_ok_and(|found| found == self.identity)
+        {
             // The lock file stays: removing it would race with the next agent locking it.
             let _ = fs::remove_file(&self.path);
         }
@@ -159,6 +187,27 @@ impl Inode {
 const LOCK: &str = ".lock";
 const NEW: &str = ".new";
 
+/// Checks the path, creates its directory and takes its lock.
+fn claim(path: &Path) -> Result<Flock<File>, SocketError> {
+    if path.as_os_str().len() + suffixed(Path::new(""), NEW).as_os_str().len() > MAX_PATH {
+        return Err(SocketError::TooLong {
+            path: path.to_owned(),
+        });
+    }
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent).map_err(failed("create the directory", parent))?;
+    }
+    refuse_foreign_kind(path)?;
+    take_lock(path)
+}
+
+/// Returns the identity of the socket, if the lock file names it.
+fn own_inode(path: &Path, lock: &mut File) -> Result<Option<Inode>, SocketError> {
+    let found = Inode::at(path).map_err(failed("access", path))?;
+    let ours = Inode::read(lock).map_err(failed("read the lock of", path))?;
+    Ok(found.filter(|found| Some(*found) == ours))
+}
+
 /// Rejects a file that is not a socket, before other files are created next to it.
 fn refuse_foreign_kind(path: &Path) -> Result<(), SocketError> {
     match fs::symlink_metadata(path) {
@@ -198,11 +247,10 @@ fn clear_stale(path: &Path, lock: &mut File) -> Result<(), SocketError> {
         }
         _ => {}
     }
-    let Some(found) = Inode::at(path).map_err(failed("access", path))? else {
+    if Inode::at(path).map_err(failed("access", path))?.is_none() {
         return Ok(());
-    };
-    let ours = Inode::read(lock).map_err(failed("read the lock of", path))?;
-    if ours != Some(found) || is_answered(path).map_err(failed("access", path))? {
+    }
+    if own_inode(path, lock)?.is_none() || is_answered(path).map_err(failed("access", path))? {
         return Err(SocketError::Foreign {
             path: path.to_owned(),
             what: "socket",
@@ -340,6 +388,23 @@ mod tests {
         assert!(UnixStream::connect(&path).is_err());
         let _next = ApiSocket::bind(&path, None).unwrap();
         UnixStream::connect(&path).unwrap();
+    }
+
+    #[test]
+    fn kept_socket_is_resumed_or_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("docker.sock");
+        fs::create_dir(&path).unwrap();
+        let restart = |kept| {
+            let mut socket = ApiSocket::resume(&path, None, kept).unwrap();
+            let listener = socket.take_listener();
+            socket.leave();
+            (listener, Inode::at(&path).unwrap().unwrap())
+        };
+        let (kept, first) = restart(None);
+        let (_withheld, second) = restart(kept);
+        assert_eq!(first, second);
+        assert_ne!(restart(None).1, first);
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub struct Lines {
     body: Incoming,
     buffer: Vec<u8>,
     ended: bool,
+    is_cut: bool,
     max: usize,
 }
 
@@ -39,8 +40,14 @@ impl Lines {
             body,
             buffer: Vec::new(),
             ended: false,
+            is_cut: false,
             max,
         }
+    }
+
+    /// Whether the connection has failed before the end of the body.
+    pub fn is_cut(&self) -> bool {
+        self.is_cut
     }
 
     /// Returns the next complete line, or `None` at the end of the body. The stream ends after an error.
@@ -58,8 +65,8 @@ impl Lines {
                         self.buffer.extend_from_slice(data);
                     }
                 }
-                Some(Err(_)) | None => {
-                    self.ended = true;
+                end @ (Some(Err(_)) | None) => {
+                    (self.ended, self.is_cut) = (true, end.is_some());
                     self.buffer.clear();
                 }
             }

@@ -18,6 +18,8 @@ pub mod lock;
 pub mod log;
 pub mod mutex;
 #[cfg(feature = "process")]
+pub mod session;
+#[cfg(feature = "process")]
 pub mod supervision;
 #[cfg(feature = "process")]
 pub mod task;

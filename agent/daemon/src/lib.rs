@@ -44,7 +44,7 @@ use self::api::daemon::{Daemon, DaemonParts};
 use self::events::EventBroadcaster;
 use self::metrics::PageSource;
 use self::node::dataplane::Dataplane;
-use self::node::dataplane::task_socket::TaskSocket;
+use self::node::dataplane::docker_sockets::DockerSockets;
 use self::node::encryption::Encryptor;
 use self::node::health::Health;
 use self::node::names::Names;
@@ -143,7 +143,7 @@ async fn with_control(
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let socket = ApiSocket::bind(&config.socket, config.socket_group)?;
-    let (reconciler, daemon, task_socket) = assemble(config, control).await?;
+    let (reconciler, daemon, docker_socket) = assemble(config, control, purpose).await?;
     let problem_tasks = [
         (
             control.renewal_trouble(),
@@ -168,7 +168,7 @@ async fn with_control(
     }
     tasks.spawn("reconciler", reconciler.run(stop.clone()));
     start_upkeep(&mut tasks, &daemon, config, &stop);
-    start_swarm(&mut tasks, &daemon, config, task_socket, &stop)?;
+    start_swarm(&mut tasks, &daemon, config, docker_socket, &stop)?;
     // Before the service manager starts Docker, which starts containers at once.
     let plugin = weft_docker::start(Arc::new(daemon.clone()), config, stop.clone());
     if let Some(plugin) = plugin {
@@ -204,7 +204,8 @@ async fn with_control(
 async fn assemble(
     config: &Config,
     control: &ControlPlane,
-) -> anyhow::Result<(Reconciler, Daemon, TaskSocket)> {
+    purpose: Purpose,
+) -> anyhow::Result<(Reconciler, Daemon, ApiSocket)> {
     let overlay = Overlay::open(OverlayConfig {
         netns_dir: config.netns_dir(),
     })
@@ -214,9 +215,8 @@ async fn assemble(
     let (reasons, probes) = (health.reasons(), health.counters());
     let events = EventBroadcaster::start(reasons.clone(), &config.data_dir);
     let dataplane = Dataplane::start(config);
-    let task_socket = TaskSocket::open(config, &dataplane)
-        .await
-        .context("cannot create the socket of tasks")?;
+    let (docker_sockets, docker_socket) =
+        DockerSockets::open(config, &dataplane, purpose == Purpose::Serve).await?;
     let processes = dataplane.reports();
     let encryptor = Encryptor::start(config, control, &dataplane);
     let (protection, esp_tester) = (encryptor.reports(), encryptor.tester());
@@ -247,6 +247,7 @@ async fn assemble(
         control: control.clone(),
         kernel,
         dataplane: processes,
+        docker_sockets,
         encryption: protection,
         esp_tester,
         names: answers,
@@ -258,7 +259,7 @@ async fn assemble(
         probes,
     };
     let daemon = Daemon::new(parts, features, config);
-    Ok((reconciler, daemon, task_socket))
+    Ok((reconciler, daemon, docker_socket))
 }
 
 /// Runs tasks, serves Docker's API, and answers other nodes.
@@ -266,27 +267,22 @@ fn start_swarm(
     tasks: &mut Tasks,
     daemon: &Daemon,
     config: &Config,
-    task_socket: TaskSocket,
+    socket: ApiSocket,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut socket = ApiSocket::bind(&config.swarm_socket(), config.socket_group)?;
-    let listeners = socket
-        .take_listener()
-        .into_iter()
-        .chain([task_socket.listener()?]);
-    let listeners = listeners
-        .map(tokio::net::UnixListener::from_std)
-        .collect::<Result<_, _>>()?;
+    let sockets = daemon.docker_sockets.clone();
     let swarm = Swarm::new(Arc::new(daemon.clone()), config.clone());
     daemon.control.serve_nodes(Arc::new(Callees {
         daemon: daemon.clone(),
         swarm: swarm.clone(),
     }));
-    let running = swarm.run(listeners, Box::new(move |needed| task_socket.keep(needed)));
+    let running = swarm.run(sockets.listeners()?);
     let running = stop.clone().run_until_cancelled_owned(running);
-    tasks.spawn("tasks", async {
+    tasks.spawn("tasks", async move {
         running.await;
-        drop(socket);
+        if sockets.are_kept() {
+            socket.leave();
+        }
     });
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tracing::warn;
+use weft_base::session::Session;
 use weft_encrypt::datapath::PathState;
 use weft_lb::relay::RelaySpec;
 
@@ -209,42 +210,76 @@ impl DataplaneClient {
         }
     }
 
-    /// Lets the process keep the socket of tasks, or release it. The process must run this program or
-    /// [have the socket](Hello::has_task_socket).
+    /// Lets the process keep the Docker sockets, or release them. The process must run this program or
+    /// [have a socket](Hello::has_task_socket) to release.
     ///
     /// # Errors
     /// As [`want`](Self::want).
-    pub async fn keep_task_socket(&mut self, socket: Option<&UnixListener>) -> io::Result<()> {
-        let request = match socket {
-            Some(_) => DataplaneRequest::KeepTaskSocket,
+    pub async fn keep_docker_sockets(
+        &mut self,
+        sockets: Option<&[UnixListener; 2]>,
+    ) -> io::Result<()> {
+        let request = match sockets {
+            Some(_) => DataplaneRequest::KeepDockerSockets,
             None => DataplaneRequest::ReleaseTaskSocket,
         };
-        let talk = async {
-            wire::write(&mut self.stream, &request).await?;
-            descriptors::send(&self.stream, socket.map(AsFd::as_fd).as_slice()).await?;
-            wire::read(&mut self.stream).await
-        };
-        match timeout(ANSWER, talk).await?? {
+        let parts = Vec::from_iter(sockets.into_iter().flatten().map(AsFd::as_fd));
+        match self.pass(&request, &parts).await? {
             DataplaneResponse::Done => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Returns a descriptor of the socket of tasks, if the process keeps it.
+    /// Offers a session to the process. Returns whether it has taken it.
+    ///
+    /// # Errors
+    /// If that is unknown. The caller must drop the session then, because two relays would each get a part of it.
+    pub async fn relay(&mut self, session: &Session) -> io::Result<bool> {
+        if !self.hello.knows_sessions {
+            return Ok(false);
+        }
+        let marker = session.marker.as_ref();
+        let request = DataplaneRequest::RelaySession {
+            marker: marker.map(|marker| marker.path.clone()),
+        };
+        let mut parts = vec![session.client.as_fd(), session.engine.as_fd()];
+        parts.extend(marker.map(|marker| marker.file.as_fd()));
+        Ok(self.pass(&request, &parts).await? == DataplaneResponse::Done)
+    }
+
+    /// Sends a request that descriptors follow.
+    async fn pass(
+        &mut self,
+        request: &DataplaneRequest,
+        parts: &[BorrowedFd<'_>],
+    ) -> io::Result<DataplaneResponse> {
+        let talk = async {
+            wire::write(&mut self.stream, request).await?;
+            descriptors::send(&self.stream, parts).await?;
+            wire::read(&mut self.stream).await
+        };
+        timeout(ANSWER, talk).await?
+    }
+
+    /// Returns descriptors of the Docker sockets that the process keeps.
     ///
     /// # Errors
     /// As [`want`](Self::want).
-    pub(super) async fn hand_over_task_socket(&mut self) -> io::Result<Option<OwnedFd>> {
+    pub(super) async fn hand_over_docker_sockets(&mut self) -> io::Result<Vec<OwnedFd>> {
         if !self.hello.has_task_socket {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        match call(&mut self.stream, &DataplaneRequest::HandOverTaskSocket).await? {
-            DataplaneResponse::TaskSocket(follows) => {
-                let receive = descriptors::receive(&self.stream, follows.into());
-                Ok(timeout(ANSWER, receive).await??.pop())
-            }
-            other => Err(unexpected(&other)),
-        }
+        let request = if self.hello.knows_sessions {
+            DataplaneRequest::HandOverDockerSockets
+        } else {
+            DataplaneRequest::HandOverTaskSocket
+        };
+        let count = match call(&mut self.stream, &request).await? {
+            DataplaneResponse::DockerSockets(count) => count,
+            DataplaneResponse::TaskSocket(follows) => follows.into(),
+            other => return Err(unexpected(&other)),
+        };
+        timeout(ANSWER, descriptors::receive(&self.stream, count)).await?
     }
 
     /// Reports that the successor listens.
@@ -316,6 +351,7 @@ mod tests {
                 version: String::new(),
                 pid: 1,
                 has_task_socket: false,
+                knows_sessions: false,
             },
         };
         let serving = tokio::spawn(async move {

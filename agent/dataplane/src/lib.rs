@@ -5,7 +5,7 @@
 //! carries encrypted networks where the kernel has no ESP ([`weft_encrypt::userspace`]). It receives its
 //! complete configuration, applies it and reports its state; it makes no other decisions and stores nothing
 //! on disk. Its clients are the agent, including later agents after a restart, and its own successor.
-//! It also keeps the [`task_socket`] open between two agents.
+//! It also keeps the [`docker_sockets`] and their sessions open between two agents.
 //!
 //! # Upgrade
 //!
@@ -23,13 +23,13 @@
 pub mod client;
 mod descriptors;
 pub mod dns;
+pub mod docker_sockets;
 mod esp;
 mod identity;
 mod listening;
 mod paths;
 mod process;
 mod relay;
-pub mod task_socket;
 pub mod wire;
 
 use std::path::Path;

@@ -23,10 +23,10 @@ use weft_encrypt::keys::SaKey;
 
 use self::take_over::take_over;
 use crate::dns::{self, Dns, DnsSocket};
+use crate::docker_sockets::KeptSockets;
 use crate::esp::Esp;
 use crate::paths::DataplanePaths;
 use crate::relay::Relay;
-use crate::task_socket::KeptSocket;
 use crate::wire::{
     self, DataplaneRequest, DataplaneResponse, Hello, KeyBytes, PROTOCOL, check_peer,
 };
@@ -78,7 +78,7 @@ struct ProcessTasks {
     relay: Arc<Relay>,
     esp: Esp,
     dns: Dns,
-    task_socket: KeptSocket,
+    docker: KeptSockets,
     hello: Hello,
 }
 
@@ -90,19 +90,20 @@ impl ProcessTasks {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
             has_task_socket: false,
+            knows_sessions: true,
         };
         Ok(Self {
             relay: Arc::new(Relay::new(descriptors)),
             esp: Esp::new(paths.run_dir().to_owned()),
             dns: Dns::new(),
-            task_socket: KeptSocket::default(),
+            docker: KeptSockets::new(),
             hello,
         })
     }
 
     /// Whether anything but the relay needs the process.
     fn is_needed(&self) -> bool {
-        self.esp.is_needed() || self.dns.is_needed() || self.task_socket.is_needed()
+        self.esp.is_needed() || self.dns.is_needed() || self.docker.is_needed()
     }
 
     /// Whether any client has configured it.
@@ -129,6 +130,11 @@ async fn serve(paths: DataplanePaths, descriptors: u64) -> anyhow::Result<()> {
     let listener = take_over(&paths, &work).await?;
     let clients =
         weft_base::task::spawn_endless("control socket", answer_all(listener, work.clone()));
+    let kept = work.clone();
+    weft_base::task::spawn_endless(
+        "Docker sockets",
+        async move { kept.docker.stand_in().await },
+    );
     let untold = Instant::now() + UNCONFIGURED_TIMEOUT;
     let mut looks = interval(dns::CHECK_INTERVAL);
     let mut done_at = None;
@@ -193,9 +199,8 @@ async fn answer(mut stream: UnixStream, work: &ProcessTasks) -> io::Result<()> {
     check_peer(&stream)?;
     let relay = &work.relay;
     loop {
-        let request = wire::read(&mut stream).await?;
-        let follows = request == DataplaneRequest::KeepTaskSocket;
-        let received = descriptors::receive(&stream, follows.into()).await?.pop();
+        let request: DataplaneRequest = wire::read(&mut stream).await?;
+        let received = descriptors::receive(&stream, request.descriptors()).await?;
         // Blocks: opens sockets and sends a test packet through them.
         let (response, sockets) = block_in_place(|| work.answer(request, received));
         wire::write(&mut stream, &response).await?;
@@ -210,7 +215,7 @@ enum Descriptor {
     Listener(Arc<TcpListener>),
     Esp(OwnedFd),
     Dns(DnsSocket),
-    Tasks(Arc<OwnedFd>),
+    Docker(Arc<OwnedFd>),
 }
 
 impl Descriptor {
@@ -219,7 +224,7 @@ impl Descriptor {
             Self::Listener(listener) => listener.as_fd(),
             Self::Esp(descriptor) => descriptor.as_fd(),
             Self::Dns(socket) => socket.as_fd(),
-            Self::Tasks(socket) => socket.as_fd(),
+            Self::Docker(socket) => socket.as_fd(),
         }
     }
 }
@@ -228,11 +233,11 @@ impl ProcessTasks {
     fn answer(
         &self,
         request: DataplaneRequest,
-        received: Option<OwnedFd>,
+        received: Vec<OwnedFd>,
     ) -> (DataplaneResponse, Vec<Descriptor>) {
         let response = match request {
             DataplaneRequest::Hello { .. } => DataplaneResponse::Hello(Hello {
-                has_task_socket: self.task_socket.is_needed(),
+                has_task_socket: self.docker.has_listeners(),
                 ..self.hello.clone()
             }),
             DataplaneRequest::Want { relay, esp, dns } => {
@@ -254,7 +259,7 @@ impl ProcessTasks {
                 // connections.
                 self.esp.succeeded();
                 self.dns.succeeded();
-                self.task_socket.set(None);
+                self.docker.set(Vec::new());
                 self.relay.succeeded();
                 DataplaneResponse::State(self.relay.state())
             }
@@ -283,14 +288,22 @@ impl ProcessTasks {
                 let sockets = sockets.into_iter().flatten().map(Descriptor::Dns);
                 return (DataplaneResponse::DnsHandedOver(handed), sockets.collect());
             }
-            DataplaneRequest::KeepTaskSocket | DataplaneRequest::ReleaseTaskSocket => {
-                self.task_socket.set(received);
+            DataplaneRequest::KeepDockerSockets | DataplaneRequest::ReleaseTaskSocket => {
+                self.docker.set(received);
                 DataplaneResponse::Done
             }
+            DataplaneRequest::HandOverDockerSockets => {
+                let sockets = self.hand_over_docker_sockets(2);
+                return (DataplaneResponse::DockerSockets(sockets.len()), sockets);
+            }
             DataplaneRequest::HandOverTaskSocket => {
-                let socket = self.task_socket.get().map(Descriptor::Tasks);
-                let response = DataplaneResponse::TaskSocket(socket.is_some());
-                return (response, Vec::from_iter(socket));
+                // After a rollback, the agent of 0.3.0 would not start while the second socket is open.
+                let socket = self.hand_over_docker_sockets(1);
+                return (DataplaneResponse::TaskSocket(!socket.is_empty()), socket);
+            }
+            DataplaneRequest::RelaySession { marker } => {
+                let started = self.docker.relay(received, marker);
+                done(started.map_err(|error| error.to_string()))
             }
         };
         (response, Vec::new())
@@ -305,6 +318,11 @@ impl ProcessTasks {
             DataplaneResponse::HandOver { wanted, listeners },
             sockets.collect(),
         )
+    }
+
+    fn hand_over_docker_sockets(&self, count: usize) -> Vec<Descriptor> {
+        let sockets = self.docker.hand_over(count).into_iter();
+        sockets.map(Descriptor::Docker).collect()
     }
 
     fn hand_over_esp(&self) -> (DataplaneResponse, Vec<Descriptor>) {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use nix::unistd::geteuid;
 use serde::de::DeserializeOwned;
@@ -84,13 +85,32 @@ pub enum DataplaneRequest {
         /// Number of packets to each.
         packets: u8,
     },
-    /// Keeps the [socket of tasks](crate::task_socket), whose descriptor follows. Answered by
+    /// Keeps the two [Docker sockets](crate::docker_sockets), whose descriptors follow. Answered by
     /// [`DataplaneResponse::Done`].
-    KeepTaskSocket,
-    /// Closes that descriptor. Answered by [`DataplaneResponse::Done`].
+    KeepDockerSockets,
+    /// Closes those descriptors. Answered by [`DataplaneResponse::Done`].
     ReleaseTaskSocket,
-    /// Requests a copy of that descriptor. Answered by [`DataplaneResponse::TaskSocket`].
+    /// Requests copies of them. Answered by [`DataplaneResponse::DockerSockets`].
+    HandOverDockerSockets,
+    /// The same from 0.3.0, which knows only the first socket. Answered by [`DataplaneResponse::TaskSocket`].
     HandOverTaskSocket,
+    /// Runs a session. The descriptors of the client, the engine and the marker follow. Answered by
+    /// [`DataplaneResponse::Done`] or [`DataplaneResponse::Refused`].
+    RelaySession {
+        /// Place of the marker, if there is one.
+        marker: Option<PathBuf>,
+    },
+}
+
+impl DataplaneRequest {
+    /// Returns the number of descriptors that follow.
+    pub(crate) fn descriptors(&self) -> usize {
+        match self {
+            Self::KeepDockerSockets => 2,
+            Self::RelaySession { marker } => 2 + usize::from(marker.is_some()),
+            _ => 0,
+        }
+    }
 }
 
 /// Counters of one peer after test packets were sent to it.
@@ -181,6 +201,8 @@ pub enum DataplaneResponse {
     Tested(BTreeMap<IpAddr, EspCounts>),
     /// Whether the descriptor of the socket of tasks follows.
     TaskSocket(bool),
+    /// Number of descriptors of Docker sockets that follow.
+    DockerSockets(usize),
 }
 
 /// Identity of a data-plane process.
@@ -197,6 +219,9 @@ pub struct Hello {
     /// Whether it keeps the socket of tasks. Older processes close the connection after a request about it.
     #[serde(default)]
     pub has_task_socket: bool,
+    /// Whether it understands the requests about both Docker sockets and about sessions.
+    #[serde(default)]
+    pub knows_sessions: bool,
 }
 
 /// Snapshot of the relay.

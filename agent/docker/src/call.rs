@@ -15,6 +15,10 @@ use weft_model::{LABEL_TASK, MacAddr, Network};
 pub(super) const NETWORK: &str = "weft.network";
 /// Option of Docker networks that the agent created.
 pub(super) const MANAGED: &str = "weft.managed";
+/// Driver option of an endpoint: its IPv4 address.
+pub const OPTION_IP: &str = "weft.ip";
+/// Driver option of an endpoint: its IPv6 address.
+pub const OPTION_IP6: &str = "weft.ip6";
 /// Command that creates a weft network from Docker's side.
 const CREATE: &str = "docker network create -d weft --ipam-driver null -o weft.network=NAME NAME";
 /// Key of the options that `docker network create -o` sets.
@@ -265,7 +269,7 @@ struct InterfaceBody {
 impl EndpointBody {
     fn read(self) -> Result<CreateEndpoint, Refused> {
         let options = self.options.unwrap_or_default();
-        let known = |key: &str| ["weft.ip", "weft.ip6", LABEL_TASK].contains(&key);
+        let known = |key: &str| [OPTION_IP, OPTION_IP6, LABEL_TASK].contains(&key);
         let mut unknown = options.keys().filter(|key| key.starts_with("weft."));
         if let Some(key) = unknown.find(|key| !known(key)) {
             return Err(Refused::Invalid(format!(
@@ -276,8 +280,8 @@ impl EndpointBody {
         let mac = self.interface.map(|interface| interface.mac);
         let mac = mac.filter(|text| !text.is_empty());
         Ok(CreateEndpoint {
-            ip: address(&options, "weft.ip", "10.0.1.9")?,
-            ip6: address(&options, "weft.ip6", "fd00::9")?,
+            ip: address(&options, OPTION_IP, "10.0.1.9")?,
+            ip6: address(&options, OPTION_IP6, "fd00::9")?,
             mac: mac
                 .map(|text| text.parse())
                 .transpose()

@@ -1,5 +1,6 @@
 //! Repairs containers that cannot start because their network or the agent was away.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
@@ -11,15 +12,20 @@ use weft_engine::{EngineError, REQUESTS, TIMEOUT};
 use crate::driver::Driver;
 use crate::server::REFUSAL;
 
+/// Tests the error with which a container has failed to start.
+type Cause<'a> = &'a (dyn Fn(&str) -> bool + Sync);
+
 /// Repairs stopped containers.
 #[derive(Clone)]
 pub(super) struct Containers {
     driver: Arc<Driver>,
+    /// weft's Docker sockets.
+    sockets: [PathBuf; 2],
 }
 
 impl Containers {
-    pub(super) fn new(driver: Arc<Driver>) -> Self {
-        Self { driver }
+    pub(super) fn new(driver: Arc<Driver>, sockets: [PathBuf; 2]) -> Self {
+        Self { driver, sockets }
     }
 
     /// Connects stopped containers to a network that was created anew, for example after `docker network prune`.
@@ -52,19 +58,25 @@ impl Containers {
         Ok(())
     }
 
-    /// Starts, in the background, containers that Docker gave up on because the plugin was away or the cluster
-    /// unavailable.
+    /// Starts, in the background, containers that Docker gave up on because the plugin or weft's socket was away, or
+    /// the cluster unavailable.
     pub(super) async fn restart_failed(&self, networks: &[Network]) -> Result<(), EngineError> {
         let engine = &self.driver.engine;
         let exited = engine.containers("status", "exited", TIMEOUT).await?;
         let is_member = |container: &&Listed| {
             let mut keys = container.network_settings.networks.keys();
             keys.any(|key| networks.iter().any(|network| network.is_called(key)))
+                || container.binds_any(&self.sockets)
         };
         let mut next: Vec<Listed> = exited.iter().filter(is_member).cloned().collect();
         let this = self.clone();
         weft_base::task::spawn(async move {
-            let mut is_cause: fn(&str) -> bool = blames_weft;
+            let names_socket = |error: &str| {
+                let mut paths = this.sockets.iter().filter_map(|path| path.to_str());
+                paths.any(|path| error.contains(path))
+            };
+            let was_away = |error: &str| blames_weft(error) || names_socket(error);
+            let mut is_cause: Cause<'_> = &was_away;
             while !next.is_empty() {
                 let started = stream::iter(next).map(|container| this.restart(container, is_cause));
                 let started: Vec<_> = started.buffer_unordered(REQUESTS).collect().await;
@@ -72,14 +84,14 @@ impl Containers {
                 let follows =
                     |one: &&Listed| started.iter().flatten().any(|main| is_sidecar(one, main));
                 next = exited.iter().filter(follows).cloned().collect();
-                is_cause = |error| error.contains("cannot join network");
+                is_cause = &|error| error.contains("cannot join network");
             }
         });
         Ok(())
     }
 
     /// Starts a container if Docker failed to restart it for a certain cause. Returns it if it has started.
-    async fn restart(&self, listed: Listed, is_cause: fn(&str) -> bool) -> Option<Listed> {
+    async fn restart(&self, listed: Listed, is_cause: Cause<'_>) -> Option<Listed> {
         let engine = &self.driver.engine;
         let container = engine.container(&listed.id).await.ok()?;
         if !gave_up(&container, is_cause) || self.was_stopped(&container.id).await {
@@ -107,7 +119,7 @@ impl Containers {
 }
 
 /// Whether Docker should have restarted the container, and failed for a certain cause.
-fn gave_up(container: &Container, is_cause: fn(&str) -> bool) -> bool {
+fn gave_up(container: &Container, is_cause: Cause<'_>) -> bool {
     let policy = container.host_config.restart_policy.name.as_str();
     !matches!(policy, "" | "no")
         && container.state.status == "exited"

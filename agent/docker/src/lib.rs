@@ -43,13 +43,13 @@ use weft_host::config::Config;
 
 use self::driver::Driver;
 use self::known::KnownNetworks;
-use self::networks::DRIVER;
 use self::sync::Synchroniser;
 
+pub use self::call::{OPTION_IP, OPTION_IP6};
 pub use self::containers::blames_weft;
-pub use self::networks::weft_network;
+pub use self::networks::{DRIVER, copy_of};
 pub use self::swarm::Swarm;
-pub use self::task::{TaskOption, task_network, task_of};
+pub use self::task::{TaskOption, task_network, task_network_id, task_network_name, task_of};
 
 /// Socket by which Docker finds the driver `weft`.
 const PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";
@@ -82,7 +82,7 @@ pub fn start(
     let engine = Engine::new(config.docker.socket.clone());
     let known = KnownNetworks::open(&config.data_dir);
     let driver = Arc::new(Driver::new(daemon, engine, known));
-    let synchroniser = Synchroniser::new(driver.clone(), config.docker.networks.clone(), report);
+    let synchroniser = Synchroniser::new(driver.clone(), config, report);
     Some(weft_base::task::spawn(async move {
         tokio::select! {
             () = server::serve(listener, driver, stop) => {}
@@ -99,10 +99,14 @@ pub async fn unused_networks(config: &Config) -> Vec<String> {
     unused.map(|(network, _)| network).collect()
 }
 
-/// Returns the names of running and stopped containers that use weft's networks; none if Docker is not running.
+/// Returns the names of running and stopped containers that use weft's networks or its Docker socket; none if Docker
+/// is not running.
 pub async fn users(config: &Config) -> BTreeSet<String> {
+    let engine = Engine::new(config.docker.socket.clone());
+    let clients = engine.binding(&config.served_sockets()).await;
+    let clients = clients.into_iter().flatten().map(|it| it.name().to_owned());
     let used = networks(config).await.into_iter();
-    used.flat_map(|(_, users)| users).collect()
+    used.flat_map(|(_, users)| users).chain(clients).collect()
 }
 
 /// Returns the names of the containers of this agent's tasks; none if Docker is not running.

@@ -10,7 +10,7 @@ use weft_model::{NodeId, Role, View};
 use crate::call::{MANAGED, NETWORK};
 
 /// Name of the plugin, and of the driver that Docker finds by it.
-pub(super) const DRIVER: &str = "weft";
+pub const DRIVER: &str = "weft";
 
 /// Value of [`MANAGED`] for a network that only tasks use. It stays as long as its weft network.
 pub(super) const FOR_TASKS: &str = "tasks";
@@ -38,9 +38,15 @@ impl Offer {
 }
 
 /// Returns the name of the weft network that a network of Docker stands for.
-pub fn weft_network(network: &Network) -> Option<&str> {
+pub(super) fn weft_network(network: &Network) -> Option<&str> {
     let name = network.options.get(NETWORK)?;
     (network.driver == DRIVER).then_some(name)
+}
+
+/// The same, unless an operator has created Docker's network under a name of its own.
+pub fn copy_of(network: &Network) -> Option<&str> {
+    let is_managed = network.options.contains_key(MANAGED);
+    weft_network(network).filter(|name| is_managed || *name == network.name)
 }
 
 /// Changes that make Docker offer the networks.

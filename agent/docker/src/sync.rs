@@ -15,6 +15,7 @@ use weft_api::plugin::DockerReport;
 use weft_base::ages::Ages;
 use weft_engine::objects::{Listed, Network};
 use weft_engine::{EngineError, Events, TIMEOUT};
+use weft_host::config::Config;
 use weft_model::{Change, EndpointId, EndpointKind, Revision, WatchItem};
 use weft_tasks::container::is_task;
 
@@ -59,14 +60,14 @@ pub(super) struct Synchroniser {
 impl Synchroniser {
     pub(super) fn new(
         driver: Arc<Driver>,
-        wanted: Option<BTreeSet<String>>,
+        config: &Config,
         report: watch::Sender<Arc<DockerReport>>,
     ) -> Self {
         Self {
-            containers: Containers::new(driver.clone()),
+            containers: Containers::new(driver.clone(), config.served_sockets()),
             followers: Followers::new(driver.clone(), report.clone()),
             driver,
-            wanted,
+            wanted: config.docker.networks.clone(),
             report,
             absent: Ages::default(),
             reservations: Reservations::default(),

@@ -15,6 +15,8 @@ use weft_tasks::container::{TASK_ID, is_task};
 use crate::call::MANAGED;
 use crate::networks::{FOR_TASKS, Offer, weft_network};
 
+const TASK_NETWORK_PREFIX: &str = "weft-";
+
 /// Value of the driver option [`LABEL_TASK`], which makes an endpoint that of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskOption {
@@ -76,7 +78,7 @@ pub async fn task_network(
     // Old versions of Docker would create the network twice.
     static TURN: Mutex<()> = Mutex::const_new(());
     let _turn = TURN.lock().await;
-    let (own, internal) = (format!("weft-{}", row.id), row.settings.internal);
+    let (own, internal) = (task_network_name(row.id), row.settings.internal);
     let has_swarm = daemon.with_view(|view| view.nodes.values().any(|node| !node.swarm.is_empty()));
     for name in [&row.name, &own].into_iter().skip(usize::from(has_swarm)) {
         match engine.network(name, TIMEOUT).await {
@@ -95,6 +97,16 @@ pub async fn task_network(
     request["Name"] = own.as_str().into();
     request["Options"][MANAGED] = FOR_TASKS.into();
     engine.create_network(&request).await.map(|()| own)
+}
+
+/// Returns the name of the Docker network that [`task_network`] creates.
+pub fn task_network_name(network: NetworkId) -> String {
+    format!("{TASK_NETWORK_PREFIX}{network}")
+}
+
+/// The inverse of [`task_network_name`].
+pub fn task_network_id(name: &str) -> Option<NetworkId> {
+    name.strip_prefix(TASK_NETWORK_PREFIX)?.parse().ok()
 }
 
 /// Returns the task of a container that the agent with this run directory has created.

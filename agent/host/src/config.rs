@@ -227,9 +227,19 @@ impl Config {
         self.run_dir.join(SWARM_SOCKET_NAME)
     }
 
-    /// Returns the socket that tasks get in place of Docker's.
+    /// Returns the socket that containers get in place of Docker's.
     pub fn task_socket(&self) -> PathBuf {
         self.run_dir.join(TASKS).join(SWARM_SOCKET_NAME)
+    }
+
+    /// Returns both sockets that serve Docker's API.
+    pub fn served_sockets(&self) -> [PathBuf; 2] {
+        [self.task_socket(), self.swarm_socket()]
+    }
+
+    /// Returns the directory with a file for each session of `docker exec` that runs or was cut.
+    pub fn exec_markers(&self) -> PathBuf {
+        self.run_dir.join(TASKS).join("sessions")
     }
 
     /// Returns the directory with the secrets and configs of tasks.

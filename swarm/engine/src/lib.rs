@@ -43,7 +43,7 @@ pub const OWNER: &str = "weft.owner";
 /// Timeout for starting a container, which includes several calls to the plugin.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum size of a response, for a host with thousands of containers.
-const MAX_ANSWER_BYTES: usize = 64 << 20;
+pub const MAX_ANSWER_BYTES: usize = 64 << 20;
 /// Maximum size of an event.
 const MAX_EVENT_BYTES: usize = 1 << 20;
 
@@ -127,6 +127,13 @@ impl Engine {
         let filters = json!({filter: [value]}).to_string();
         let path = format!("/containers/json?all=1&filters={}", segment(&filters));
         self.get(&path, limit).await
+    }
+
+    /// Lists running and stopped containers that mount one of these files of the host.
+    pub async fn binding(&self, files: &[PathBuf]) -> Result<Vec<Listed>, EngineError> {
+        let mut all: Vec<Listed> = self.get("/containers/json?all=1", TIMEOUT).await?;
+        all.retain(|container| container.binds_any(files));
+        Ok(all)
     }
 
     /// Inspects a container. Blocks while Docker starts or stops it.

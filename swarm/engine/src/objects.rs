@@ -2,7 +2,7 @@
 #![expect(missing_docs, reason = "Docker documents the fields")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Deserializer};
 use weft_model::name::SHORT_ID;
@@ -54,6 +54,19 @@ pub struct Listed {
     pub network_settings: NetworkSettings,
     #[serde(default, deserialize_with = "or_default")]
     pub mounts: Vec<MountPoint>,
+}
+
+impl MountPoint {
+    /// Whether it mounts this file of the host.
+    pub fn has_source(&self, file: &Path) -> bool {
+        is_same_file(&self.source, file)
+    }
+}
+
+/// Compares two paths without asking the file system, which may hang. `/var/run` is a link to `/run`.
+pub fn is_same_file(one: &Path, other: &Path) -> bool {
+    let in_run = |path: &Path| Some(Path::new("/run").join(path.strip_prefix("/var/run").ok()?));
+    in_run(one).as_deref().unwrap_or(one) == in_run(other).as_deref().unwrap_or(other)
 }
 
 /// Storage that a container mounts.
@@ -277,6 +290,12 @@ impl Membership {
 }
 
 impl Listed {
+    /// Whether it mounts one of these files of the host.
+    pub fn binds_any(&self, files: &[PathBuf]) -> bool {
+        let mut mounts = self.mounts.iter();
+        mounts.any(|mount| files.iter().any(|file| mount.has_source(file)))
+    }
+
     /// Returns its name without the slash.
     pub fn name(&self) -> &str {
         // Further names are links of other containers.

@@ -8,6 +8,7 @@ mod service;
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use weft_tasks::container::TASK_NETWORK;
 
 use crate::cluster::{
     Cluster, constraints, container, has_ended, id, is_job, is_on, items, name, namesake, stack,
@@ -185,7 +186,7 @@ impl<'a> Plan<'a> {
             let ingress = weft
                 .networks
                 .iter()
-                .find(|own| is_ingress && own["Ingress"] == true);
+                .find(|own| is_ingress && own["Ingress"] == true && name(own) != TASK_NETWORK);
             if let Some(own) = ingress.or(namesake(&weft.networks, network)) {
                 let mut settings = protection(network).into_iter().zip(protection(own));
                 let loses_protection = settings.any(|(was, is)| was && !is);

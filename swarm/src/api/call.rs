@@ -1,36 +1,40 @@
 //! Requests, answers and errors in Docker's conventions.
 
-use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
-use hyper::http::request::Parts;
+use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use weft_api::types::{ApiError, ErrorCode};
+use weft_base::http::segment;
+use weft_engine::EngineError;
 use weft_model::Revision;
 use weft_model::workload::Stamp;
 use weft_tasks::filter::Filters;
+use weft_tasks::http1::RequestHead;
 use weft_tasks::short_line;
 
 use crate::shared::{READERS, Shared};
 
-/// Largest body that weft reads: the largest config in base64, with room for labels.
-const BODY_BYTES: usize = 2 << 20;
+/// Longest URL of the requests that [`weft_engine::Engine`] sends.
+const URL_BYTES: usize = 65_000;
 
 pub(super) type Answer<T = Response> = Result<T, Failure>;
 
 /// A request without its body.
 pub(super) struct Call {
     pub(super) shared: Arc<Shared>,
-    pub(super) head: Parts,
-    query: BTreeMap<String, String>,
+    pub(super) head: RequestHead,
+    /// Decoded segments of the path.
+    path: Vec<String>,
+    query: Vec<(String, String)>,
 }
 
 #[derive(Debug)]
@@ -40,36 +44,69 @@ pub(super) struct Failure {
 }
 
 impl Call {
-    pub(super) fn new(shared: Arc<Shared>, head: Parts) -> Self {
-        let Query(query) = Query::try_from_uri(&head.uri).unwrap_or_default();
+    pub(super) fn new(shared: Arc<Shared>, head: RequestHead) -> Self {
+        let (path, query) = head.target.split_once('?').unwrap_or((&head.target, ""));
+        let path = percent_decode_str(path).decode_utf8_lossy();
+        let segments = path.split('/').filter(|part| !part.is_empty());
         Self {
             shared,
+            path: segments.map(str::to_owned).collect(),
+            query: form_urlencoded::parse(query.as_bytes())
+                .into_owned()
+                .collect(),
             head,
-            query,
         }
+    }
+
+    /// Returns the first segment of the path if it names a version of the API.
+    fn api_version(&self) -> Option<&String> {
+        self.path.first().filter(|part| {
+            part.strip_prefix('v')
+                .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+        })
     }
 
     /// Returns the method, and the segments of the path after its version.
     pub(super) fn route(&self) -> (&str, Vec<&str>) {
-        let is_version = |part: &&str| {
-            part.strip_prefix('v')
-                .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
-        };
-        let parts = self
-            .head
-            .uri
-            .path()
-            .split('/')
-            .filter(|part| !part.is_empty());
+        let segments = self.path.iter().skip(self.api_version().iter().len());
         (
             self.head.method.as_str(),
-            parts.skip_while(is_version).collect(),
+            segments.map(String::as_str).collect(),
         )
     }
 
-    /// Returns a parameter; empty if it is absent.
+    /// Returns another path with the client's version of the API.
+    pub(super) fn versioned(&self, path: &str) -> String {
+        let version = self.api_version().map(|it| format!("/{}", segment(it)));
+        version.unwrap_or_default() + path
+    }
+
+    /// Returns path and query with another value of one parameter.
+    pub(super) fn target_with(&self, key: &str, value: &str) -> String {
+        let path = self.head.target.split('?').next().unwrap_or_default();
+        let others = self.query.iter().filter(|(name, _)| name != key);
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.extend_pairs(others).append_pair(key, value);
+        format!("{path}?{}", query.finish())
+    }
+
+    /// Returns the target with these filters, for [`weft_engine::Engine`].
+    pub(super) fn short_target(&self, filters: &str) -> Answer<String> {
+        let target = self.target_with("filters", filters);
+        if target.len() > URL_BYTES {
+            let message = format!(
+                "the URL has {} bytes; this route accepts at most {URL_BYTES}",
+                target.len()
+            );
+            return Err(Failure::new(StatusCode::URI_TOO_LONG, message));
+        }
+        Ok(target)
+    }
+
+    /// Returns the first parameter with this key; empty if there is none.
     pub(super) fn parameter(&self, key: &str) -> &str {
-        self.query.get(key).map_or("", String::as_str)
+        let found = self.query.iter().find(|(name, _)| name == key);
+        found.map_or("", |(_, value)| value)
     }
 
     pub(super) fn flag(&self, key: &str) -> bool {
@@ -126,6 +163,17 @@ impl From<ApiError> for Failure {
     }
 }
 
+impl From<EngineError> for Failure {
+    fn from(error: EngineError) -> Self {
+        let status = match error {
+            EngineError::NotFound(_) => StatusCode::NOT_FOUND,
+            EngineError::Refused { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         (
@@ -134,13 +182,6 @@ impl IntoResponse for Failure {
         )
             .into_response()
     }
-}
-
-pub(super) async fn read(body: Body) -> Answer<Bytes> {
-    let bytes = axum::body::to_bytes(body, BODY_BYTES).await;
-    bytes.map_err(|error| {
-        format!("cannot read the request: {error}; at most {BODY_BYTES} bytes are accepted").into()
-    })
 }
 
 pub(super) fn ok(body: Value) -> Answer {
@@ -169,6 +210,11 @@ pub(super) fn time(ms: u64) -> String {
     )
 }
 
+/// Parses seconds since the Unix epoch, with an optional fraction.
+pub(super) fn unix_time(text: &str) -> Option<Duration> {
+    Duration::try_from_secs_f64(text.parse().ok()?).ok()
+}
+
 /// Adds the fields that all of Swarm's objects have, and removes those that are `null`.
 pub(super) fn object(id: impl ToString, stamp: Stamp, mut fields: Value) -> Value {
     fields["ID"] = id.to_string().into();
@@ -189,7 +235,7 @@ pub(super) fn without_nulls(mut value: Value) -> Value {
 pub(super) type Chunks = tokio::sync::mpsc::Sender<Vec<u8>>;
 
 /// Returns a body that runs `produce` for as long as the client reads. Refuses it if there are too many.
-pub(super) fn streamed<F: Future<Output = ()> + Send + 'static>(
+pub(super) fn streamed<F: Future<Output = io::Result<()>> + Send + 'static>(
     readers: &Arc<Semaphore>,
     produce: impl FnOnce(Chunks) -> F,
 ) -> Answer<Body> {
@@ -198,13 +244,13 @@ pub(super) fn streamed<F: Future<Output = ()> + Send + 'static>(
         Failure::new(StatusCode::TOO_MANY_REQUESTS, message)
     })?;
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
-    let producing = stream::once(produce(sender)).map(|()| Vec::new());
+    let producing = stream::once(produce(sender)).map(|end| end.map(|()| Vec::new()));
     let chunks = stream::select(
-        stream::poll_fn(move |context| receiver.poll_recv(context)),
+        stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok),
         producing,
     );
     Ok(Body::from_stream(chunks.map(move |chunk| {
         let _held = &place;
-        Ok::<_, std::convert::Infallible>(chunk)
+        chunk
     })))
 }

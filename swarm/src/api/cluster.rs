@@ -8,7 +8,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use tokio::time::timeout;
 use weft_api::lookup::MIN_PREFIX;
-use weft_model::workload::{File, FileKind, Task, Workload, Workloads};
+use weft_model::workload::{File, FileKind, Stamp, Task, Workload, Workloads};
 use weft_model::{Network, Node, Role, View};
 use weft_tasks::version::Versions;
 
@@ -163,6 +163,21 @@ fn find<T>(
     named
         .or(begun.pop())
         .ok_or_else(|| Failure::not_found(kind, wanted))
+}
+
+/// Returns the version and dates of a node or network. Those from before 0.4.0 have none, and get the cluster's.
+pub(super) fn stamp(view: &View, version: u64, created_ms: u64, updated_ms: u64) -> Stamp {
+    let of_cluster = view.cluster.as_ref().map_or(0, |it| it.created_ms);
+    let created_ms = if created_ms == 0 {
+        of_cluster
+    } else {
+        created_ms
+    };
+    Stamp {
+        version,
+        created_ms,
+        updated_ms: updated_ms.max(created_ms),
+    }
 }
 
 /// Formats an address with the prefix length of its subnet.

@@ -15,6 +15,7 @@ use weft_model::{
     FileId, LABEL_WORKLOAD, NetworkId, Protocol, PublishMode, PublishedPort, Revision, ServiceId,
     SourceMode, View, aliases_label, limits,
 };
+use weft_tasks::container::TASK_NETWORK;
 use weft_tasks::options::{self, Reschedule, TaskOptions, label};
 use weft_tasks::spec::Spec;
 use weft_tasks::version::Version;
@@ -22,7 +23,7 @@ use weft_tasks::{short_line, volumes};
 
 use super::call::{Answer, Failure};
 use super::cluster::Cluster;
-use super::networks::{BUILT_IN, TASK_NETWORK};
+use super::identity::{self, BUILT_IN};
 use crate::shared::Shared;
 
 const SCHEDULER: &str = "weft.scheduler";
@@ -40,6 +41,7 @@ pub(super) async fn define(
     warnings: &mut Vec<String>,
 ) -> Answer<Box<Definition>> {
     let mut service = service(id, &spec)?;
+    resolve_engine_ids(shared, &cluster.view, &mut spec).await;
     resolve_networks(&cluster.view, &mut spec, &mut service)?;
     // Clients that send networks at the top also read them there.
     if !spec.networks.is_empty() {
@@ -148,6 +150,19 @@ fn service(id: ServiceId, spec: &Spec) -> Result<ServiceSpec, String> {
         labels: [(LABEL_WORKLOAD.to_owned(), spec.mode.name().to_owned())].into(),
         ends_with_endpoints: false,
     })
+}
+
+/// Replaces the IDs that this host's engine has for [`BUILT_IN`] networks by their names, which all nodes share.
+async fn resolve_engine_ids(shared: &Shared, view: &View, spec: &mut Spec) {
+    for wanted in &mut spec.task_template.networks {
+        if !BUILT_IN.contains(&wanted.target.as_str())
+            && lookup::network(view, &wanted.target).is_err()
+            && let Ok(local) = identity::of_engine(shared, &wanted.target).await
+            && let Some(name) = BUILT_IN.into_iter().find(|name| local["Name"] == *name)
+        {
+            wanted.target = name.to_owned();
+        }
+    }
 }
 
 /// Replaces the names of networks by IDs, and puts the service on those that connect all nodes.

@@ -1,216 +1,213 @@
-//! `/events`: the engine's, and on managers the cluster's from the time of the request.
+//! `/events`: the engine's, and on managers the cluster's.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::io;
 use std::time::Duration;
 
 use axum::response::IntoResponse;
-use serde_json::{Value, json};
+use bytes::Bytes;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 use weft_base::http::Lines;
+use weft_docker::DRIVER;
 use weft_engine::EngineError;
-use weft_model::{Id, Labels, Revision};
+use weft_model::View;
 use weft_tasks::filter::Filters;
-use weft_tasks::summary::update_state;
 
-use super::call::{Answer, Call, Chunks, streamed};
-use super::networks::is_listed;
-use crate::shared::{Shared, now_ms};
+use super::call::{Answer, Call, Chunks, streamed, unix_time};
+use super::{identity, proxy};
+use crate::shared::{ClusterEvents, Shared, now_ms};
 
 const LONGEST_EVENT: usize = 1 << 20;
+/// Silence after which the engine has sent all its past events.
+const REPLAY_PAUSE: Duration = Duration::from_millis(100);
 
-/// An object's attributes in events.
-#[derive(Default, PartialEq)]
-struct Facts {
-    name: String,
-    version: Revision,
-    labels: Labels,
-    /// Shown with their old and new values.
-    values: Vec<(&'static str, String)>,
+/// One client's stream.
+struct Reader<'a> {
+    shared: &'a Shared,
+    filters: Filters,
+    until: Option<Duration>,
+    /// `None` while Docker is away.
+    engine: Option<Lines>,
+    cluster: watch::Receiver<ClusterEvents>,
+    chunks: Chunks,
 }
-
-/// By type and ID.
-type Objects = BTreeMap<(&'static str, Id), Facts>;
 
 pub(super) async fn stream(call: &Call) -> Answer {
     let (shared, filters) = (
         call.shared.clone(),
         Filters::parse(call.parameter("filters"))?,
     );
-    let (mut changed, mut known) = (shared.changed.subscribe(), objects(&shared));
-    let path = call
-        .head
-        .uri
-        .path_and_query()
-        .map_or("/events", |path| path.as_str());
-    let engine = match shared.unless_hung(shared.engine.stream(path)).await {
+    let [since, until] = ["since", "until"].map(|key| unix_time(call.parameter(key)));
+    let cluster = shared.events.subscribe();
+    // As in Docker, either limit asks for past events.
+    let since = since.or(until.map(|_| Duration::ZERO));
+    let (past, next) = {
+        let kept = cluster.borrow();
+        let events = kept.iter().map(|(_, line)| parse(line.as_bytes()));
+        let past = events.filter(|event| since.is_some_and(|since| time_of(event) >= since));
+        (
+            past.collect(),
+            kept.back().map_or(0, |(number, _)| number + 1),
+        )
+    };
+    // The engine does not know the cluster's IDs.
+    let mut of_engine = Filters(filters.0.clone());
+    of_engine.0.remove("network");
+    let target = call.short_target(&of_engine.to_json())?;
+    let engine = match shared.unless_hung(shared.engine.stream(&target)).await {
         Err(EngineError::Refused { message }) => return Err(message.into()),
-        Err(_) if known.is_none() => {
-            return super::proxy::pass(call, axum::body::Body::empty()).await;
+        Err(_) if shared.backend.workloads().is_none() => {
+            return proxy::pass(call, Bytes::new()).await;
         }
         opened => opened.ok().map(|body| Lines::new(body, LONGEST_EVENT)),
     };
-    let until = call
-        .parameter("until")
-        .parse()
-        .ok()
-        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     let body = streamed(&call.shared.readers, |chunks| async move {
-        let of_cluster = async {
-            while changed.changed().await.is_ok() {
-                let now = objects(&shared);
-                let events = known
-                    .as_ref()
-                    .zip(now.as_ref())
-                    .map(|(old, new)| differences(old, new, &filters));
-                let _ = chunks.send(events.unwrap_or_default().into_bytes()).await;
-                known = now;
-            }
+        let mut reader = Reader {
+            shared: &shared,
+            filters,
+            until,
+            engine,
+            cluster,
+            chunks,
         };
-        tokio::select! {
-            () = of_engine(engine, until, &chunks) => {}
-            () = of_cluster => {}
-        }
+        reader.replay(past).await;
+        reader.follow(next).await
     })?;
     Ok(([("content-type", "application/json")], body).into_response())
 }
 
-/// Returns when the stream must end.
-async fn of_engine(engine: Option<Lines>, until: Option<Duration>, chunks: &Chunks) {
-    let Some(mut lines) = engine else {
-        return tokio::time::sleep(
-            until
-                .unwrap_or(Duration::MAX)
-                .saturating_sub(Duration::from_millis(now_ms())),
-        )
-        .await;
-    };
-    while let Some(Ok(line)) = lines.next().await {
-        // Those of a real Swarm on this host name objects that this socket does not have.
-        if serde_json::from_slice::<Value>(&line).unwrap_or_default()["scope"] != "swarm" {
-            let _ = chunks.send(line).await;
-        }
-    }
-}
-
-fn objects(shared: &Shared) -> Option<Objects> {
-    let workloads = shared.backend.workloads()?;
-    let (versions, mut all) = (shared.versions(&workloads), Objects::new());
-    let named = |name: &str, version| Facts {
-        name: name.to_owned(),
-        version,
-        ..Facts::default()
-    };
-    for (row, version) in workloads
-        .services
-        .values()
-        .filter_map(|row| Some((row, versions.current(row)?)))
-    {
-        let spec = &version.spec;
-        let values = vec![
-            ("image", spec.container().image.clone()),
-            (
-                "replicas",
-                spec.mode.slots().unwrap_or_default().to_string(),
-            ),
-            (
-                "updatestate",
-                row.update.as_ref().map_or("", update_state).to_owned(),
-            ),
-        ];
-        all.insert(
-            ("service", row.id.0),
-            Facts {
-                values,
-                ..named(&spec.name, row.stamp.version)
-            },
-        );
-    }
-    for file in workloads.files.values() {
-        let kind = if file.spec.kind == weft_model::workload::FileKind::Secret {
-            "secret"
-        } else {
-            "config"
-        };
-        all.insert(
-            (kind, file.id.0),
-            named(&file.spec.name, file.stamp.version),
-        );
-    }
-    shared.plugin().with_view(|view| {
-        for node in view.nodes.values() {
-            let values = vec![
-                ("availability", node.availability.to_string()),
-                ("role", node.role.to_string()),
-                ("state", node.status.to_string()),
-            ];
-            all.insert(
-                ("node", node.id.0),
-                Facts {
-                    values,
-                    labels: node.labels.clone(),
-                    ..named(&node.name, 0)
-                },
-            );
-        }
-        for row in view.networks.values().filter(|row| is_listed(row)) {
-            all.insert(("network", row.id.0), named(&row.name, row.revision));
-        }
-    });
-    Some(all)
-}
-
-/// Returns a line for each event.
-fn differences(old: &Objects, new: &Objects, filters: &Filters) -> String {
-    let removed = old
-        .iter()
-        .filter(|(key, _)| !new.contains_key(key))
-        .map(|(key, facts)| ("remove", key, facts));
-    let changed = new
-        .iter()
-        .filter(|(key, facts)| old.get(key) != Some(facts));
-    let changed = changed.map(|(key, facts)| {
-        (
-            if old.contains_key(key) {
-                "update"
-            } else {
-                "create"
-            },
-            key,
-            facts,
-        )
-    });
-    let lines = removed
-        .chain(changed)
-        .filter_map(|(action, key @ (kind, id), facts)| {
-            let mut attributes = Labels::from([("name".to_owned(), facts.name.clone())]);
-            let pairs = old
-                .get(key)
-                .into_iter()
-                .flat_map(|old| &old.values)
-                .zip(&facts.values);
-            for ((name, before), (_, after)) in pairs.filter(|(before, after)| before != after) {
-                attributes.extend([
-                    (format!("{name}.old"), before.clone()),
-                    (format!("{name}.new"), after.clone()),
-                ]);
+impl Reader<'_> {
+    /// Sends the cluster's past events in order with the engine's.
+    async fn replay(&mut self, mut past: VecDeque<Value>) {
+        while !past.is_empty() {
+            let line = match &mut self.engine {
+                Some(lines) => timeout(REPLAY_PAUSE, lines.next()).await.ok().flatten(),
+                None => None,
+            };
+            let line = line.and_then(Result::ok);
+            let limit = line
+                .as_ref()
+                .map_or(Duration::MAX, |it| time_of(&parse(it)));
+            while let Some(event) = past.front().filter(|event| time_of(event) <= limit) {
+                self.send_of_cluster(event).await;
+                past.pop_front();
             }
-            attributes.retain(|_, value| !value.is_empty());
-            let (id, now) = (id.to_string(), now_ms());
-            let passes = filters.0.keys().all(|key| match key.as_str() {
-                "type" => filters.exact(key, kind),
-                "event" => filters.exact(key, action),
-                "scope" => filters.exact(key, "swarm"),
-                "label" => filters.labels(key, &attributes),
-                _ => key == kind && (filters.prefix(key, &id) || filters.prefix(key, &facts.name)),
-            });
-            let event = json!({
-                "Type": kind,
-                "Action": action,
-                "Actor": {"ID": id, "Attributes": attributes},
-                "scope": "swarm",
-                "time": now / 1000,
-                "timeNano": now * 1_000_000,
-            });
-            passes.then(|| format!("{event}\n"))
-        });
-    lines.collect()
+            if let Some(line) = line {
+                self.send_of_engine(line).await;
+            }
+        }
+    }
+
+    /// Sends events until the stream must end. `next` is the number of the cluster's next one.
+    async fn follow(&mut self, mut next: u64) -> io::Result<()> {
+        loop {
+            tokio::select! {
+                line = next_line(&mut self.engine, self.until) => match line? {
+                    Some(line) => self.send_of_engine(line).await,
+                    None => return Ok(()),
+                },
+                Ok(()) = self.cluster.changed() => {
+                    let new = {
+                        let kept = self.cluster.borrow_and_update();
+                        Vec::from_iter(kept.iter().filter(|(number, _)| *number >= next).cloned())
+                    };
+                    for (number, line) in new {
+                        if number != next {
+                            return Err(io::Error::other("the client reads events too slowly"));
+                        }
+                        self.send_of_cluster(&parse(line.as_bytes())).await;
+                        next += 1;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn send_of_cluster(&mut self, event: &Value) {
+        if passes(event, &self.filters) && self.until.is_none_or(|until| time_of(event) <= until) {
+            let _ = self.chunks.send(format!("{event}\n").into_bytes()).await;
+        }
+    }
+
+    async fn send_of_engine(&mut self, mut line: Vec<u8>) {
+        let mut event = parse(&line);
+        // Those of a real Swarm on this host name objects that this socket does not have.
+        if event["scope"] == "swarm" {
+            return;
+        }
+        if event["Type"] == "network" && event["Actor"]["Attributes"]["type"] == DRIVER {
+            if !self
+                .shared
+                .plugin()
+                .with_view(|view| translate(view, &mut event))
+            {
+                return;
+            }
+            line = format!("{event}\n").into_bytes();
+        }
+        if names_actor(&event, &self.filters, "network") {
+            let _ = self.chunks.send(line).await;
+        }
+    }
+}
+
+/// Returns `None` when the stream must end.
+async fn next_line(
+    engine: &mut Option<Lines>,
+    until: Option<Duration>,
+) -> io::Result<Option<Vec<u8>>> {
+    let Some(lines) = engine else {
+        let now = Duration::from_millis(now_ms());
+        sleep(until.unwrap_or(Duration::MAX).saturating_sub(now)).await;
+        return Ok(None);
+    };
+    match lines.next().await {
+        Some(Ok(line)) => Ok(Some(line)),
+        None if !lines.is_cut() => Ok(None),
+        _ => Err(io::Error::other("the engine's events were cut")),
+    }
+}
+
+/// Gives the event of a copy the cluster's ID and name. Returns whether clients get it: copies come and go on their
+/// own.
+fn translate(view: &View, event: &mut Value) -> bool {
+    let actor = &mut event["Actor"];
+    let name = actor["Attributes"]["name"].as_str().unwrap_or_default();
+    if let Some(row) = identity::by_copy_name(view, name) {
+        actor["ID"] = row.id.to_string().into();
+        actor["Attributes"]["name"] = identity::name_of(row).into();
+        actor["Attributes"]["type"] = row.driver.to_string().into();
+    }
+    event["Action"] != "create" && event["Action"] != "destroy"
+}
+
+/// Applies all filters to an event of the cluster.
+fn passes(event: &Value, filters: &Filters) -> bool {
+    let has = |key, field| filters.exact(key, event[field].as_str().unwrap_or_default());
+    let attributes = serde_json::from_value(event["Actor"]["Attributes"].clone());
+    let attributes = attributes.unwrap_or_default();
+    filters.0.keys().all(|key| match key.as_str() {
+        "type" => has(key, "Type"),
+        "event" => has(key, "Action"),
+        "scope" => has(key, "scope"),
+        "label" => filters.labels(key, &attributes),
+        _ => event["Type"] == **key && names_actor(event, filters, key),
+    })
+}
+
+/// Whether a filter is absent, or has the start of the ID or name of an event's object.
+fn names_actor(event: &Value, filters: &Filters, key: &str) -> bool {
+    let actor = &event["Actor"];
+    let mut names = [&actor["ID"], &actor["Attributes"]["name"]].into_iter();
+    names.any(|name| filters.prefix(key, name.as_str().unwrap_or_default()))
+}
+
+fn parse(line: &[u8]) -> Value {
+    serde_json::from_slice(line).unwrap_or_default()
+}
+
+fn time_of(event: &Value) -> Duration {
+    Duration::from_nanos(event["timeNano"].as_u64().unwrap_or_default())
 }

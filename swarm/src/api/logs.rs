@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::response::IntoResponse;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use weft_model::topic::Topic;
 use weft_model::workload::Task;
 use weft_model::{NodeId, ServiceId, TaskId};
@@ -72,7 +72,7 @@ fn answer(
         has_details: call.flag("details"),
     };
     let body = streamed(&call.shared.readers, |chunks| {
-        collector.run(options, chunks)
+        collector.run(options, chunks).map(Ok)
     })?;
     Ok((
         [(

@@ -1,53 +1,33 @@
 //! `/networks`: the cluster's networks, beside the local ones of this host's engine.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use ipnet::IpNet;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::time::timeout;
-use weft_api::lookup;
 use weft_api::types::ErrorCode;
-use weft_docker::{task_network, weft_network};
 use weft_engine::TIMEOUT;
 use weft_model::protocol::DEPLOYMENTS;
 use weft_model::state::overlap;
-use weft_model::workload::WorkloadCommand;
+use weft_model::workload::{Stamp, WorkloadCommand};
 use weft_model::{EndpointId, EndpointKind, IpFamily, Labels, Network, NetworkId, View};
+use weft_tasks::container::TASK_NETWORK;
 
 use super::call::{Answer, Call, Failure, created, list_of, object, ok, time, without_nulls};
-use super::cluster::{Cluster, current_view};
+use super::cluster::{Cluster, current_view, stamp};
+use super::fields::Fields;
+use super::identity::{self, BUILT_IN, copy_of, find, is_local, is_predefined, of_engine};
 use super::network_spec::{self, DockerSettings, SETTINGS};
 use super::proxy;
-use super::system::stamp;
 use crate::shared::Shared;
 
-/// Networks of every engine that services can use. Their names serve as their IDs.
-pub(super) const BUILT_IN: [&str; 2] = ["host", "bridge"];
-/// The network of services that publish ports and have no other. Lists and events omit it, because Swarm has none.
-pub(super) const TASK_NETWORK: &str = "weft-tasks";
 /// Longest wait for a retired network to release a subnet.
 const SUBNET_RELEASE: Duration = Duration::from_mins(10);
-
-pub(super) fn is_listed(row: &Network) -> bool {
-    row.name != TASK_NETWORK && !row.is_retired()
-}
-
-/// Returns the name of the weft network that a network of the engine stands for.
-fn stands_for(network: &Value) -> Option<String> {
-    weft_network(&Deserialize::deserialize(network).ok()?).map(str::to_owned)
-}
-
-/// Those of a real Swarm on this host are not.
-fn is_local(network: &Value) -> bool {
-    network["Scope"] != "swarm"
-}
 
 pub(super) async fn list(call: &Call) -> Answer {
     let filters = call.filters(&["id", "name", "label", "driver", "scope", "type", "dangling"])?;
@@ -56,10 +36,10 @@ pub(super) async fn list(call: &Call) -> Answer {
         .as_array()
         .into_iter()
         .flatten()
-        .filter(|one| is_local(one) && stands_for(one).is_none());
+        .filter(|one| is_local(one));
     let view = current_view(&call.shared).await;
     let own = view.networks.values().filter(|row| {
-        is_listed(row)
+        !row.is_retired()
             && filters.prefix("id", &row.id.to_string())
             && filters.any("name", |pattern| {
                 format!("^{}$", row.name).contains(pattern)
@@ -75,72 +55,77 @@ pub(super) async fn list(call: &Call) -> Answer {
     list_of(local.cloned().chain(own.map(|row| describe(&view, row))))
 }
 
-/// `wanted` is a segment of a path.
-async fn of_engine(shared: &Shared, wanted: &str) -> Option<Value> {
-    let path = format!("/networks/{wanted}");
-    let request = shared.engine.get(&path, TIMEOUT);
-    shared.unless_hung(request).await.ok()
-}
-
-/// Finds a network of the cluster, also by the engine's ID. `None` leaves the request to the engine.
-async fn find(call: &Call, wanted: &str) -> Answer<Option<Arc<Network>>> {
-    if BUILT_IN.contains(&wanted) {
-        return Ok(None);
-    }
-    let view = current_view(&call.shared).await;
-    let local = of_engine(&call.shared, wanted).await.filter(is_local);
-    let wants_local = call.parameter("scope") == "local";
-    let own = |name: &str| {
-        if wants_local {
-            None
-        } else {
-            lookup::network(&view, name)
-                .ok()
-                .filter(|row| !row.is_retired())
-        }
-    };
-    if let Some(row) = own(wanted) {
-        if !call.head.method.is_safe() && local.is_some_and(|local| stands_for(&local).is_none()) {
-            return Err(format!(
-                "network {wanted} is ambiguous: this host has a local one too; use its ID"
-            )
-            .into());
-        }
-        return Ok(Some(row.clone()));
-    }
-    let missing = || Failure::not_found("network", wanted);
-    let local = local.ok_or_else(missing)?;
-    match stands_for(&local) {
-        Some(name) => Ok(Some(own(&name).ok_or_else(missing)?.clone())),
-        None if call.parameter("scope") == "swarm" => Err(missing()),
-        None => Ok(None),
-    }
-}
-
 pub(super) async fn inspect(call: &Call, wanted: &str) -> Answer {
     if BUILT_IN.contains(&wanted) && call.parameter("scope") == "swarm" {
         return ok(json!({"Id": wanted, "Name": wanted, "Driver": wanted, "Scope": "swarm"}));
     }
     let Some(row) = find(call, wanted).await? else {
-        return proxy::pass(call, Body::empty()).await;
+        return proxy::pass(call, Bytes::new()).await;
     };
-    let mut network = describe(&*call.shared.view().await, &row);
-    if let Some(mut local) = of_engine(&call.shared, &row.name)
-        .await
-        .filter(|local| stands_for(local).is_some())
-    {
-        network["Containers"] = local["Containers"].take();
+    let (shared, mut containers) = (&call.shared, Map::new());
+    for name in identity::copy_names(&row) {
+        if let Ok(mut copy) = of_engine(shared, &name).await
+            && copy_of(&copy).is_some()
+            && let Value::Object(connected) = copy["Containers"].take()
+        {
+            containers.extend(connected);
+        }
+    }
+    let mut network = describe(&*shared.view().await, &row);
+    network["Containers"] = containers.into();
+    let peers = peers(shared, row.id);
+    if !peers.is_empty() {
+        network["Peers"] = peers.into();
     }
     ok(network)
 }
 
+/// Describes the nodes that have endpoints on a network.
+fn peers(shared: &Shared, network: NetworkId) -> Vec<Value> {
+    shared.plugin().with_index(|view, index| {
+        let ids: BTreeSet<_> = index.endpoints(network).map(|row| row.node).collect();
+        let nodes = ids.iter().filter_map(|id| view.nodes.get(id));
+        nodes
+            .map(|node| json!({"Name": node.name, "IP": node.data_path_addr}))
+            .collect()
+    })
+}
+
+/// Lets the engine create a network, unless the cluster has its name.
+async fn create_local(call: &Call, body: Bytes) -> Answer {
+    let request: Fields = serde_json::from_slice(&body).unwrap_or_default();
+    let (shared, name) = (&call.shared, request.text("Name"));
+    let is_taken = current_view(shared)
+        .await
+        .networks
+        .values()
+        .any(|row| row.name == name);
+    if is_taken && request.text("Driver") != weft_docker::DRIVER {
+        let message = format!("network with name {name} already exists; choose another");
+        return Err(Failure::new(StatusCode::CONFLICT, message));
+    }
+    // The copy of a removed network stays while a stopped container names it, and clients cannot see it.
+    if !is_taken
+        && shared.backend.has_state()
+        && let Ok(copy) = of_engine(shared, &name).await
+        && copy_of(&copy).as_ref() == Some(&name)
+    {
+        // The plugin may be faster. Otherwise the engine reports the conflict.
+        let _ = shared
+            .engine
+            .remove_network(copy["Id"].as_str().unwrap_or_default())
+            .await;
+    }
+    proxy::pass(call, body).await
+}
+
 pub(super) async fn create(call: &Call, body: Bytes) -> Answer {
     if !network_spec::is_for_cluster(&body) {
-        return proxy::pass(call, body.into()).await;
+        return create_local(call, body).await;
     }
     Cluster::current(&call.shared).await?;
     let (mut request, warnings) = network_spec::parse(&body)?;
-    if BUILT_IN.contains(&request.name.as_str()) || request.name == "none" {
+    if is_predefined(&request.name) {
         return Err(Failure::new(
             StatusCode::FORBIDDEN,
             format!(
@@ -172,22 +157,9 @@ fn is_retained(view: &View, subnets: &[IpNet]) -> bool {
     held.any(|held| subnets.iter().any(|wanted| overlap(held.cidr, *wanted)))
 }
 
-/// Connects or disconnects a container. The engine does not know the cluster's IDs.
-pub(super) async fn connect(call: &Call, wanted: &str, verb: &str, body: Body) -> Answer {
-    let mut head = call.head.clone();
-    if let Some(row) = find(call, wanted).await?
-        && let Ok(name) = task_network(call.shared.plugin(), &call.shared.engine, &row).await
-    {
-        head.uri = format!("/networks/{name}/{verb}")
-            .parse()
-            .unwrap_or(head.uri);
-    }
-    proxy::pass_as(call, head, body).await
-}
-
 pub(super) async fn remove(call: &Call, wanted: &str) -> Answer {
     let Some(row) = find(call, wanted).await? else {
-        return proxy::pass(call, Body::empty()).await;
+        return proxy::pass(call, Bytes::new()).await;
     };
     let (shared, id) = (&call.shared, row.id.to_string());
     let cluster = Cluster::current(shared).await?;
@@ -270,6 +242,15 @@ fn leaving(shared: &Shared, network: NetworkId) -> Vec<EndpointId> {
     })
 }
 
+fn dates(view: &View, row: &Network) -> Stamp {
+    stamp(view, row.revision, row.created_ms, 0)
+}
+
+/// Rules of monitoring tools keep or drop the addresses of tasks by this flag.
+fn is_ingress(row: &Network) -> bool {
+    row.ingress || row.name == TASK_NETWORK
+}
+
 fn labels(row: &Network) -> Labels {
     let mut labels = row.labels.clone();
     labels.remove(SETTINGS);
@@ -288,7 +269,7 @@ fn describe(view: &View, row: &Network) -> Value {
     json!({
         "Name": row.name,
         "Id": row.id.to_string(),
-        "Created": time(stamp(view, row.revision).created_ms),
+        "Created": time(dates(view, row).created_ms),
         "Scope": "swarm",
         "Driver": row.driver.to_string(),
         "EnableIPv4": row.has(IpFamily::V4),
@@ -296,7 +277,7 @@ fn describe(view: &View, row: &Network) -> Value {
         "IPAM": {"Driver": "default", "Options": null, "Config": pools(row)},
         "Internal": row.settings.internal,
         "Attachable": settings.attachable,
-        "Ingress": row.ingress,
+        "Ingress": is_ingress(row),
         "ConfigFrom": {"Network": ""},
         "ConfigOnly": false,
         "Containers": {},
@@ -307,11 +288,34 @@ fn describe(view: &View, row: &Network) -> Value {
 
 /// Describes a network as it appears within a task.
 pub(super) fn of_task(view: &View, row: &Network) -> Value {
-    let driver = json!({"Name": row.driver.to_string()});
+    let (settings, name) = (DockerSettings::of(row), row.driver.to_string());
+    let driver = json!({"Name": name, "Options": settings.options});
+    let ipam = json!({"Driver": {"Name": "default"}, "Configs": pools(row)});
     let fields = json!({
-        "Spec": {"Name": row.name, "Labels": labels(row), "DriverConfiguration": driver, "Scope": "swarm"},
+        "Spec": {
+            "Name": row.name,
+            "Labels": labels(row),
+            "DriverConfiguration": driver,
+            "IPAMOptions": ipam,
+            "IPv6Enabled": row.has(IpFamily::V6),
+            "Internal": row.settings.internal,
+            "Attachable": settings.attachable,
+            "Ingress": is_ingress(row),
+            "Scope": "swarm",
+        },
         "DriverState": driver,
-        "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": pools(row)},
+        "IPAMOptions": ipam,
     });
-    object(row.id, stamp(view, row.revision), fields)
+    object(row.id, dates(view, row), fields)
+}
+
+/// The same for one of [`BUILT_IN`].
+pub(super) fn built_in_of_task(view: &View, name: &str) -> Value {
+    let driver = json!({"Name": name});
+    let fields = json!({
+        "Spec": {"Name": name, "Labels": {}, "DriverConfiguration": driver, "Scope": "swarm"},
+        "DriverState": driver,
+        "IPAMOptions": {"Driver": {}},
+    });
+    object(name, stamp(view, 1, 0, 0), fields)
 }

@@ -12,12 +12,16 @@ use weft_model::{Availability, Labels, Node, NodeId, NodeStatus, Role};
 use weft_tasks::decode::decode;
 
 use super::call::{Answer, Call, Failure, list_of, object, ok, without_nulls};
-use super::cluster::Cluster;
-use super::system::stamp;
+use super::cluster::{Cluster, stamp};
+use super::settings::tls_info;
+
+/// Label of a node with its `Spec.Name`, which only describes it.
+const SPEC_NAME: &str = "weft.docker.name";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct NodeSpec {
+    name: Option<String>,
     #[serde(default)]
     labels: Labels,
     role: Role,
@@ -26,7 +30,7 @@ struct NodeSpec {
 
 pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
     let filters = call.filters(&["id", "name", "role", "membership", "label", "node.label"])?;
-    let leader = call.shared.backend.leader();
+    let (leader, tls) = (call.shared.backend.leader(), tls_info(&cluster.view));
     let nodes = cluster.view.nodes.values().filter(|node| {
         let engine = cluster
             .workloads
@@ -41,7 +45,7 @@ pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
             && filters.labels("label", &engine.labels)
             && filters.labels("node.label", &node.labels)
     });
-    list_of(nodes.map(|node| describe(cluster, node, leader)))
+    list_of(nodes.map(|node| describe(cluster, node, leader, &tls)))
 }
 
 pub(super) fn inspect(call: &Call, cluster: &Cluster, id: &str) -> Answer {
@@ -49,6 +53,7 @@ pub(super) fn inspect(call: &Call, cluster: &Cluster, id: &str) -> Answer {
         cluster,
         cluster.node(id)?,
         call.shared.backend.leader(),
+        &tls_info(&cluster.view),
     ))
 }
 
@@ -74,7 +79,9 @@ pub(super) async fn task_containers(call: &Call, cluster: &Cluster, id: &str) ->
 }
 
 pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]) -> Answer {
-    let (node, (spec, _)) = (cluster.node(id)?, decode::<NodeSpec>(body)?);
+    let (node, (mut spec, _)) = (cluster.node(id)?, decode::<NodeSpec>(body)?);
+    spec.labels
+        .extend(spec.name.map(|name| (SPEC_NAME.to_owned(), name)));
     if call.version()? != node.revision {
         let message = format!(
             "update out of sequence: node {} is at version {}",
@@ -126,7 +133,7 @@ pub(super) async fn remove(call: &Call, cluster: &Cluster, id: &str) -> Answer {
     Ok(().into_response())
 }
 
-fn describe(cluster: &Cluster, node: &Node, leader: Option<NodeId>) -> Value {
+fn describe(cluster: &Cluster, node: &Node, leader: Option<NodeId>, tls: &Value) -> Value {
     let engine = cluster
         .workloads
         .engines
@@ -149,19 +156,31 @@ fn describe(cluster: &Cluster, node: &Node, leader: Option<NodeId>) -> Value {
     } else {
         (!engine.is_up).then_some("Docker is stopped or excluded; this node takes no tasks")
     };
+    let mut labels = node.labels.clone();
+    let name = labels.remove(SPEC_NAME);
+    let spec = json!({"Name": name, "Labels": labels, "Role": node.role, "Availability": node.availability});
     let fields = json!({
-        "Spec": {"Labels": node.labels, "Role": node.role, "Availability": node.availability},
+        "Spec": without_nulls(spec),
         "Description": {
             "Hostname": node.name,
             "Platform": {"Architecture": engine.architecture, "OS": "linux"},
             "Resources": {"NanoCPUs": engine.nano_cpus, "MemoryBytes": engine.memory},
             "Engine": {"EngineVersion": engine.version, "Labels": engine.labels, "Plugins": Value::from_iter(plugins)},
-            "TLSInfo": {},
+            "TLSInfo": tls,
         },
         "Status": without_nulls(json!({"State": node.status, "Addr": node.addr.ip(), "Message": message})),
         "ManagerStatus": (node.role == Role::Manager).then_some(manager),
     });
-    object(node.id, stamp(&cluster.view, node.revision), fields)
+    object(
+        node.id,
+        stamp(
+            &cluster.view,
+            node.revision,
+            node.created_ms,
+            node.updated_ms,
+        ),
+        fields,
+    )
 }
 
 #[cfg(test)]

@@ -1,68 +1,127 @@
-//! Passes requests to this host's engine, with streamed bodies and upgraded connections.
+//! Passes requests to this host's engine, and streams its answers.
 
+use std::io;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::response::Response;
-use hyper::client::conn::http1;
-use hyper::http::request::Parts;
-use hyper::upgrade::{self, OnUpgrade};
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use axum::body::{Body, to_bytes};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::stream;
+use hyper::StatusCode;
+use hyper::header::{
+    CONNECTION, CONTENT_LENGTH, EXPECT, HOST, HeaderValue, TRANSFER_ENCODING, UPGRADE,
+};
+use hyper::http::response::Parts;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::io::copy_bidirectional;
+use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
-use weft_engine::EngineError;
+use weft_engine::{EngineError, MAX_ANSWER_BYTES};
+use weft_tasks::http1::{self, Framing, RequestHead};
 
 use super::call::{Answer, Call, Failure};
+use super::identity;
+use super::wire::{self, Wire};
 
-pub(super) async fn pass(call: &Call, body: Body) -> Answer {
-    pass_as(call, call.head.clone(), body).await
+/// An answer of the engine that weft changes.
+pub(super) struct Document<T> {
+    head: Parts,
+    pub(super) content: T,
 }
 
-pub(super) async fn pass_as(call: &Call, head: Parts, body: Body) -> Answer {
-    let socket = &call.shared.config.docker.socket;
-    let exchange = async {
-        let stream = UnixStream::connect(socket).await?;
-        exchange(stream, Request::from_parts(head, body))
-            .await
-            .map_err(std::io::Error::other)
+pub(super) async fn pass(call: &Call, body: Bytes) -> Answer {
+    pass_to(call, call.head.target.clone(), body).await
+}
+
+pub(super) async fn pass_to(call: &Call, target: String, body: Bytes) -> Answer {
+    let head = RequestHead {
+        target,
+        is_http10: false,
+        ..call.head.clone()
     };
-    exchange.await.map_err(|error| {
-        Failure::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!(
-                "cannot reach this host's Docker at {}: {error}",
-                socket.display()
-            ),
-        )
-    })
-}
-
-async fn exchange(stream: UnixStream, mut request: Request<Body>) -> hyper::Result<Response> {
-    let client = upgrade::on(&mut request);
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    weft_base::task::spawn(connection.with_upgrades());
-    let mut response = sender.send_request(request).await?;
-    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        weft_base::task::spawn(join(client, upgrade::on(&mut response)));
+    let response = exchange(connect(call).await?, head, &body).await;
+    let response = response.map_err(|error| unreachable(call, error))?;
+    if !response.status().is_client_error() && !response.status().is_server_error() {
+        return Ok(response);
     }
-    Ok(response.map(Body::new))
+    let (head, body) = response.into_parts();
+    let text = String::from_utf8_lossy(&read(call, body).await?).into_owned();
+    let plugin = call.shared.plugin();
+    let text = plugin.with_view(|view| identity::in_message(view, &text));
+    Ok(Response::from_parts(head, text.into()))
 }
 
-async fn join(client: OnUpgrade, engine: OnUpgrade) {
-    if let Ok((client, engine)) = tokio::try_join!(client, engine) {
-        // Either side may just disconnect.
-        let _ = copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(engine)).await;
+pub(super) async fn connect(call: &Call) -> Answer<UnixStream> {
+    let stream = UnixStream::connect(&call.shared.config.docker.socket).await;
+    stream.map_err(|error| unreachable(call, error))
+}
+
+fn unreachable(call: &Call, error: impl std::fmt::Display) -> Failure {
+    let socket = call.shared.config.docker.socket.display();
+    let message = format!("cannot reach this host's Docker at {socket}: {error}");
+    Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
+}
+
+async fn exchange(stream: UnixStream, mut head: RequestHead, body: &[u8]) -> io::Result<Response> {
+    // These describe the client's connection.
+    for name in [CONNECTION, TRANSFER_ENCODING, EXPECT, UPGRADE] {
+        head.headers.remove(name);
+    }
+    head.headers.insert(CONTENT_LENGTH, body.len().into());
+    let host = head.headers.entry(HOST);
+    host.or_insert(HeaderValue::from_static("docker"));
+    let mut engine = Wire::new(stream);
+    // An engine that refuses the request early still answers.
+    let _ = engine
+        .stream
+        .write_all(&[&head.encode(), body].concat())
+        .await;
+    let (status, mut headers) = engine.head(http1::parse_response).await?;
+    let framing = if http1::has_body(&head.method, status) {
+        let announced = Framing::of(&headers).map_err(wire::invalid)?;
+        announced.unwrap_or(Framing::UntilClose)
+    } else {
+        Framing::Length(0)
+    };
+    headers.remove(TRANSFER_ENCODING);
+    let parts = stream::try_unfold((engine, framing), |(mut engine, mut framing)| async move {
+        let part = engine.part(&mut framing).await?;
+        io::Result::Ok(part.map(|part| (part, (engine, framing))))
+    });
+    Ok((status, headers, Body::from_stream(parts)).into_response())
+}
+
+async fn read(call: &Call, body: Body) -> Answer<Bytes> {
+    let bytes = to_bytes(body, MAX_ANSWER_BYTES).await;
+    bytes.map_err(|error| unreachable(call, error))
+}
+
+impl<T: DeserializeOwned + Serialize> Document<T> {
+    /// Requests it. The inner error is the engine's refusal.
+    pub(super) async fn get(call: &Call, target: String) -> Answer<Result<Self, Response>> {
+        let response = pass_to(call, target, Bytes::new()).await?;
+        if response.status() != StatusCode::OK {
+            return Ok(Err(response));
+        }
+        let (head, body) = response.into_parts();
+        let content = serde_json::from_slice(&read(call, body).await?);
+        let content = content.map_err(|error| unreachable(call, error))?;
+        Ok(Ok(Self { head, content }))
+    }
+
+    pub(super) fn answer(self) -> Answer {
+        let text = serde_json::to_string(&self.content).map_err(|error| error.to_string())?;
+        Ok(Response::from_parts(self.head, (text + "\n").into()))
     }
 }
 
 /// Returns the engine's answer to this call; `None` if it does not run, hangs, takes longer than `limit`, or lacks the
 /// object.
 pub(super) async fn ask(call: &Call, limit: Duration) -> Answer<Option<Value>> {
-    let (shared, path) = (&call.shared, call.head.uri.path_and_query());
-    let request = shared.engine.get(path.map_or("/", |it| it.as_str()), limit);
-    match shared.unless_hung(request).await {
+    let shared = &call.shared;
+    let target = call.short_target(call.parameter("filters"))?;
+    match shared.unless_hung(shared.engine.get(&target, limit)).await {
         Err(EngineError::Refused { message }) => Err(message.into()),
         answer => Ok(answer.ok()),
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::response::IntoResponse;
+use bytes::Bytes;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -10,6 +11,7 @@ use weft_api::lookup;
 use weft_api::plugin::is_refusal;
 use weft_model::workload::{Hidden, Update, UpdatePhase, Workload, WorkloadCommand};
 use weft_model::{LABEL_WORKLOAD, PublishMode, ServiceId};
+use weft_tasks::container::TASK_NETWORK;
 use weft_tasks::spec::{PortConfig, Spec};
 use weft_tasks::summary::{self, update_message, update_state};
 use weft_tasks::validate;
@@ -17,7 +19,7 @@ use weft_tasks::validate;
 use super::call::{Answer, Call, Failure, created, list_of, object, ok, time, without_nulls};
 use super::cluster::{Cluster, with_prefix};
 use super::definition::define;
-use super::networks::TASK_NETWORK;
+use super::fields::Fields;
 use crate::beside;
 use crate::shared::random;
 
@@ -46,16 +48,16 @@ pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
 
 pub(super) fn inspect(call: &Call, cluster: &Cluster, id: &str) -> Answer {
     let workload = cluster.service(id)?;
-    let spec = spec_of(cluster, workload)?.clone();
-    ok(describe(
-        cluster,
-        workload,
-        &if call.flag("insertDefaults") {
-            spec.with_defaults()
-        } else {
-            spec
-        },
-    ))
+    let spec = spec_of(cluster, workload)?;
+    if !call.flag("insertDefaults") {
+        return ok(describe(cluster, workload, spec));
+    }
+    let mut service = describe(cluster, workload, &spec.clone().with_defaults());
+    let dns = &mut service["Spec"]["TaskTemplate"]["ContainerSpec"]["DNSConfig"];
+    if dns.is_null() {
+        *dns = json!({});
+    }
+    ok(service)
 }
 
 pub(super) async fn create(call: &Call, cluster: &Cluster, body: &[u8]) -> Answer {
@@ -108,9 +110,7 @@ pub(super) async fn create(call: &Call, cluster: &Cluster, body: &[u8]) -> Answe
         )
         .await?,
     );
-    created(without_nulls(
-        json!({"ID": id.to_string(), "Warnings": Some(warnings).filter(|all| !all.is_empty())}),
-    ))
+    created(json!({"ID": id.to_string(), "Warnings": Some(warnings).filter(|all| !all.is_empty())}))
 }
 
 pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]) -> Answer {
@@ -119,7 +119,7 @@ pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]
     let (command, mut warnings) = match call.parameter("rollback") {
         "previous" => (WorkloadCommand::Rollback { id, base }, Vec::new()),
         "" | "none" => {
-            let (mut spec, mut warnings) = validate::parse(body)?;
+            let (mut spec, mut warnings) = validate::parse(&without_parameters(body))?;
             check_unchanged(&mut spec, spec_of(cluster, workload)?)?;
             let kept = match call.parameter("registryAuthFrom") {
                 "previous-spec" => cluster.workloads.previous(id),
@@ -189,6 +189,17 @@ async fn submit(call: &Call, cluster: &Cluster, command: WorkloadCommand) -> Ans
             format!("EndpointSpec.Ports: {cause}; stop that program, or choose another port");
     }
     Err(error.into())
+}
+
+/// dockerode repeats the parameters of an update in its body.
+fn without_parameters(body: &[u8]) -> Bytes {
+    let Ok(mut fields) = serde_json::from_slice::<Fields>(body) else {
+        return Bytes::copy_from_slice(body);
+    };
+    for key in ["version", "rollback", "registryAuthFrom"] {
+        fields.remove(key);
+    }
+    fields.encode()
 }
 
 fn check_unchanged(spec: &mut Spec, former: &Spec) -> Answer<()> {

@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::response::IntoResponse;
+use bytes::Bytes;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use weft_base::mutex::lock;
-use weft_model::workload::Stamp;
-use weft_model::{Role, View, limits};
+use weft_model::Role;
 
-use super::call::{Answer, Call, object, ok};
-use super::cluster::{Cluster, this_node};
-use super::proxy;
+use super::call::{Answer, Call, ok};
+use super::cluster::this_node;
+use super::{proxy, settings};
 
 /// The newest API whose Swarm fields weft knows.
 const NEWEST_API: &str = "1.52";
@@ -37,7 +36,7 @@ pub(super) async fn ping(call: &Call) -> Answer {
     } else {
         PING_TIMEOUT
     };
-    let mut answer = match timeout(limit, proxy::pass(call, Body::empty())).await {
+    let mut answer = match timeout(limit, proxy::pass(call, Bytes::new())).await {
         Ok(Ok(answer)) => answer,
         _ => {
             // The client goes on to use this version with an engine that was only slow.
@@ -108,52 +107,7 @@ pub(super) async fn info(call: &Call) -> Answer {
     if is_manager {
         info["Swarm"]["Nodes"] = view.nodes.len().into();
         info["Swarm"]["Managers"] = managers.len().into();
-        info["Swarm"]["Cluster"] = describe(&view);
+        info["Swarm"]["Cluster"] = settings::describe(&view);
     }
     ok(info)
-}
-
-pub(super) async fn swarm(call: &Call, cluster: &Cluster) -> Answer {
-    let (backend, mut swarm) = (&call.shared.backend, describe(&cluster.view));
-    for (key, role) in [("Worker", Role::Worker), ("Manager", Role::Manager)] {
-        swarm["JoinTokens"][key] = backend.token(role, false).await?.token.into();
-    }
-    ok(swarm)
-}
-
-/// weft records no times of nodes and networks, so they have the cluster's.
-pub(super) fn stamp(view: &View, version: u64) -> Stamp {
-    let created_ms = view
-        .cluster
-        .as_ref()
-        .map_or(0, |cluster| cluster.created_ms);
-    Stamp {
-        version,
-        created_ms,
-        updated_ms: created_ms,
-    }
-}
-
-fn describe(view: &View) -> Value {
-    let Some(cluster) = &view.cluster else {
-        return Value::Null;
-    };
-    let fields = json!({
-        "Spec": {
-            "Name": "default",
-            "Labels": {},
-            "Orchestration": {"TaskHistoryRetentionLimit": limits::TASK_HISTORY},
-            "Raft": {},
-            "Dispatcher": {},
-            "CAConfig": {"NodeCertExpiry": cluster.cert_expiry_s * 1_000_000_000},
-            "TaskDefaults": {},
-            "EncryptionConfig": {"AutoLockManagers": cluster.autolock.is_some()},
-        },
-        "TLSInfo": {},
-        "RootRotationInProgress": cluster.former_ca.is_some(),
-        "DefaultAddrPool": cluster.pools,
-        "SubnetSize": cluster.pool_mask_length,
-        "DataPathPort": cluster.data_path_port,
-    });
-    object(cluster.id, stamp(view, 1), fields)
 }

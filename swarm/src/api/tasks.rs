@@ -4,14 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use weft_model::workload::{Desired, Slot, Task, TaskState};
-use weft_model::{Endpoint, LABEL_TASK, TaskId};
+use weft_model::{Endpoint, LABEL_TASK, NodeId, PublishMode, ServiceId, TaskId};
+use weft_tasks::container::TASK_NETWORK;
 use weft_tasks::spec::Spec;
 
 use super::call::{Answer, Call, Failure, list_of, object, ok, time, without_nulls};
 use super::cluster::{Cluster, with_prefix};
+use super::identity::{self, BUILT_IN};
 use super::networks;
 
-type Endpoints<'a> = BTreeMap<TaskId, Vec<&'a Endpoint>>;
+/// What the description of a task needs from other rows.
+#[derive(Default)]
+struct Related<'a> {
+    endpoints: BTreeMap<TaskId, Vec<&'a Endpoint>>,
+    /// The last task of each slot that was placed.
+    placed: BTreeMap<(ServiceId, Slot), &'a Task>,
+}
 
 pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
     let filters = call.filters(&[
@@ -63,20 +71,30 @@ pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
                 })
             })
     });
-    let endpoints = endpoints(cluster);
-    list_of(tasks.filter_map(|task| describe(cluster, task, &endpoints)))
+    let related = related(cluster);
+    list_of(tasks.filter_map(|task| describe(cluster, task, &related)))
 }
 
 pub(super) fn inspect(cluster: &Cluster, id: &str) -> Answer {
-    ok(describe(cluster, cluster.task(id)?, &endpoints(cluster))
+    ok(describe(cluster, cluster.task(id)?, &related(cluster))
         .ok_or_else(|| Failure::not_found("task", id))?)
 }
 
-fn endpoints(cluster: &Cluster) -> Endpoints<'_> {
-    let mut all = Endpoints::new();
+fn related(cluster: &Cluster) -> Related<'_> {
+    let mut all = Related::default();
     for row in cluster.view.endpoints.values() {
         if let Some(task) = row.labels.get(LABEL_TASK).and_then(|id| id.parse().ok()) {
-            all.entry(task).or_default().push(row);
+            all.endpoints.entry(task).or_default().push(row);
+        }
+    }
+    let tasks = cluster.workloads.tasks.values();
+    for task in tasks.filter(|task| task.plan.node.is_some()) {
+        let last = all
+            .placed
+            .entry((task.service, task.plan.slot))
+            .or_insert(task);
+        if task.stamp.created_ms > last.stamp.created_ms {
+            *last = task;
         }
     }
     all
@@ -104,44 +122,68 @@ pub(super) fn template(spec: &Spec) -> Value {
     shown
 }
 
-fn describe(cluster: &Cluster, task: &Task, endpoints: &Endpoints<'_>) -> Option<Value> {
+/// Lists the networks of a task, also before it has addresses and after it has lost them.
+fn attachments(cluster: &Cluster, task: &Task, spec: &Spec, related: &Related<'_>) -> Value {
+    let view = &cluster.view;
     // Another node could put the label on its own endpoints.
-    let own = endpoints
-        .get(&task.id)
-        .into_iter()
-        .flatten()
-        .filter(|row| Some(row.node) == task.plan.node);
-    let mut own: Vec<_> = own
-        .filter_map(|row| Some((cluster.view.networks.get(&row.network)?, row)))
-        .collect();
-    own.sort_by(|(one, _), (other, _)| one.search_order(other));
-    let attachments = own.iter().map(|(network, row)| {
-        let addresses = Value::from_iter(
-            row.addresses()
-                .filter_map(|address| with_prefix(network, address)),
-        );
-        json!({"Network": networks::of_task(&cluster.view, network), "Addresses": addresses})
+    let own = related.endpoints.get(&task.id).into_iter().flatten();
+    let own = Vec::from_iter(own.filter(|row| Some(row.node) == task.plan.node));
+    let targets = spec
+        .task_template
+        .networks
+        .iter()
+        .map(|one| one.target.as_str());
+    let mut ids = BTreeSet::from_iter(targets.clone().filter_map(|id| id.parse().ok()));
+    if ids.is_empty() && spec.ports(PublishMode::Ingress).next().is_some() {
+        ids.extend(identity::listed(view, TASK_NETWORK).map(|row| row.id));
+    }
+    ids.extend(own.iter().map(|row| row.network));
+    let mut rows = Vec::from_iter(ids.iter().filter_map(|id| view.networks.get(id)));
+    rows.sort_by(|one, other| one.search_order(other));
+    let of_cluster = rows.into_iter().map(|network| {
+        let here = own.iter().filter(|row| row.network == network.id);
+        let addresses = here.flat_map(|row| row.addresses());
+        let addresses = Value::from_iter(addresses.filter_map(|it| with_prefix(network, it)));
+        json!({"Network": networks::of_task(view, network), "Addresses": addresses})
     });
+    let built_in = targets.filter(|name| BUILT_IN.contains(name));
+    let built_in = built_in.map(|name| json!({"Network": networks::built_in_of_task(view, name)}));
+    of_cluster.chain(built_in).collect()
+}
+
+fn describe(cluster: &Cluster, task: &Task, related: &Related<'_>) -> Option<Value> {
+    let spec = &cluster.versions.of_task(task)?.spec;
     let slot = match task.plan.slot {
         Slot::Number(number) => Some(number),
         Slot::Node(_) => None,
     };
     let node = match task.plan.slot {
         Slot::Node(node) => Some(node),
-        Slot::Number(_) => task.plan.node,
+        Slot::Number(_) => task.plan.node.or_else(|| rejected_by(task, related)),
     };
     let fields = json!({
         "Labels": {},
-        "Spec": template(&cluster.versions.of_task(task)?.spec),
+        "Spec": template(spec),
         "ServiceID": task.service.to_string(),
         "Slot": slot,
         "NodeID": node.map(|node| node.to_string()),
         "DesiredState": desired_state(task),
         "Status": status(cluster, task),
-        "NetworksAttachments": Value::from_iter(attachments),
+        "NetworksAttachments": attachments(cluster, task, spec, related),
         "JobIteration": task.plan.iteration.map(|index| json!({"Index": index})),
     });
-    Some(object(task.id, task.stamp, fields))
+    let mut shown = object(task.id, task.stamp, fields);
+    // Swarm's cluster volumes.
+    shown["Volumes"] = Value::Null;
+    Some(shown)
+}
+
+/// The successor of a rejected task stays unplaced during its delay. In Swarm it has a node, which clients read without a
+/// check, so it shows that of the rejection.
+fn rejected_by(task: &Task, related: &Related<'_>) -> Option<NodeId> {
+    let last = related.placed.get(&(task.service, task.plan.slot))?;
+    let is_retry = last.status.state == TaskState::Rejected;
+    is_retry.then_some(last.plan.node?)
 }
 
 /// Adds the states that Swarm has and weft does not store: `assigned` and `orphaned`.
@@ -174,7 +216,8 @@ fn status(cluster: &Cluster, task: &Task) -> Value {
         "State": state,
         "Message": if status.state == TaskState::Running { "started" } else { &state },
         "Err": task.remark(),
-        "ContainerStatus": (!status.container.is_empty()).then_some(container),
+        // Swarm omits it for some tasks, on which Ansible then fails.
+        "ContainerStatus": container,
         "PortStatus": if status.ports.is_empty() { json!({}) } else { json!({"Ports": Value::from_iter(ports)}) },
     }))
 }

@@ -174,7 +174,9 @@ fn conflicts_get_swarms_statuses() {
 async fn failure_is_one_line_of_json() {
     let response = Failure::from("bad\n\u{1b}[2Jname".to_owned()).into_response();
     assert_eq!(response.status(), 400);
-    let body = super::call::read(response.into_body()).await.unwrap();
+    let body = axum::body::to_bytes(response.into_body(), 1000)
+        .await
+        .unwrap();
     let body: Value = serde_json::from_slice(&body).unwrap();
     let message = body["message"].as_str().unwrap();
     assert!(

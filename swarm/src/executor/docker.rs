@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
@@ -186,9 +186,7 @@ impl Docker {
             .into_iter()
             .flatten();
         if mounts.any(|mount| mount["Source"].as_str() == paths.task_socket.to_str()) {
-            files::share_socket(config).map_err(|error| {
-                Fault::Final(format!("cannot provide weft's Docker socket: {error}"))
-            })?;
+            crate::sockets::share(config).map_err(Fault::Final)?;
             body["Labels"][SOCKET] = files::socket_identity(config).into();
         }
         // Always set, or it could come from an image that was committed from a task.
@@ -370,7 +368,7 @@ impl Runtime for Docker {
     fn has_restarted_since(&self, container: &Container) -> bool {
         let started = container.state.started_at.parse::<jiff::Timestamp>().ok();
         let times = self.shared.engine.started_at().zip(started);
-        times.is_some_and(|(engine, container)| engine > container.into())
+        times.is_some_and(|(engine, container)| engine > SystemTime::from(container))
     }
 
     fn release(&self, assigned: &Assigned) {

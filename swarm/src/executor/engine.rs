@@ -155,19 +155,22 @@ fn description(info: &Value, plugins: &Value) -> EngineInfo {
     }
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let labels = items(&info["Labels"]).filter_map(|label| label.as_str()?.split_once('='));
-    let drivers = [("Volume", "volumedriver"), ("Log", "logdriver")]
-        .into_iter()
-        .flat_map(|(kind, interface)| {
-            let installed = items(plugins).filter(move |plugin| {
-                plugin["Enabled"] == true
-                    && plugin["Config"]["Interface"]["Types"]
-                        .to_string()
-                        .contains(interface)
-            });
-            let names =
-                items(&info["Plugins"][kind]).chain(installed.map(|plugin| &plugin["Name"]));
-            names.map(move |name| (kind.to_owned(), text(name)))
+    let drivers = [
+        ("Volume", "volumedriver"),
+        ("Log", "logdriver"),
+        ("Network", "networkdriver"),
+    ]
+    .into_iter()
+    .flat_map(|(kind, interface)| {
+        let installed = items(plugins).filter(move |plugin| {
+            plugin["Enabled"] == true
+                && plugin["Config"]["Interface"]["Types"]
+                    .to_string()
+                    .contains(interface)
         });
+        let names = items(&info["Plugins"][kind]).chain(installed.map(|plugin| &plugin["Name"]));
+        names.map(move |name| (kind.to_owned(), text(name)))
+    });
     EngineInfo {
         is_up: true,
         version: text(&info["ServerVersion"]),

@@ -158,17 +158,6 @@ fn provide_tmpfs(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives the socket of tasks the group and mode of Docker's. Its directory keeps the host's users out.
-pub(super) fn share_socket(config: &Config) -> io::Result<()> {
-    let docker = fs::metadata(&config.docker.socket)?;
-    set_access(
-        &config.task_socket(),
-        docker.mode(),
-        None,
-        Some(docker.gid()),
-    )
-}
-
 /// Returns a value that changes when the socket of tasks is created anew.
 pub(super) fn socket_identity(config: &Config) -> String {
     fs::metadata(config.task_socket())

@@ -1,14 +1,11 @@
 //! Removes the containers and files of tasks that the cluster has forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::debug;
-use weft_api::plugin::Findings;
-use weft_base::mutex::lock;
 use weft_engine::objects::Listed;
 use weft_engine::{Engine, EngineError, OWNER, TIMEOUT};
 use weft_model::TaskId;
@@ -89,8 +86,8 @@ impl Executor {
         {
             files::remove(&shared.config, id);
         }
-        (self.has_tasks)(!left.is_empty() || !lock(&self.runners).is_empty());
-        self.warn_of(&strays);
+        let warning = "the restored cluster does not know its service; deploy the service again, or remove the container";
+        shared.warn_of_containers(STRAYS, &strays, warning);
         Ok(left.is_empty())
     }
 
@@ -109,28 +106,6 @@ impl Executor {
             .unwrap_or_default();
         container.labels.get(NODE_ID) == this.as_ref()
             && feed::ask(&self.shared, &Question::HasWorkload(name)).await != Ok(true)
-    }
-
-    fn warn_of(&self, names: &[String]) {
-        let warning = "the restored cluster does not know its service; deploy the service again, or remove the container";
-        let findings = (!names.is_empty()).then(|| Findings {
-            name: names.join(", "),
-            warnings: vec![warning.to_owned()],
-            ..Findings::default()
-        });
-        self.shared
-            .backend
-            .docker_report()
-            .send_if_modified(|report| {
-                let all = &mut Arc::make_mut(report).containers;
-                let former = all.remove(STRAYS);
-                all.extend(
-                    findings
-                        .clone()
-                        .map(|findings| (STRAYS.to_owned(), findings)),
-                );
-                former != findings
-            });
     }
 }
 

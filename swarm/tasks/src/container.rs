@@ -24,6 +24,12 @@ pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
 /// Label of a service, network, secret or config: the name of its stack.
 pub const STACK: &str = "com.docker.stack.namespace";
 
+/// The network of services that publish ports and have no other. In Swarm, the ingress network has that role.
+pub const TASK_NETWORK: &str = "weft-tasks";
+
+/// Where programs look for Docker's socket.
+pub const USUAL_SOCKET: &str = "/var/run/docker.sock";
+
 /// Files of the host that a container gets.
 #[derive(Clone, Copy, Debug)]
 pub struct HostPaths<'a> {
@@ -40,6 +46,12 @@ pub struct HostPaths<'a> {
 pub fn is_task(name: &str, labels: &Labels) -> bool {
     let id = name.rsplit_once('.').map(|(_, id)| id);
     id.is_some() && labels.get(TASK_ID).map(String::as_str) == id
+}
+
+/// Whether the source of a bind mount is the engine's socket, at its usual or its configured place.
+pub fn is_engine_socket(source: &str, configured: &Path) -> bool {
+    let usual = [USUAL_SOCKET, "/run/docker.sock"].map(Path::new);
+    usual.contains(&Path::new(source)) || Path::new(source) == configured
 }
 
 /// Expands the templates of a spec.
@@ -192,14 +204,11 @@ fn host_config(version: &Version, spec: &ContainerSpec) -> Result<Value, String>
 }
 
 fn mounts(spec: &ContainerSpec, paths: HostPaths<'_>) -> Vec<Mount> {
-    let sockets = [
-        Path::new("/var/run/docker.sock"),
-        Path::new("/run/docker.sock"),
-        paths.engine_socket,
-    ];
     let mut mounts = spec.mounts.clone();
     for mount in &mut mounts {
-        if mount.kind == Some(MountKind::Bind) && sockets.contains(&Path::new(&mount.source)) {
+        if mount.kind == Some(MountKind::Bind)
+            && is_engine_socket(&mount.source, paths.engine_socket)
+        {
             mount.source = paths.task_socket.display().to_string();
         }
     }

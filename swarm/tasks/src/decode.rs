@@ -35,7 +35,7 @@ pub fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<(T, Vec<String>), Stri
 }
 
 /// Whether a value says no more than its absence.
-pub(crate) fn is_zero(value: &Value) -> bool {
+pub fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(flag) => !flag,

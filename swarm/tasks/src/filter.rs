@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use serde_json::Value;
 use weft_model::Labels;
 
 use crate::short_line;
@@ -36,6 +37,13 @@ impl Filters {
             Values::List(list) => (key, list),
         });
         Ok(Self(lists.collect()))
+    }
+
+    /// Returns the parameter in the form that every version of Docker accepts.
+    pub fn to_json(&self) -> String {
+        let set =
+            |values: &'_ [String]| Value::from_iter(values.iter().map(|it| (it.clone(), true)));
+        Value::from_iter(self.0.iter().map(|(key, values)| (key, set(values)))).to_string()
     }
 
     /// Refuses other keys than these.

@@ -26,6 +26,7 @@ mod constraint;
 pub mod container;
 pub mod decode;
 pub mod filter;
+pub mod http1;
 pub mod leftovers;
 pub mod options;
 pub mod plan;

@@ -75,6 +75,9 @@ fn remove_task_files(config: &Config) -> io::Result<()> {
             }
         }
     }
+    if config.exec_markers().is_dir() {
+        fs::remove_dir_all(config.exec_markers())?;
+    }
     let socket = config.swarm_socket();
     // Without weft's lock, a socket of this name belongs to Docker.
     if weft_base::files::remove(&socket.with_added_extension("lock"))?

@@ -39,7 +39,7 @@ pub(crate) fn uninstall(args: UninstallArgs, agent: Agent) -> Result<ExitCode, C
     if !users.is_empty() && !args.force {
         let names = users.into_iter().collect::<Vec<_>>().join(" ");
         return Err(CliError::failed(format!(
-            "Docker's containers use weft's networks; run `docker rm --force {names}` first, or add --force"
+            "Docker's containers use weft's networks or socket; run `docker rm --force {names}` first, or add --force"
         )));
     }
     block_on(leave(&config, args))??;

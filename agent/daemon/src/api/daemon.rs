@@ -28,6 +28,7 @@ use crate::events::EventBroadcaster;
 use crate::health;
 use crate::health_reasons::Reasons;
 use crate::node::dataplane::DataplaneReport;
+use crate::node::dataplane::docker_sockets::DockerSockets;
 use crate::node::encryption::EncryptionReport;
 use crate::node::encryption::esp_test::EspTester;
 use crate::node::kernel_state::KernelState;
@@ -54,6 +55,7 @@ pub(crate) struct Daemon {
     pub(super) names: watch::Receiver<Arc<NamesReport>>,
     /// State of networks in this host's Docker.
     pub(super) docker: watch::Sender<Arc<DockerReport>>,
+    pub(crate) docker_sockets: DockerSockets,
     pub(super) departure: watch::Sender<Departure>,
     /// Reserved endpoints whose namespace exists, for DNS.
     pub(super) expected: watch::Sender<ExpectedEndpoints>,
@@ -98,6 +100,8 @@ pub(crate) struct DaemonParts {
     pub(crate) kernel: watch::Receiver<Arc<KernelState>>,
     /// Reports of the data-plane process.
     pub(crate) dataplane: watch::Receiver<Arc<DataplaneReport>>,
+    /// Sockets of the Docker API.
+    pub(crate) docker_sockets: DockerSockets,
     /// State of encrypted networks on this node.
     pub(crate) encryption: watch::Receiver<Arc<EncryptionReport>>,
     /// Tests the encrypted tunnels.
@@ -127,6 +131,7 @@ impl Daemon {
             encryption: parts.encryption,
             names: parts.names,
             docker: watch::Sender::default(),
+            docker_sockets: parts.docker_sockets,
             departure: watch::Sender::default(),
             expected: parts.expected,
             node_name: config.node_name.clone(),

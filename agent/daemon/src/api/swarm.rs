@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use weft_api::ApiFuture;
 use weft_api::types::{ApiError, Port};
+use weft_base::session::Session;
 use weft_model::command::{Command, NodeChange, ServiceSpec};
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
@@ -85,6 +87,14 @@ impl SwarmBackend for Daemon {
 
     fn departure(&self) -> &watch::Sender<Departure> {
         &self.departure
+    }
+
+    fn keep_sockets(&self) {
+        self.docker_sockets.keep();
+    }
+
+    fn relay(&self, session: Session) -> BoxFuture<'_, ()> {
+        Box::pin(self.docker_sockets.relay(session))
     }
 
     fn call(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Vec<u8>> {

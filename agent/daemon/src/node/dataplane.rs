@@ -1,8 +1,8 @@
 //! Manages the data-plane process: keeps one of this program's version running while it is needed, sends its
 //! configuration and collects its reports.
 
+pub(crate) mod docker_sockets;
 mod supervisor;
-pub(crate) mod task_socket;
 
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
@@ -52,9 +52,9 @@ struct DataplaneConfig {
     esp: Option<bool>,
     /// Whether name resolution inside containers needs the process, once known.
     dns: Option<bool>,
-    /// Whether the process must keep `task_socket`, once known.
-    tasks: Option<bool>,
-    task_socket: Option<Arc<UnixListener>>,
+    /// Whether the process must keep `docker_sockets`, once known.
+    docker: Option<bool>,
+    docker_sockets: Option<Arc<[UnixListener; 2]>>,
 }
 
 impl DataplaneConfig {
@@ -63,7 +63,7 @@ impl DataplaneConfig {
     }
 
     fn is_nothing(&self) -> bool {
-        let needed = [self.esp, self.dns, self.tasks].contains(&Some(true));
+        let needed = [self.esp, self.dns, self.docker].contains(&Some(true));
         self.relay().is_none_or(RelaySpec::is_empty) && !needed
     }
 }

@@ -22,7 +22,7 @@ pub(super) async fn take_over(
         relay,
         esp,
         dns,
-        task_socket,
+        docker,
         hello,
     } = work;
     let _lock = lock(paths).await?;
@@ -58,10 +58,10 @@ pub(super) async fn take_over(
         }
         take_esp(other, esp).await;
         take_dns(other, dns).await;
-        match other.hand_over_task_socket().await {
-            Ok(None) => {}
-            Ok(socket) => task_socket.set(socket),
-            Err(error) => warn!(pid, %error, "cannot take over the socket of tasks"),
+        match other.hand_over_docker_sockets().await {
+            Ok(sockets) if sockets.is_empty() => {}
+            Ok(sockets) => docker.set(sockets),
+            Err(error) => warn!(pid, %error, "cannot take over the Docker sockets"),
         }
     }
     let listener = paths.listen().context("cannot create the socket")?;

@@ -11,20 +11,20 @@ fn only_managers_have_a_manager_status() {
     let cluster = World::new().cluster();
     let (manager, worker) = (cluster.node("h1").unwrap(), cluster.node("h2").unwrap());
     assert_eq!(
-        describe(&cluster, manager, Some(node_id(1)))["ManagerStatus"],
+        describe(&cluster, manager, Some(node_id(1)), &Value::Null)["ManagerStatus"],
         json!({"Leader": true, "Reachability": "reachable", "Addr": "198.18.0.1:2377"})
     );
     let down = Node {
         status: NodeStatus::Down,
         ..manager.clone()
     };
-    let shown = describe(&cluster, &down, None);
+    let shown = describe(&cluster, &down, None, &Value::Null);
     assert_eq!(shown["Status"]["State"], "down");
     assert_eq!(
         shown["ManagerStatus"],
         json!({"Leader": false, "Reachability": "unreachable", "Addr": "198.18.0.1:2377"})
     );
-    let shown = describe(&cluster, worker, Some(node_id(1)));
+    let shown = describe(&cluster, worker, Some(node_id(1)), &Value::Null);
     assert_eq!(
         shown["Spec"],
         json!({"Labels": {}, "Role": "worker", "Availability": "active"})
@@ -51,7 +51,7 @@ fn node_without_docker_has_a_message() {
                 .engines
                 .insert(node_id(1), Arc::new(engine));
         }
-        let shown = describe(&cluster, cluster.node("h1").unwrap(), None);
+        let shown = describe(&cluster, cluster.node("h1").unwrap(), None, &Value::Null);
         assert_eq!(shown["Description"]["Engine"]["EngineVersion"], version);
         assert_eq!(
             shown["Status"].get("Message").is_some(),

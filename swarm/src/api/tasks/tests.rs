@@ -91,7 +91,8 @@ fn status_has_container_ports_and_error() {
     let epoch = "1970-01-01T00:00:00.000000000Z";
     assert_eq!(
         status(&cluster, &task),
-        json!({"Timestamp": epoch, "State": "assigned", "Message": "assigned", "PortStatus": {}})
+        json!({"Timestamp": epoch, "State": "assigned", "Message": "assigned", "PortStatus": {},
+            "ContainerStatus": {"ContainerID": "", "PID": 0, "ExitCode": 0}})
     );
     (task.status.state, task.status.pid) = (TaskState::Running, 42);
     task.status.container = "c1".to_owned();
@@ -112,7 +113,7 @@ fn status_has_container_ports_and_error() {
 #[test]
 fn global_task_has_a_node_instead_of_a_slot() {
     let (cluster, mut task) = cluster_and_task();
-    let shown = describe(&cluster, &task, &Endpoints::new()).unwrap();
+    let shown = describe(&cluster, &task, &Related::default()).unwrap();
     assert_eq!(
         (&shown["Slot"], &shown["NodeID"]),
         (&json!(1), &json!(node_id(1).to_string()))
@@ -120,7 +121,7 @@ fn global_task_has_a_node_instead_of_a_slot() {
     assert!(shown["Spec"]["Resources"].is_object() && shown["Spec"]["Placement"].is_object());
 
     (task.plan.slot, task.plan.node) = (Slot::Node(node_id(2)), None);
-    let shown = describe(&cluster, &task, &Endpoints::new()).unwrap();
+    let shown = describe(&cluster, &task, &Related::default()).unwrap();
     assert_eq!(
         (shown.get("Slot"), &shown["NodeID"]),
         (None, &json!(node_id(2).to_string()))
@@ -144,10 +145,28 @@ fn task_shows_only_the_endpoints_on_its_node() {
             .endpoints
             .insert(row.id, Arc::new(row));
     }
-    let shown = describe(&cluster, &task, &endpoints(&cluster)).unwrap();
+    let shown = describe(&cluster, &task, &related(&cluster)).unwrap();
     let [own] = &shown["NetworksAttachments"].as_array().unwrap()[..] else {
         panic!("{shown}")
     };
     assert_eq!(own["Network"]["Spec"]["Name"], "app");
     assert_eq!(own["Addresses"], json!([format!("{}/24", address(1))]));
+}
+
+#[test]
+fn retry_of_a_rejected_task_has_what_ansible_reads() {
+    let (mut cluster, mut retry) = cluster_and_task();
+    let mut last = retry.clone();
+    (retry.plan.node, last.plan.node) = (None, Some(node_id(2)));
+    for (state, node) in [
+        (TaskState::Rejected, json!(node_id(2).to_string())),
+        (TaskState::Failed, Value::Null),
+    ] {
+        last.status.state = state;
+        let tasks = &mut Arc::make_mut(&mut cluster.workloads).tasks;
+        tasks.insert(last.id, Arc::new(last.clone()));
+        let shown = describe(&cluster, &retry, &related(&cluster)).unwrap();
+        assert_eq!(shown["NodeID"], node);
+        assert_eq!(shown["Status"]["ContainerStatus"]["ContainerID"], "");
+    }
 }

@@ -256,8 +256,8 @@ impl DataplaneSupervisor {
                 let mut link = DataplaneClient::connect(&path).await?;
                 match link.is_understood() {
                     true => {
-                        if wanted.tasks == Some(false) && link.hello().has_task_socket {
-                            link.keep_task_socket(None).await?;
+                        if wanted.docker == Some(false) && link.hello().has_task_socket {
+                            link.keep_docker_sockets(None).await?;
                         }
                         let (esp, dns) = (wanted.esp, wanted.dns);
                         let (esp, dns) = (esp.filter(|n| !n), dns.filter(|n| !n));
@@ -282,9 +282,9 @@ async fn configure(
     link: &mut DataplaneClient,
     wanted: &DataplaneConfig,
 ) -> io::Result<RelaySnapshot> {
-    if let Some(needed) = wanted.tasks {
-        let socket = wanted.task_socket.as_deref().filter(|_| needed);
-        link.keep_task_socket(socket).await?;
+    if let Some(needed) = wanted.docker {
+        let sockets = wanted.docker_sockets.as_deref().filter(|_| needed);
+        link.keep_docker_sockets(sockets).await?;
     }
     link.want(wanted.relay(), wanted.esp, wanted.dns).await
 }

@@ -134,7 +134,6 @@ fn invalid_changes(swarm: &Swarm) -> Result<()> {
         &same,
         (400, "previous"),
     )?;
-    answers(swarm, 1, "POST /swarm/leave", "", (501, "weft"))?;
     answers(swarm, 1, "GET /services?filters=x", "", (400, "filter"))?;
     for kind in [
         "nodes", "services", "tasks", "secrets", "configs", "networks",

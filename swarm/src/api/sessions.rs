@@ -1,0 +1,130 @@
+//! Requests that stream for long, such as `exec`, `attach` and `logs`.
+//!
+//! The engine gets the head of such a request, and the data-plane process then copies all further bytes. So the
+//! session outlives the agent, and the engine decides which HTTP it accepts.
+
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, io};
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use hyper::header::{CONNECTION, HeaderValue};
+use tokio::io::AsyncWriteExt;
+use tokio::net::UnixStream;
+use weft_base::files;
+use weft_base::session::{Marker, Session};
+use weft_host::config::Config;
+
+use super::call::{Answer, Call, Failure};
+use super::{identity, proxy};
+
+/// Time for which a cut is remembered. Clients ask at once.
+const CUT_MEMORY: Duration = Duration::from_hours(24);
+/// Length of Docker's IDs, in hexadecimal digits.
+const ID_DIGITS: usize = 64;
+
+/// A session whose request has reached the engine.
+pub(super) struct Opened {
+    engine: UnixStream,
+    marker: Option<Marker>,
+}
+
+impl Opened {
+    pub(super) fn with(self, client: UnixStream) -> Session {
+        Session {
+            client,
+            engine: self.engine,
+            marker: self.marker,
+        }
+    }
+}
+
+pub(super) fn is_session(call: &Call) -> bool {
+    matches!(
+        call.route().1[..],
+        ["exec", _, "start"]
+            | [
+                "containers",
+                _,
+                ..,
+                "attach" | "ws" | "logs" | "wait" | "stats" | "export" | "archive"
+            ]
+            | ["images", .., "create" | "load" | "get" | "push"]
+            | ["plugins", .., "create" | "pull" | "push" | "upgrade"]
+            | ["build" | "session" | "grpc"]
+    ) && call.route().0 != "DELETE"
+}
+
+/// Sends the engine the head, and what the client has sent after it.
+pub(super) async fn open(call: &Call, following: &[u8]) -> Answer<Opened> {
+    let mut head = call.head.clone();
+    // A further request on this connection would bypass weft.
+    head.headers.insert(CONNECTION, last_request(call));
+    let mut marker = None;
+    match call.route().1[..] {
+        ["exec", id, _] => marker = mark(&call.shared.config, id)?,
+        ["build"] => {
+            if let Some(copy) =
+                identity::to_engine(&call.shared, call.parameter("networkmode")).await?
+            {
+                head.target = call.target_with("networkmode", &copy);
+            }
+        }
+        _ => {}
+    }
+    let mut engine = proxy::connect(call).await?;
+    // An engine that refuses the request early still answers.
+    let _ = engine
+        .write_all(&[&head.encode(), following].concat())
+        .await;
+    Ok(Opened { engine, marker })
+}
+
+fn last_request(call: &Call) -> HeaderValue {
+    let is_upgrade = call.head.headers.contains_key("upgrade");
+    HeaderValue::from_static(if is_upgrade {
+        "Upgrade, close"
+    } else {
+        "close"
+    })
+}
+
+fn marker_path(config: &Config, id: &str) -> Option<PathBuf> {
+    let is_id = id.len() == ID_DIGITS && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_id.then(|| config.exec_markers().join(id))
+}
+
+fn mark(config: &Config, id: &str) -> Answer<Option<Marker>> {
+    let Some(path) = marker_path(config, id) else {
+        return Ok(None);
+    };
+    let created = files::make_dir(&config.exec_markers()).and_then(|()| Marker::create(path));
+    created.map_err(|error| {
+        let dir = config.exec_markers();
+        let message = format!("cannot record the session in {}: {error}", dir.display());
+        Failure::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    })
+}
+
+/// A cut looks like the end of the output, and the engine's exit code says nothing about it.
+pub(super) async fn inspect_exec(call: &Call, id: &str) -> Answer {
+    if marker_path(&call.shared.config, id).is_some_and(|path| Marker::is_cut(&path)) {
+        return Err(Failure::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the session was cut because weft's process ended; its output is incomplete, and its command may still run",
+        ));
+    }
+    proxy::pass(call, Bytes::new()).await
+}
+
+/// Removes the markers of old cuts.
+pub(crate) fn forget_cuts(config: &Config) -> io::Result<()> {
+    for entry in fs::read_dir(config.exec_markers())?.flatten() {
+        let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
+        if age > CUT_MEMORY && Marker::is_cut(&entry.path()) {
+            files::remove(&entry.path())?;
+        }
+    }
+    Ok(())
+}
