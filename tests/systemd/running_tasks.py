@@ -7,11 +7,12 @@ import package
 import stacks
 from bootstrap import WEFT
 from engines import containers, require_equal
-from hosts import eventually
+from hosts import Host, eventually
 
 LIMIT = "/etc/systemd/system/weft.service.d/earlier.conf"
 CONTEXT = "docker context create weft --docker host=unix:///run/weft/docker.sock && docker context use weft"
 CREATE = f"docker service create --detach --name web --replicas 3 --publish {stacks.WEB_PORT}:80 nginx"
+PANEL = "docker run --detach --restart always --name panel --volume /run/weft/docker.sock:/socket nginx"
 DEPLOY = "docker stack deploy --resolve-image never --compose-file /root/stack.yml shop"
 
 
@@ -27,7 +28,7 @@ def run(weft: Path) -> None:
     stacks.copy_example(h1)
     # 0.3.0 cannot execute the stack's health check from a /run with noexec.
     h1.sh("sed -i 's/test: .*/test: [CMD, sh, \\/usr\\/local\\/bin\\/db-ready]/' /root/stack.yml")
-    h1.sh(f"{CONTEXT}; {CREATE}; {DEPLOY}")
+    h1.sh(f"{CONTEXT}; {CREATE}; {DEPLOY}; {PANEL}")
     eventually("the tasks run", lambda: engines.require_replicas(h1, "weft", stacks.REPLICAS))
     eventually("the ports answer", lambda: [engines.require_port(fresh, port) for port in (8080, 8000)])
     stacks.write_data(fresh)
@@ -51,6 +52,9 @@ def run(weft: Path) -> None:
     require_equal("tasks", (h1.sh(tasks), [containers(fresh, service) for service in stacks.REPLICAS]), before)
     require_equal("the secret", engines.inside(fresh, "shop_app", "cat /run/secrets/db_password"), stacks.PASSWORD)
     fresh.report("upgraded without a new task")
+    require_socket(h1, "panel")
+    require_equal("restarts", h1.sh("docker inspect --format {{.RestartCount}} panel").strip(), "0")
+    survive_upgrade(fresh)
 
     # Only a record can select among these copies.
     engines.at_once(lambda host: host.sh("docker volume create shop_data"), fresh.hosts)
@@ -59,3 +63,33 @@ def run(weft: Path) -> None:
     require_equal("the database's host", [host for host, _ in containers(fresh, "shop_db")], [keeper])
     stacks.require_data(fresh)
     fresh.report("the running tasks have given their volumes a record")
+
+    h1.shut_down()
+    h1.power_on()
+    for name in ("panel", "tool"):
+        require_socket(h1, name)
+    fresh.report("containers have weft's socket after a reboot")
+
+
+def require_socket(host: Host, container: str) -> None:
+    pid = f"$(docker inspect --format {{{{.State.Pid}}}} {container})"
+    nodes = f"timeout 10 docker --host unix:///proc/{pid}/root/socket node ls"
+    eventually(f"{container} sees the cluster", lambda: host.require(nodes, "h3"))
+
+
+def survive_upgrade(fresh: engines.Fresh) -> None:
+    """Replaces both processes of h1 during `docker exec`."""
+    h1 = fresh.hosts[0]
+    h1.sh("docker run --detach --restart always --name tool --volume /var/run/docker.sock:/socket nginx")
+    program = "echo first; until test -e /open; do sleep 0.1; done; echo last; exit 7"
+    h1.write("/root/session", f"docker exec tool sh -c '{program}'; echo status $?")
+    h1.sh("systemd-run --setenv HOME=/root sh -c 'sh /root/session >/root/output'")
+    eventually("the session runs", lambda: h1.require("cat /root/output", "first"))
+    before = h1.json("status")["dataplane"]["pid"]
+    h1.sh("cd /usr/local/bin; cp weft weft.new; echo >>weft.new; mv weft.new weft; systemctl restart weft")
+    replaced = f"test $(readlink /run/weft/dataplane.sock) != dataplane-{before}.sock"
+    eventually("another process is active", lambda: h1.sh(replaced))
+    h1.sh("docker exec tool sh -c ': >/open'")
+    eventually("the session ends", lambda: h1.require("xargs </root/output", "first last status 7"))
+    require_socket(h1, "tool")
+    fresh.report("a session has survived an upgrade")

@@ -2,12 +2,16 @@
 
 mod api;
 mod chaos;
+mod clients;
 mod commands;
 mod data;
+mod differential;
 mod endings;
+mod membership;
 mod placement;
 mod recovery;
 mod secrets;
+mod sessions;
 mod slow_link;
 mod swarm;
 mod traffic;
@@ -23,5 +27,8 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     recovery::CASES,
     endings::CASES,
     api::CASES,
+    clients::CASES,
+    sessions::CASES,
+    differential::CASES,
     slow_link::CASES,
 ];

@@ -27,7 +27,7 @@ pub(super) const START: &str = "start --bridge=";
 /// Mounts `/run` as Debian and Ubuntu do. The lab has Docker's images there too, which must stay executable.
 const NOEXEC: &str = "mkdir -p /run/docker; mount --rbind /run/docker /run/docker
     mount -o remount,bind,nosuid,nodev,noexec /run";
-const SOCKET: &str = "/run/weft/docker.sock";
+pub(super) const SOCKET: &str = "/run/weft/docker.sock";
 
 /// Each lab holds one lane. With the 16 engines of all labs on a busy machine, a container can take a minute to start.
 static LANES: [Mutex<()>; 2] = [const { Mutex::new(()) }; 2];
@@ -254,8 +254,25 @@ impl Swarm {
 
     /// Sends `METHOD PATH` to a host's Docker API, and returns status and body.
     pub(super) fn request(&self, host: usize, route: &str, body: &str) -> Result<(u16, String)> {
-        let mut stream = UnixStream::connect(self.file(host, SOCKET)?)?;
+        self.request_at(host, SOCKET, route, body)
+    }
+
+    /// Connects to a socket of a host.
+    pub(super) fn connect(&self, host: usize, socket: &str) -> Result<UnixStream> {
+        let stream = UnixStream::connect(self.file(host, socket)?)?;
         stream.set_read_timeout(Some(PATIENCE))?;
+        Ok(stream)
+    }
+
+    /// As [`request`](Self::request), with any socket.
+    pub(super) fn request_at(
+        &self,
+        host: usize,
+        socket: &str,
+        route: &str,
+        body: &str,
+    ) -> Result<(u16, String)> {
+        let mut stream = self.connect(host, socket)?;
         // Answers in HTTP/1.0 have no chunks.
         let head = format!("{route} HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json");
         stream.write_all(
