@@ -2,18 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use weft_model::{Id, Labels, Revision};
 use weft_tasks::summary::update_state;
 
-use crate::shared::{Shared, now_ms};
+use crate::shared::{ClusterEvents, Shared, now_ms};
 
 /// Events that a manager keeps for `since` and for slow readers. Docker keeps 256.
 const KEPT: usize = 1024;
 /// Ratio of the pause after a comparison to its duration, which limits the cost in a large cluster.
 const REST: u32 = 20;
+/// The pause also follows a suspension of the process.
+const LONGEST_REST: Duration = Duration::from_secs(1);
+const LOADING_POLL: Duration = Duration::from_millis(200);
 
 /// An object's attributes in events.
 #[derive(Default, PartialEq)]
@@ -30,30 +34,35 @@ type Objects = BTreeMap<(&'static str, Id), Facts>;
 
 /// Never returns.
 pub(crate) async fn record(shared: Arc<Shared>) {
-    let (mut changed, mut known) = (shared.changed.subscribe(), objects(&shared));
-    while changed.changed().await.is_ok() {
+    let (mut changed, mut known) = (shared.changed.subscribe(), None);
+    loop {
         let started = Instant::now();
+        // A manager that is still loading would report every object as new. No change announces the end of that.
+        if !shared.backend.has_state() && shared.backend.workloads().is_some() {
+            sleep(LOADING_POLL).await;
+            continue;
+        }
         let now = objects(&shared);
         if let (Some(old), Some(new)) = (&known, &now) {
-            shared.events.send_if_modified(|kept| {
-                let next = kept.back().map_or(0, |(number, _)| number + 1);
-                let before = kept.len();
-                kept.extend((next..).zip(differences(old, new)));
-                let is_longer = kept.len() > before;
-                kept.drain(..kept.len().saturating_sub(KEPT));
-                is_longer
-            });
+            let lines = differences(old, new);
+            if !lines.is_empty() {
+                shared.events.send_modify(|kept| append(kept, lines));
+            }
         }
         known = now;
-        sleep(started.elapsed() * REST).await;
+        sleep(LONGEST_REST.min(started.elapsed() * REST)).await;
+        // The sender lives as long as `shared`.
+        let _ = changed.changed().await;
     }
 }
 
+fn append(kept: &mut ClusterEvents, lines: Vec<String>) {
+    let next = kept.back().map_or(0, |(number, _)| number + 1);
+    kept.extend((next..).zip(lines));
+    kept.drain(..kept.len().saturating_sub(KEPT));
+}
+
 fn objects(shared: &Shared) -> Option<Objects> {
-    // A manager that is still loading would report every object as new.
-    if !shared.backend.has_state() {
-        return None;
-    }
     let workloads = shared.backend.workloads()?;
     let (versions, mut all) = (shared.versions(&workloads), Objects::new());
     let named = |name: &str, version| Facts {

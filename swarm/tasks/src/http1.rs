@@ -20,7 +20,7 @@ pub enum Malformed {
     #[error("the request is too large; URL and headers can have at most 1 MiB, in {HEADERS} lines")]
     TooLarge,
     /// A part violates the syntax.
-    #[error("{0}; send HTTP/1.0 or HTTP/1.1")]
+    #[error("malformed message: {0}; send HTTP/1.0 or HTTP/1.1")]
     Syntax(String),
 }
 

@@ -29,8 +29,9 @@ fn commands_cover_tasks() -> Result<()> {
     socket_survives(&cluster)?;
     cluster.sh(1, &["sh", "-c", &format!("{DOCKER} service rm web")])?;
     says(&cluster, 1, EVENTS, &["task web.1 removed"])?;
-    eventually("the data-plane process exits", || {
-        ensure!(cluster.api(2)?.status()?.dataplane.is_none(), "it runs");
+    eventually("only the host with Docker has a data-plane process", || {
+        ensure!(cluster.api(1)?.status()?.dataplane.is_none());
+        ensure!(cluster.api(2)?.status()?.dataplane.is_some());
         Ok(())
     })?;
     cluster.weft(2, "leave")?;

@@ -55,8 +55,9 @@ fn network_has_one_id(swarm: &Swarm) -> Result<()> {
     let past = format!(
         "docker events --until 0s -f network={id} --format '{{{{.Action}}}} {{{{.Actor.ID}}}}'"
     );
-    swarm.prints(2, &past, &format!("connect {id}\nconnect {id}"))?;
-    swarm.prints(1, &past, &format!("create {id}"))?;
+    // The CLI rounds the time down.
+    swarm.until(2, &past, &format!("connect {id}\nconnect {id}"))?;
+    swarm.until(1, &past, &format!("create {id}"))?;
 
     let copy = swarm.on(2, &format!("{ENGINE} network inspect -f {{{{.Id}}}} app"))?;
     for path in [

@@ -42,10 +42,11 @@ rootlesskit() {
     [ ! -d docker/kit ] || return 0
     mkdir docker/kit
     /usr/bin/python3 -c '
-import socket
+import contextlib, socket
 server = socket.create_server("docker/kit/api.sock", family=socket.AF_UNIX)
 while True:
-    with server.accept()[0] as client:
+    # A daemon may be killed during its request.
+    with server.accept()[0] as client, contextlib.suppress(OSError):
         client.recv(4096)
         client.sendall(b"HTTP/1.0 200 OK\r\n\r\n{\"version\": \"0\", \"networkDriver\": {}}")
 ' >docker/kit/log 2>&1 &
