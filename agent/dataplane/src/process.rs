@@ -283,24 +283,13 @@ impl ProcessTasks {
                 Ok(state) => DataplaneResponse::Dns(state),
                 Err(why) => DataplaneResponse::Refused(why),
             },
-            DataplaneRequest::HandOverDns => {
-                let (handed, sockets) = self.dns.to_hand_over().unzip();
-                let sockets = sockets.into_iter().flatten().map(Descriptor::Dns);
-                return (DataplaneResponse::DnsHandedOver(handed), sockets.collect());
-            }
+            DataplaneRequest::HandOverDns => return self.hand_over_dns(),
             DataplaneRequest::KeepDockerSockets | DataplaneRequest::ReleaseTaskSocket => {
                 self.docker.set(received);
                 DataplaneResponse::Done
             }
-            DataplaneRequest::HandOverDockerSockets => {
-                let sockets = self.hand_over_docker_sockets(2);
-                return (DataplaneResponse::DockerSockets(sockets.len()), sockets);
-            }
-            DataplaneRequest::HandOverTaskSocket => {
-                // After a rollback, the agent of 0.3.0 would not start while the second socket is open.
-                let socket = self.hand_over_docker_sockets(1);
-                return (DataplaneResponse::TaskSocket(!socket.is_empty()), socket);
-            }
+            DataplaneRequest::HandOverDockerSockets => return self.hand_over_docker_sockets(),
+            DataplaneRequest::HandOverTaskSocket => return self.hand_over_task_socket(),
             DataplaneRequest::RelaySession { marker } => {
                 let started = self.docker.relay(received, marker);
                 done(started.map_err(|error| error.to_string()))
@@ -320,9 +309,27 @@ impl ProcessTasks {
         )
     }
 
-    fn hand_over_docker_sockets(&self, count: usize) -> Vec<Descriptor> {
-        let sockets = self.docker.hand_over(count).into_iter();
-        sockets.map(Descriptor::Docker).collect()
+    fn hand_over_dns(&self) -> (DataplaneResponse, Vec<Descriptor>) {
+        let (handed, sockets) = self.dns.to_hand_over().unzip();
+        let sockets = sockets.into_iter().flatten().map(Descriptor::Dns);
+        (DataplaneResponse::DnsHandedOver(handed), sockets.collect())
+    }
+
+    fn hand_over_docker_sockets(&self) -> (DataplaneResponse, Vec<Descriptor>) {
+        let sockets = self.docker.hand_over(2).into_iter().map(Descriptor::Docker);
+        (
+            DataplaneResponse::DockerSockets(sockets.len()),
+            sockets.collect(),
+        )
+    }
+
+    /// Closes the users' socket. After a rollback, the agent of 0.3.0 would not start while that is open.
+    fn hand_over_task_socket(&self) -> (DataplaneResponse, Vec<Descriptor>) {
+        let socket = self.docker.hand_over(1).pop().map(Descriptor::Docker);
+        (
+            DataplaneResponse::TaskSocket(socket.is_some()),
+            Vec::from_iter(socket),
+        )
     }
 
     fn hand_over_esp(&self) -> (DataplaneResponse, Vec<Descriptor>) {

@@ -59,16 +59,18 @@ pub(super) async fn stream(call: &Call) -> Answer {
     let engine = match shared.unless_hung(shared.engine.stream(&target)).await {
         Err(EngineError::Refused { message }) => return Err(message.into()),
         Err(_) if shared.backend.workloads().is_none() => {
-            return proxy::pass(call, Bytes::new()).await;
+            // This node has only the engine's events. Unlike weft's own requests, a client's may start Docker.
+            proxy::pass_to(call, "/_ping".to_owned(), Bytes::new()).await?;
+            Some(shared.engine.stream(&target).await?)
         }
-        opened => opened.ok().map(|body| Lines::new(body, LONGEST_EVENT)),
+        opened => opened.ok(),
     };
     let body = streamed(&call.shared.readers, |chunks| async move {
         let mut reader = Reader {
             shared: &shared,
             filters,
             until,
-            engine,
+            engine: engine.map(|body| Lines::new(body, LONGEST_EVENT)),
             cluster,
             chunks,
         };

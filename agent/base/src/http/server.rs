@@ -140,8 +140,7 @@ impl Server {
             .timer(TokioTimer::new())
             .header_read_timeout(self.header_timeout)
             .keep_alive(self.clients == Clients::Trusted)
-            .serve_connection(TokioIo::new(stream), service)
-            .with_upgrades();
+            .serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection);
         let expired = async {
             match self.clients {

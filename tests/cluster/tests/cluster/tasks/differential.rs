@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow, ensure};
 use weft_test_netns::tools::ignore;
 
 use self::requests::Client;
-use super::swarm::{ENGINE, SOCKET, Swarm, steps};
+use super::swarm::{ENGINE, IMAGE, SOCKET, Swarm, steps};
 
 cases![answers_have_swarms_shape];
 
@@ -39,14 +39,42 @@ fn answers_have_swarms_shape() -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Err(ignore("Swarm's overlay networks need root").into());
     }
-    Swarm::test(1, 2, steps![leaving_may_mean_swarm, answers_match])
+    Swarm::test(
+        1,
+        2,
+        steps![networks_beside_swarm, leaving_may_mean_swarm, answers_match],
+    )
 }
 
-fn leaving_may_mean_swarm(swarm: &Swarm) -> Result<()> {
+fn networks_beside_swarm(swarm: &Swarm) -> Result<()> {
     swarm.on(
         2,
         &format!("{ENGINE} swarm init --advertise-addr eth0 --data-path-port 14789"),
     )?;
+    swarm.on(
+        2,
+        &format!("{ENGINE} network create -d overlay --attachable both"),
+    )?;
+    let id = swarm.on(1, "docker network create -d overlay both")?;
+    swarm.on(
+        2,
+        &format!("docker run -d --name one --network both {IMAGE}"),
+    )?;
+    swarm.prints(
+        2,
+        "docker inspect -f {{.NetworkSettings.Networks.both.NetworkID}} one",
+        &id,
+    )?;
+    swarm.prints(
+        2,
+        "docker rm -f one >/dev/null; docker network prune -f",
+        "",
+    )?;
+    swarm.on(2, &format!("{ENGINE} network rm both"))?;
+    swarm.until(1, "docker network rm both", "both")
+}
+
+fn leaving_may_mean_swarm(swarm: &Swarm) -> Result<()> {
     swarm.fails(2, "docker swarm leave --force", "Docker is in a Swarm")?;
     swarm.fails(
         2,
