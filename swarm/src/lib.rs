@@ -50,7 +50,7 @@ impl Swarm {
     pub fn run(self, listeners: Vec<UnixListener>) -> BoxFuture<'static, ()> {
         // Before Docker starts containers. Its socket may not exist yet.
         let _ = sockets::share(&self.0.config);
-        // The directory exists only after the first session.
+        // A marker that remains is an empty file.
         let _ = api::forget_cuts(&self.0.config);
         let mut parts = vec![
             liveness::follow(self.0.clone()).boxed(),

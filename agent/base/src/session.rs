@@ -15,6 +15,8 @@ use crate::{files, lock};
 const BUFFER_BYTES: usize = 32 << 10;
 /// Interval of checking whether a client that has stopped sending is still there. Tokio has no event for that.
 const HANGUP_POLL: Duration = Duration::from_secs(1);
+/// Length of Docker's IDs, in hexadecimal digits.
+const ID_DIGITS: usize = 64;
 /// Time for a client to read the end of an answer.
 const LINGER: Duration = Duration::from_secs(2);
 
@@ -66,6 +68,20 @@ impl Session {
 }
 
 impl Marker {
+    /// Whether a text is the ID of an `exec`, and thus a marker's name.
+    pub fn is_name(text: &str) -> bool {
+        text.len() == ID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
+
+    /// Lists the markers in a directory, including unfinished ones. It may also contain files of other programs.
+    pub fn list(dir: &Path) -> impl Iterator<Item = PathBuf> {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).filter(|path| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            Self::is_name(name.strip_suffix(".new").unwrap_or(&name))
+        })
+    }
+
     /// Creates and locks the file. Returns `None` if it exists.
     pub fn create(path: PathBuf) -> io::Result<Option<Self>> {
         // Without its lock, the file must never be seen under its name.

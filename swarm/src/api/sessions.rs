@@ -3,9 +3,9 @@
 //! The engine gets the head of such a request, and the data-plane process then copies all further bytes. So the
 //! session outlives the agent, and the engine decides which HTTP it accepts.
 
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{fs, io};
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -21,8 +21,6 @@ use super::{identity, proxy};
 
 /// Time for which a cut is remembered. Clients ask at once.
 const CUT_MEMORY: Duration = Duration::from_hours(24);
-/// Length of Docker's IDs, in hexadecimal digits.
-const ID_DIGITS: usize = 64;
 
 /// A session whose request has reached the engine.
 pub(super) struct Opened {
@@ -61,6 +59,8 @@ pub(super) async fn open(call: &Call, following: &[u8]) -> Answer<Opened> {
     let mut head = call.head.clone();
     // A further request on this connection would bypass weft.
     head.headers.insert(CONNECTION, last_request(call));
+    // First, because a marker without a session would count as a cut.
+    let mut engine = proxy::connect(call).await?;
     let mut marker = None;
     match call.route().1[..] {
         ["exec", id, _] => marker = mark(&call.shared.config, id)?,
@@ -73,7 +73,6 @@ pub(super) async fn open(call: &Call, following: &[u8]) -> Answer<Opened> {
         }
         _ => {}
     }
-    let mut engine = proxy::connect(call).await?;
     // An engine that refuses the request early still answers.
     let _ = engine
         .write_all(&[&head.encode(), following].concat())
@@ -91,8 +90,7 @@ fn last_request(call: &Call) -> HeaderValue {
 }
 
 fn marker_path(config: &Config, id: &str) -> Option<PathBuf> {
-    let is_id = id.len() == ID_DIGITS && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_id.then(|| config.exec_markers().join(id))
+    Marker::is_name(id).then(|| config.exec_markers().join(id))
 }
 
 fn mark(config: &Config, id: &str) -> Answer<Option<Marker>> {
@@ -120,10 +118,10 @@ pub(super) async fn inspect_exec(call: &Call, id: &str) -> Answer {
 
 /// Removes the markers of old cuts.
 pub(crate) fn forget_cuts(config: &Config) -> io::Result<()> {
-    for entry in fs::read_dir(config.exec_markers())?.flatten() {
-        let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
-        if age > CUT_MEMORY && Marker::is_cut(&entry.path()) {
-            files::remove(&entry.path())?;
+    for path in Marker::list(&config.exec_markers()) {
+        let age = path.metadata()?.modified()?.elapsed().unwrap_or_default();
+        if age > CUT_MEMORY && Marker::is_cut(&path) {
+            files::remove(&path)?;
         }
     }
     Ok(())

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, umount2};
 use weft_base::lock::DirLock;
+use weft_base::session::Marker;
 use weft_dataplane::DataplanePaths;
 use weft_encrypt::kernel::LEDGER_FILE;
 use weft_host::config::Config;
@@ -50,6 +51,7 @@ pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
         &config.netns_dir(),
         &dir.join(SEGMENTS),
         &config.task_files(),
+        &config.exec_markers(),
         &dir.join(TASKS),
         dir,
     ] {
@@ -75,8 +77,8 @@ fn remove_task_files(config: &Config) -> io::Result<()> {
             }
         }
     }
-    if config.exec_markers().is_dir() {
-        fs::remove_dir_all(config.exec_markers())?;
+    for marker in Marker::list(&config.exec_markers()) {
+        weft_base::files::remove(&marker)?;
     }
     let socket = config.swarm_socket();
     // Without weft's lock, a socket of this name belongs to Docker.
@@ -110,7 +112,14 @@ mod tests {
         let paths =
             [&TaskId::MIN.to_string(), "foreign"].map(|name| config.task_files().join(name));
         paths.iter().try_for_each(fs::create_dir_all).unwrap();
+        let files = [&"a".repeat(64), "foreign"].map(|name| config.exec_markers().join(name));
+        fs::create_dir(config.exec_markers()).unwrap();
+        files
+            .iter()
+            .try_for_each(|path| fs::write(path, ""))
+            .unwrap();
         remove_task_files(&config).unwrap();
+        assert_eq!(files.map(|path| path.exists()), [false, true]);
         assert_eq!(paths.map(|path| path.exists()), [false, true]);
     }
 }
