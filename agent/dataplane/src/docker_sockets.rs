@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
+use weft_base::http::server::ACCEPT_PAUSE;
 use weft_base::session::{self, Marker, Session};
 
 use crate::client::DataplaneClient;
@@ -27,8 +28,6 @@ use crate::paths::DataplanePaths;
 
 /// Time without a request from an agent after which clients get an error. A running agent sends one every 5 s.
 const ABSENCE: Duration = Duration::from_secs(20);
-/// Pause after running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Sessions of one process. The agent relays further ones itself.
 const SESSIONS: usize = 4096;
 const NO_AGENT: &str = concat!(
@@ -38,7 +37,7 @@ const NO_AGENT: &str = concat!(
 
 /// The process's part of the Docker API.
 pub(crate) struct KeptSockets {
-    /// The listener of containers, then that of the host's users. Changes with each request of an agent.
+    /// The containers' listener, then the users' listener. Changes with each request of an agent.
     listeners: watch::Sender<Vec<Arc<OwnedFd>>>,
     sessions: Arc<Semaphore>,
 }
@@ -127,10 +126,10 @@ async fn refuse_all(listener: Arc<OwnedFd>) -> io::Result<()> {
     }
 }
 
-/// Returns the listeners at these paths, if a data-plane process has kept them: that of containers, then that of the
-/// host's users.
+/// Returns the listeners at these paths, if a data-plane process has kept them: the containers' listener, then the
+/// users' listener.
 pub async fn take_back(paths: &DataplanePaths, files: [&Path; 2]) -> [Option<UnixListener>; 2] {
-    // Nobody can reach a listener whose file was removed or replaced.
+    // A listener is unreachable if its file was removed or replaced.
     let is_usable = [is_open(files[0]).await, is_open(files[1]).await];
     // A successor may take over during the first attempt.
     let attempts = if is_usable.contains(&true) { 2 } else { 0 };

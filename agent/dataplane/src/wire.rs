@@ -92,7 +92,7 @@ pub enum DataplaneRequest {
     ReleaseTaskSocket,
     /// Requests copies of them. Answered by [`DataplaneResponse::DockerSockets`].
     HandOverDockerSockets,
-    /// The same from 0.3.0, which knows only the first socket. Answered by [`DataplaneResponse::TaskSocket`].
+    /// Requests only the first socket, as 0.3.0 does. Answered by [`DataplaneResponse::TaskSocket`].
     HandOverTaskSocket,
     /// Runs a session. The descriptors of the client, the engine and the marker follow. Answered by
     /// [`DataplaneResponse::Done`] or [`DataplaneResponse::Refused`].

@@ -43,7 +43,7 @@ pub(super) fn weft_network(network: &Network) -> Option<&str> {
     (network.driver == DRIVER).then_some(name)
 }
 
-/// The same, unless an operator has created Docker's network under a name of its own.
+/// Returns the name of a copy's weft network; `None` if an operator has created Docker's network under another name.
 pub fn copy_of(network: &Network) -> Option<&str> {
     let is_managed = network.options.contains_key(MANAGED);
     weft_network(network).filter(|name| is_managed || *name == network.name)

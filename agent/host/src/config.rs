@@ -232,7 +232,7 @@ impl Config {
         self.run_dir.join(TASKS).join(SWARM_SOCKET_NAME)
     }
 
-    /// Returns both sockets that serve Docker's API.
+    /// Returns both sockets that serve Docker's API: for containers, then for users.
     pub fn served_sockets(&self) -> [PathBuf; 2] {
         [self.task_socket(), self.swarm_socket()]
     }

@@ -57,16 +57,15 @@ pub struct Listed {
 }
 
 impl MountPoint {
-    /// Whether it mounts this file of the host.
+    /// Whether it mounts this file of the host. Compares only paths, because the file system may hang.
     pub fn has_source(&self, file: &Path) -> bool {
-        is_same_file(&self.source, file)
+        // `/var/run` is a link to `/run`.
+        let resolved = |path: &Path| match path.strip_prefix("/var/run") {
+            Ok(rest) => Path::new("/run").join(rest),
+            Err(_) => path.to_owned(),
+        };
+        resolved(&self.source) == resolved(file)
     }
-}
-
-/// Compares two paths without asking the file system, which may hang. `/var/run` is a link to `/run`.
-pub fn is_same_file(one: &Path, other: &Path) -> bool {
-    let in_run = |path: &Path| Some(Path::new("/run").join(path.strip_prefix("/var/run").ok()?));
-    in_run(one).as_deref().unwrap_or(one) == in_run(other).as_deref().unwrap_or(other)
 }
 
 /// Storage that a container mounts.

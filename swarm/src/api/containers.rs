@@ -52,7 +52,7 @@ pub(super) async fn connect(call: &Call, network: &str, verb: &str, body: Bytes)
 /// A network can have two copies.
 async fn copy_in_use(shared: &Shared, container: &str, row: &Network) -> Answer<Option<String>> {
     let path = format!("/containers/{}/json", segment(container));
-    // The engine reports what is wrong with the container.
+    // The engine reports an invalid container.
     let container = shared.engine.get(&path, TIMEOUT).await.unwrap_or_default();
     let mut networks = networks_of(shared, &container).await?.into_iter();
     Ok(networks.find_map(|(copy, network)| (network.id == row.id).then_some(copy)))

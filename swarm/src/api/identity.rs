@@ -1,6 +1,6 @@
 //! Translates between the cluster's networks and their copies in this host's engine.
 //!
-//! A copy has an ID of its own, and either the network's name or [`task_network_name`]. Clients see only the cluster's
+//! A copy has a separate ID, and either the network's name or [`task_network_name`]. Clients see only the cluster's
 //! ID and name.
 
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(super) fn copy_of(network: &Value) -> Option<String> {
     weft_docker::copy_of(&Deserialize::deserialize(network).ok()?).map(str::to_owned)
 }
 
-/// Whether a network of the engine appears on this socket as it is. Copies and those of a real Swarm do not.
+/// Whether a network of the engine appears on this socket as it is. Copies and Swarm's networks do not.
 pub(super) fn is_local(network: &Value) -> bool {
     network["Scope"] != "swarm" && copy_of(network).is_none()
 }
@@ -118,7 +118,7 @@ async fn is_copy(shared: &Shared, name: &str, id: &str) -> Answer<bool> {
     Ok(is_copy)
 }
 
-/// What a client's name or ID can mean.
+/// Networks that match a client's name or ID.
 struct Meanings {
     /// A network of the engine for which [`is_local`] holds.
     local: Option<Value>,

@@ -145,7 +145,7 @@ async fn may_mean_swarm(shared: &Shared) -> Option<&'static str> {
             .is_member()
             .then_some("this host's Docker is in a Swarm"),
         Err(_) => (shared.config.docker.socket.exists())
-            .then_some("this host's Docker does not say whether it is in a Swarm"),
+            .then_some("this host's Docker does not report whether it is in a Swarm"),
     }
 }
 

@@ -309,7 +309,7 @@ pub(super) fn of_task(view: &View, row: &Network) -> Value {
     object(row.id, dates(view, row), fields)
 }
 
-/// The same for one of [`BUILT_IN`].
+/// Describes one of [`BUILT_IN`] as it appears within a task.
 pub(super) fn built_in_of_task(view: &View, name: &str) -> Value {
     let driver = json!({"Name": name});
     let fields = json!({

@@ -1,4 +1,4 @@
-//! `/networks/prune`. The engine would also delete the copies of the cluster's networks, and those of a real Swarm.
+//! `/networks/prune`. The engine would also delete the copies of the cluster's networks, and a real Swarm's networks.
 
 use jiff::civil::DateTime;
 use jiff::{SignedDuration, Timestamp};

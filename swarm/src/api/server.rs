@@ -2,7 +2,6 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::HttpBody;
 use axum::response::{IntoResponse, Response};
@@ -15,6 +14,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
+use weft_base::http::server::ACCEPT_PAUSE;
 use weft_base::session::{close, hung_up};
 use weft_tasks::http1::{self, Framing, Malformed, RequestHead};
 
@@ -27,8 +27,6 @@ use crate::shared::Shared;
 const CONNECTIONS: usize = 4096;
 /// Largest body outside of sessions, which carry archives and input.
 const BODY_BYTES: usize = 16 << 20;
-/// Pause after running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Never returns.
 pub(crate) async fn serve(shared: Arc<Shared>, listener: UnixListener) {

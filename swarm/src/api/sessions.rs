@@ -54,7 +54,7 @@ pub(super) fn is_session(call: &Call) -> bool {
     ) && call.route().0 != "DELETE"
 }
 
-/// Sends the engine the head, and what the client has sent after it.
+/// Sends the head and the buffered input to the engine.
 pub(super) async fn open(call: &Call, following: &[u8]) -> Answer<Opened> {
     let mut head = call.head.clone();
     // A further request on this connection would bypass weft.
@@ -105,7 +105,7 @@ fn mark(config: &Config, id: &str) -> Answer<Option<Marker>> {
     })
 }
 
-/// A cut looks like the end of the output, and the engine's exit code says nothing about it.
+/// Reports a cut session as an error. Clients cannot detect the cut from the output or the engine's exit code.
 pub(super) async fn inspect_exec(call: &Call, id: &str) -> Answer {
     if marker_path(&call.shared.config, id).is_some_and(|path| Marker::is_cut(&path)) {
         return Err(Failure::new(

@@ -31,7 +31,7 @@ const FLAGS: [(&str, &str); 8] = [
     (EXPIRY, "--cert-expiry"),
 ];
 
-/// What a spec asks for.
+/// Settings that a spec requests.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Wishes {
     pub(super) autolock: Option<bool>,

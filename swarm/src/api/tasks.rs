@@ -13,11 +13,11 @@ use super::cluster::{Cluster, with_prefix};
 use super::identity::{self, BUILT_IN};
 use super::networks;
 
-/// What the description of a task needs from other rows.
+/// Other rows that the description of a task needs.
 #[derive(Default)]
 struct Related<'a> {
     endpoints: BTreeMap<TaskId, Vec<&'a Endpoint>>,
-    /// The last task of each slot that was placed.
+    /// The last placed task of each slot that has an unplaced one.
     placed: BTreeMap<(ServiceId, Slot), &'a Task>,
 }
 
@@ -88,11 +88,11 @@ fn related(cluster: &Cluster) -> Related<'_> {
         }
     }
     let tasks = cluster.workloads.tasks.values();
-    for task in tasks.filter(|task| task.plan.node.is_some()) {
-        let last = all
-            .placed
-            .entry((task.service, task.plan.slot))
-            .or_insert(task);
+    let slot = |task: &Task| (task.service, task.plan.slot);
+    let unplaced = tasks.clone().filter(|task| task.plan.node.is_none());
+    let waiting: BTreeSet<_> = unplaced.map(|task| slot(task)).collect();
+    for task in tasks.filter(|task| task.plan.node.is_some() && waiting.contains(&slot(task))) {
+        let last = all.placed.entry(slot(task)).or_insert(task);
         if task.stamp.created_ms > last.stamp.created_ms {
             *last = task;
         }
@@ -179,7 +179,7 @@ fn describe(cluster: &Cluster, task: &Task, related: &Related<'_>) -> Option<Val
 }
 
 /// The successor of a rejected task stays unplaced during its delay. In Swarm it has a node, which clients read without a
-/// check, so it shows that of the rejection.
+/// check, so it shows its predecessor's node.
 fn rejected_by(task: &Task, related: &Related<'_>) -> Option<NodeId> {
     let last = related.placed.get(&(task.service, task.plan.slot))?;
     let is_retry = last.status.state == TaskState::Rejected;

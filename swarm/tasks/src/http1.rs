@@ -40,7 +40,7 @@ pub struct RequestHead {
     pub headers: HeaderMap,
 }
 
-/// What a body continues with.
+/// The next part of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
     /// This many bytes, and nothing else.
@@ -164,7 +164,7 @@ impl Framing {
         self == Self::Length(0)
     }
 
-    /// Consumes the start of `input`. The parsed value says whether those bytes are data of the body.
+    /// Consumes the start of `input`. The parsed value is true if those bytes are data of the body.
     pub fn advance(&mut self, input: &[u8]) -> Parsed<bool> {
         let (next, is_data, length) = match *self {
             _ if input.is_empty() || self.has_ended() => return Ok(None),

@@ -26,7 +26,7 @@ use tracing::{debug, warn};
 /// Time for open requests of trusted clients to finish after the shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 /// Pause after running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Limits of an HTTP server.
 #[derive(Clone, Copy, Debug)]

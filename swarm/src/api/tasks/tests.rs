@@ -157,6 +157,7 @@ fn task_shows_only_the_endpoints_on_its_node() {
 fn retry_of_a_rejected_task_has_what_ansible_reads() {
     let (mut cluster, mut retry) = cluster_and_task();
     let mut last = retry.clone();
+    last.id = TaskId::new([9; 10]);
     (retry.plan.node, last.plan.node) = (None, Some(node_id(2)));
     for (state, node) in [
         (TaskState::Rejected, json!(node_id(2).to_string())),
@@ -164,7 +165,9 @@ fn retry_of_a_rejected_task_has_what_ansible_reads() {
     ] {
         last.status.state = state;
         let tasks = &mut Arc::make_mut(&mut cluster.workloads).tasks;
-        tasks.insert(last.id, Arc::new(last.clone()));
+        for task in [&last, &retry] {
+            tasks.insert(task.id, Arc::new(task.clone()));
+        }
         let shown = describe(&cluster, &retry, &related(&cluster)).unwrap();
         assert_eq!(shown["NodeID"], node);
         assert_eq!(shown["Status"]["ContainerStatus"]["ContainerID"], "");

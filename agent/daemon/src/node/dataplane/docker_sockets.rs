@@ -38,7 +38,7 @@ impl DockerSockets {
         may_stay: bool,
     ) -> anyhow::Result<(Self, ApiSocket)> {
         let paths = DataplanePaths::new(&config.run_dir);
-        let (of_tasks, of_users) = (config.task_socket(), config.swarm_socket());
+        let [of_tasks, of_users] = config.served_sockets();
         let [tasks, users] = docker_sockets::take_back(&paths, [&of_tasks, &of_users]).await;
         let was_kept = tasks.is_some() || users.is_some();
         let tasks = tasks.map_or_else(|| docker_sockets::create(&of_tasks), Ok);
