@@ -30,8 +30,11 @@ const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
 pub(super) struct NodeCopies(Mutex<Option<(SocketAddr, Instant)>>);
 
 impl NodeCopies {
-    /// Records a call from a host with this node's own identity.
-    pub(super) fn note(&self, from: SocketAddr) {
+    /// Records a call from a host with this node's own identity. A call from its `own` address comes from this node.
+    pub(super) fn note(&self, from: SocketAddr, own: SocketAddr) {
+        if from == own {
+            return;
+        }
         let before = lock(&self.0).replace((from, Instant::now()));
         if before.is_none_or(|(known, _)| known != from) {
             tracing::warn!("{}", kept_out(from));
@@ -116,8 +119,10 @@ mod tests {
     fn conflict_ends_when_the_copy_joins() {
         let copy = SocketAddr::from(([192, 0, 2, 4], 2377));
         let copies = NodeCopies::default();
+        let own = SocketAddr::from(([192, 0, 2, 3], 2377));
+        copies.note(own, own);
         assert_eq!(copies.conflict(|_| false), None);
-        copies.note(copy);
+        copies.note(copy, own);
         let other = SocketAddr::from(([192, 0, 2, 5], 2377));
         let said = copies.conflict(|addr| addr == other).unwrap();
         assert!(said.contains("192.0.2.4:2377"), "{said}");

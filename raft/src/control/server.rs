@@ -43,7 +43,7 @@ impl Handler for ControlServer {
                         PeerIdentity::Member { node, .. } | PeerIdentity::Lapsed { node }
                             if node == running.node =>
                         {
-                            running.copies.note(from);
+                            running.copies.note(from, running.addr());
                         }
                         PeerIdentity::Member { node, .. } => running.locator.saw(node, from),
                         PeerIdentity::Lapsed { .. } | PeerIdentity::Stranger => {}
