@@ -113,6 +113,7 @@ impl<'a> Client<'a> {
                 &format!("POST /{kind}/create"),
                 json!({"Name": "file", "Data": "YQ=="}),
             )?;
+            self.event("swarm", kind.trim_end_matches('s'), "create", "file")?;
             self.update(&format!("/{kind}/file"), |spec| {
                 spec["Labels"] = json!({"a": "b"})
             })?;
@@ -315,6 +316,7 @@ impl<'a> Client<'a> {
             "POST /networks/create",
             json!({"Name": "brief", "Driver": "overlay"}),
         )?;
+        self.event("swarm", "network", "create", "brief")?;
         for path in [
             "containers/plain?force=1",
             "services/web",
@@ -325,6 +327,18 @@ impl<'a> Client<'a> {
             self.ask(&format!("DELETE /{path}"), Value::Null)?;
         }
         Ok(())
+    }
+
+    /// Waits for the first such event that contains `name`. weft merges changes that follow each other closely.
+    fn event(&self, scope: &str, kind: &str, action: &str, name: &str) -> Result<Value> {
+        let filters = json!({"scope": [scope], "type": [kind], "event": [action]});
+        eventually(&format!("{kind} has the event {action}"), || {
+            let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
+            let route = format!("GET /events?until={now}&filters={filters}");
+            let (_, events) = self.send(&route, &Value::Null)?;
+            ensure!(!events.is_null() && events.to_string().contains(name));
+            Ok(events.get(0).unwrap_or(&events).clone())
+        })
     }
 
     /// Records the first event of each kind.
@@ -338,14 +352,7 @@ impl<'a> Client<'a> {
             ("swarm", "node", &["update"]),
         ] {
             for action in actions {
-                let filters = json!({"scope": [scope], "type": [kind], "event": [action]});
-                let event = eventually(&format!("{kind} has the event {action}"), || {
-                    let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
-                    let route = format!("GET /events?until={now}&filters={filters}");
-                    let (_, events) = self.send(&route, &Value::Null)?;
-                    ensure!(!events.is_null());
-                    Ok(events.get(0).unwrap_or(&events).clone())
-                })?;
+                let event = self.event(scope, kind, action, "")?;
                 self.record(&format!("event {kind} {action}"), event);
             }
         }
