@@ -21,25 +21,27 @@ const UNPRIVILEGED_DEFAULT: u16 = 1024;
 #[derive(Debug, Default)]
 pub(super) struct GuardKeeper {
     guard: Option<Guard>,
-    /// VNIs in the table.
-    networks: BTreeSet<u32>,
+    /// Content of the table.
+    applied: GuardSpec,
     /// First source port that tunnels do not use, if any.
     unprivileged_from: Option<u16>,
 }
 
 impl GuardKeeper {
-    /// Whether any of the changed networks was added or removed.
+    /// Whether any of the changed networks was added or removed, or whether encryption has begun or ended.
     pub(super) fn is_outdated(&self, view: &View, changed: &BTreeSet<NetworkId>) -> bool {
-        changed.iter().any(|id| match view.networks.get(id) {
+        let is_missing = |id| match view.networks.get(id) {
             Some(row) => row
                 .vni
-                .is_some_and(|vni| !self.networks.contains(&vni.get())),
+                .is_some_and(|vni| !self.applied.networks.contains(&vni.get())),
             None => true,
-        })
+        };
+        !changed.is_empty()
+            && (changed.iter().any(is_missing) || esp_port(view) != self.applied.esp_port)
     }
 
-    /// Reconciles the guard and returns the number of changes. Call it before networks change: each must be
-    /// guarded before it exists on this node.
+    /// Reconciles the guard. Call it before networks change: each must be guarded before it exists on this node.
+    /// Returns the number of changes that may be repairs, and counts all other changes.
     pub(super) fn keep(&mut self, view: &View, node: NodeId, next: &mut KernelState) -> usize {
         let Some(cluster) = &view.cluster else {
             return 0;
@@ -47,10 +49,14 @@ impl GuardKeeper {
         let spec = self.spec(view, cluster, node);
         match self.reconcile(&spec) {
             Ok(report) => {
-                self.networks = spec.networks;
                 next.guard_drops = report.into();
                 next.guard_error = None;
-                report.ops
+                if spec == self.applied {
+                    return report.ops;
+                }
+                self.applied = spec;
+                next.ops += report.ops as u64;
+                0
             }
             Err(error) => {
                 let error = error.to_string();
@@ -79,11 +85,10 @@ impl GuardKeeper {
 
     fn spec(&self, view: &View, cluster: &Cluster, node: NodeId) -> GuardSpec {
         let networks = { view.networks.values() }.filter_map(|network| network.vni);
-        let is_encrypted = { view.networks.values() }.any(|network| network.settings.encrypted);
         GuardSpec {
             port: cluster.data_path_port,
             inner_port: cluster.inner_port(),
-            esp_port: is_encrypted.then_some(ESP_PORT),
+            esp_port: esp_port(view),
             members: weft_translate::members(view),
             local: view.nodes.get(&node).map(|row| row.data_path_addr),
             networks: networks.map(Vni::get).chain([TEST_VNI]).collect(),
@@ -100,7 +105,7 @@ impl GuardKeeper {
 
     /// Removes the guard from a node without a cluster.
     pub(super) fn remove(&mut self) {
-        self.networks.clear();
+        self.applied = GuardSpec::default();
         if let Err(error) = self.open().and_then(Guard::remove) {
             debug!(%error, "cannot remove the data-path guard");
         }
@@ -110,4 +115,11 @@ impl GuardKeeper {
         let open = self.guard.take();
         open.map_or_else(|| Guard::open(GUARD_TABLE), Ok)
     }
+}
+
+fn esp_port(view: &View) -> Option<u16> {
+    let mut networks = view.networks.values();
+    networks
+        .any(|network| network.settings.encrypted)
+        .then_some(ESP_PORT)
 }

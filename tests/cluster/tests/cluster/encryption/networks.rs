@@ -15,6 +15,7 @@ use crate::encryption::secret::{may_make_devices, options_with};
 cases![
     encryption_is_reported,
     worker_cannot_disable_it,
+    switching_raises_no_alarm,
     live_switch_leaks_nothing,
     absent_agent_gets_nothing_clear,
     missing_barrier_blocks_traffic,
@@ -86,6 +87,23 @@ fn worker_cannot_disable_it() -> Result<()> {
     ensure!(cluster.json(1, "network inspect web")?["encrypted"] == true);
     cluster.weft(1, off)?;
     cluster.weft(2, "network update web --encrypted true")?;
+    Ok(())
+}
+
+fn switching_raises_no_alarm() -> Result<()> {
+    let web = Web::open(&[])?;
+    for encrypted in [true, false, true] {
+        web.encrypt(encrypted)?;
+        web.cluster.settle(1)?;
+        web.reaches()?;
+    }
+    for host in [1, 2] {
+        let history = web.cluster.weft(host, "events --since 1h --until now")?;
+        ensure!(
+            !history.contains("repaired") && !history.contains("warning"),
+            "{history}"
+        );
+    }
     Ok(())
 }
 
