@@ -78,9 +78,9 @@ fn metrics_are_documented() {
 #[test]
 fn status_is_documented() {
     let (page, sources) = (documented("Status"), sources());
-    let objects = sources.split("object: \"").skip(1).filter_map(|rest| {
-        let (object, rest) = rest.split_once('"')?;
-        rest.starts_with(".to_owned()").then_some(object)
+    let objects = sources.split("Problem::new(").skip(1).filter_map(|rest| {
+        let (object, _) = rest.trim_start().strip_prefix('"')?.split_once('"')?;
+        Some(object)
     });
     for object in objects.chain(ControlProblem::OBJECTS) {
         assert!(page.contains(object), "`{object}` is missing");

@@ -4,7 +4,7 @@
 declare namespace Api {
   type Labels = Record<string, string>;
   type Warning = { node: string | null; message: string };
-  type Finding = Warning & { severity: string; check: string; remedy: string };
+  type Finding = Warning & { severity: string; check: string; remedy: string; nodes: string[] };
   type Status = {
     name: string | null;
     cluster: string | null;
@@ -16,8 +16,10 @@ declare namespace Api {
     peers: { name: string; rtt_us: number | null }[];
     encryption: { peers: { name: string; state: string; reason: string | null }[] } | null;
     tasks: { running: number; desired: number } | null;
+    unexamined: { node: string; reason: string }[];
   };
   type Node = {
+    id: string;
     name: string;
     role: string;
     leader: boolean;
@@ -68,6 +70,9 @@ declare namespace Api {
     warnings: Warning[];
     workload?: {
       mode: string;
+      stack: string | null;
+      image: string;
+      completed: number | null;
       running: number;
       desired: number;
       update: string | null;
@@ -83,6 +88,8 @@ declare namespace Api {
     desired: string;
     state: string;
     reason: string | null;
+    image: string;
+    created_ms: number;
   };
   type Peer = { kind: string; name: string };
   type Flow = {
@@ -92,6 +99,9 @@ declare namespace Api {
     protocol: string;
     port: number;
     connections: number;
+    unanswered: number;
+    refused: number;
+    failed_s: number | null;
     sent_bytes: number;
     returned_bytes: number;
     bytes_per_s: number;
@@ -149,5 +159,5 @@ type Unit = Api.Peer & {
 type Link = Api.Flow & { source: string; target: string };
 type Model = Api.Data & { containers: Container[]; units: Map<string, Unit>; links: Link[] };
 type Box = Api.Peer & { id: string; detail: string; tone: Tone };
-type Edge = { source: string; target: string; rate: number; answered: boolean; ports: Set<string> };
+type Edge = { source: string; target: string; rate: number; failing: boolean; ports: Set<string> };
 type Point = { x: number; y: number };

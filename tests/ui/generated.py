@@ -49,7 +49,8 @@ class Cluster:
         ]
         self.status = dict(name="h1", cluster="generated", role="manager", leader="h1", locked=False, revision=1,
                            managers=dict(total=3, reachable=3, needed=2), tasks=dict(running=0, desired=0),
-                           peers=[dict(name=node["name"], rtt_us=420) for node in self.nodes[1:]], encryption=None)
+                           peers=[dict(name=node["name"], rtt_us=420) for node in self.nodes[1:]], encryption=None,
+                           unexamined=[dict(node=f"h{down}", reason="down")] if down else [])
         self.flows = dict(recorded_ms=720_000, nodes=hosts - bool(down), warnings=[], flows=[])
         self.networks, self.services, self.endpoints, self.findings, self.events = [], [], [], [], []
         self.event("cluster", "resync", None, None, "the agent was not running")
@@ -82,7 +83,8 @@ class Cluster:
         if reason:
             self.event("task", "changed", name, host, reason, state=("running", "failed"))
         state = "failed" if reason else "running"
-        return dict(id=name, name=name, service=service, node=host, desired="running", state=state, reason=reason)
+        return dict(id=name, name=name, service=service, node=host, desired="running", state=state, reason=reason,
+                    image="shop:2@sha256:0a1b", created_ms=(time.time() - 600) * 1000)
 
     def service(self, name: str, replicas: int, networks: list[str], failing: int = 0, publish: int = 0) -> None:
         vips = [dict(name=network, vip=self.address(network)) for network in networks]
@@ -92,7 +94,8 @@ class Cluster:
             self.status["tasks"][key] += count
         ports = [dict(published=publish, target=publish, protocol="tcp")] if publish else []
         self.services.append(dict(name=name, networks=vips, ports=ports, labels={"team": "shop"}, warnings=[],
-                                  workload=dict(mode="replicated", tasks=tasks, warnings=[], **counts)))
+                                  workload=dict(mode="replicated", tasks=tasks, warnings=[], image="shop:2",
+                                                stack=name.split("_")[0], completed=None, **counts)))
         if failing:
             self.finding("error" if failing == replicas else "warning", "tasks", None,
                          f"service {name}: the health check fails for {failing} of {replicas} tasks",
@@ -107,11 +110,12 @@ class Cluster:
         self.flows["flows"].append({"from": source, "to": target} | dict(
             network=None if source["kind"] == "outside" else network, protocol="tcp", port=port, bytes_per_s=rate,
             connections=rate // 900 + 3, sent_bytes=rate * 90 + 180, returned_bytes=(rate * 630 + 7000) * answered,
-            idle_s=0 if rate else 300))
+            unanswered=3 * (not answered), refused=0, failed_s=None if answered else 0, idle_s=0 if rate else 300))
         self.flows["flows"].sort(key=lambda flow: -flow["sent_bytes"])
 
     def finding(self, severity: str, check: str, node: str | None, message: str, remedy: str) -> None:
-        self.findings.append(dict(severity=severity, check=check, node=node, message=message, remedy=remedy))
+        self.findings.append(dict(severity=severity, check=check, node=node, message=message, remedy=remedy,
+                                  nodes=[node] if node else []))
         self.findings.sort(key=lambda finding: finding["severity"])
 
     def event(self, kind: str, action: str, name: str | None, node: str | None, reason: str | None, **changes) -> None:

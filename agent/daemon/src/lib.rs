@@ -50,6 +50,7 @@ use self::node::health::Health;
 use self::node::names::Names;
 use self::node::reconcile::{Reconciler, ReconcilerParts};
 use self::node::this_host::host_netns;
+use self::node::tunnels::Tunnels;
 use self::node::{pmtu, port_obstacles};
 
 /// Data directory in the run directory while weft is removed.
@@ -220,6 +221,7 @@ async fn assemble(
     let processes = dataplane.reports();
     let encryptor = Encryptor::start(config, control, &dataplane);
     let (protection, esp_tester) = (encryptor.reports(), encryptor.tester());
+    let tunnels = Tunnels::new(&config.run_dir, protection.clone());
     let names = Names::start(config, &dataplane);
     let (answers, expected) = (names.reports(), names.expected());
     let features = features(overlay.features());
@@ -234,6 +236,7 @@ async fn assemble(
         dataplane,
         encryptor,
         names,
+        tunnels: tunnels.clone(),
         host_netns: host_netns()?,
         node_name: config.node_name.clone(),
         run_dir: config.run_dir.clone(),
@@ -249,6 +252,7 @@ async fn assemble(
         dataplane: processes,
         docker_sockets,
         encryption: protection,
+        tunnels,
         esp_tester,
         names: answers,
         expected,
@@ -309,10 +313,18 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
         "former host ports",
         api::portmap::take_over(daemon.clone(), stop.clone()),
     );
-    tasks.spawn("path MTU", pmtu::keep(control.clone(), stop.clone()));
+    tasks.spawn(
+        "path MTU",
+        pmtu::keep(control.clone(), daemon.tunnels.clone(), stop.clone()),
+    );
     let history = daemon.events.clone().record(control.clone()).boxed();
     let flows = daemon.observer().record(daemon.kernel.clone()).boxed();
-    for (name, task) in [("event history", history), ("flows", flows)] {
+    let findings = api::findings::keep(daemon.clone()).boxed();
+    for (name, task) in [
+        ("event history", history),
+        ("flows", flows),
+        ("findings", findings),
+    ] {
         tasks.spawn(name, stop.clone().run_until_cancelled_owned(task).map(drop));
     }
 }

@@ -5,12 +5,14 @@ use std::sync::{Arc, Mutex};
 
 use weft_api::types::{Task, TaskWarning, TasksStatus, Workload};
 use weft_base::mutex;
+use weft_host::facts::now_ms;
 use weft_model::workload::Desired;
 use weft_model::{Node, NodeId, ServiceId};
 use weft_raft::control::ControlPlane;
 use weft_tasks::beside;
+use weft_tasks::container::STACK;
 use weft_tasks::summary::{self, Summary};
-use weft_tasks::version::Versions;
+use weft_tasks::version::{Version, Versions};
 
 /// Warnings of one service in the status. Its replicas usually share their problem.
 const STATUS_WARNINGS: usize = 3;
@@ -32,8 +34,24 @@ impl TaskReader {
         *versions = known.refreshed(&workloads);
         let nodes = control.with_view(|view| view.nodes.clone());
         let all = summary::all(&workloads, &versions).into_iter();
-        let all = all.map(|(id, one)| (id, (one.spec.name.clone(), describe(&one, &nodes))));
+        let all = all.map(|(id, one)| {
+            (
+                id,
+                (one.spec.name.clone(), describe(&one, &versions, &nodes)),
+            )
+        });
         Some(all.collect())
+    }
+
+    /// Returns the current version of each workload. Call it after [`Self::read`].
+    pub(crate) fn versions(&self, control: &ControlPlane) -> BTreeMap<ServiceId, Arc<Version>> {
+        let (workloads, versions) = (
+            control.workloads().unwrap_or_default(),
+            mutex::lock(&self.0),
+        );
+        let all = workloads.services.values();
+        all.filter_map(|it| Some((it.id, versions.shared(it)?)))
+            .collect()
     }
 
     /// Returns warnings about services that run in both Swarm and weft, or in neither. Call it after [`Self::read`].
@@ -61,7 +79,11 @@ pub(crate) fn hung_engines(control: &ControlPlane) -> Vec<String> {
     })
 }
 
-fn describe(summary: &Summary<'_>, nodes: &BTreeMap<NodeId, Arc<Node>>) -> Workload {
+fn describe(
+    summary: &Summary<'_>,
+    versions: &Versions,
+    nodes: &BTreeMap<NodeId, Arc<Node>>,
+) -> Workload {
     let (service, mode) = (&summary.spec.name, &summary.spec.mode);
     let name = |id: NodeId| nodes.get(&id).map_or(id.to_string(), |it| it.name.clone());
     let tasks = summary.tasks.iter().map(|task| Task {
@@ -77,21 +99,34 @@ fn describe(summary: &Summary<'_>, nodes: &BTreeMap<NodeId, Arc<Node>>) -> Workl
         }),
         state: task.status.state.to_string(),
         reason: task.remark().cloned(),
+        image: versions
+            .of_task(task)
+            .map(|it| it.spec.container().image.clone())
+            .unwrap_or_default(),
+        created_ms: task.plan.since_ms,
     });
-    let update = summary.workload.update.as_ref();
+    let (update, finished) = (summary.workload.update.as_ref(), summary.finished());
     Workload {
         mode: mode.name().to_owned(),
+        stack: summary.spec.labels.get(STACK).cloned(),
+        image: summary.spec.container().image.clone(),
         running: summary.running(),
         // A finished job must not look like missing replicas.
         desired: if mode.is_job() {
             summary.tasks.iter().filter(|task| task.is_wanted()).count() as u64
         } else {
-            summary.desired()
+            // The slots of a global service count only while their task is wanted.
+            let counted = if mode.slots().is_some() { finished } else { 0 };
+            summary.desired().saturating_sub(counted)
         },
-        completed: mode.is_job().then(|| summary.completed()),
+        completed: if mode.is_job() {
+            Some(summary.completed())
+        } else {
+            (finished > 0).then_some(finished)
+        },
         update: update.map(|update| summary::update_state(update).to_owned()),
         tasks: tasks.collect(),
-        warnings: summary.problems(),
+        warnings: summary.problems(now_ms().unsigned_abs()),
     }
 }
 

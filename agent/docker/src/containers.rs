@@ -6,11 +6,11 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
 use tracing::{debug, info, warn};
+use weft_engine::messages::{blames_weft, lacks_namespace};
 use weft_engine::objects::{Container, Listed, Network};
 use weft_engine::{EngineError, REQUESTS, TIMEOUT};
 
 use crate::driver::Driver;
-use crate::server::REFUSAL;
 
 /// Tests the error with which a container has failed to start.
 type Cause<'a> = &'a (dyn Fn(&str) -> bool + Sync);
@@ -84,7 +84,7 @@ impl Containers {
                 let follows =
                     |one: &&Listed| started.iter().flatten().any(|main| is_sidecar(one, main));
                 next = exited.iter().filter(follows).cloned().collect();
-                is_cause = &|error| error.contains("cannot join network");
+                is_cause = &lacks_namespace;
             }
         });
         Ok(())
@@ -126,16 +126,6 @@ fn gave_up(container: &Container, is_cause: Cause<'_>) -> bool {
         && is_cause(&container.state.error)
 }
 
-/// Whether an error of Docker means that this plugin was away or refused a call.
-pub fn blames_weft(error: &str) -> bool {
-    let causes = [
-        "plugin \"weft\"",
-        "weft.sock",
-        &format!("remote: {REFUSAL}"),
-    ];
-    causes.iter().any(|cause| error.contains(cause))
-}
-
 /// Whether a container uses the network namespace of `main`.
 fn is_sidecar(container: &Listed, main: &Listed) -> bool {
     let owner = container
@@ -145,27 +135,4 @@ fn is_sidecar(container: &Listed, main: &Listed) -> bool {
     owner.is_some_and(|owner| {
         main.id.starts_with(owner) || main.names.contains(&format!("/{owner}"))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn errors_of_other_plugins_are_ignored() {
-        for ours in [
-            "plugin \"weft\" not found",
-            "failed to create endpoint: dial unix /run/docker/plugins/weft.sock: connection refused",
-            "failed to create endpoint web on network app: remote: weft: no leader",
-        ] {
-            assert!(blames_weft(ours), "{ours}");
-        }
-        for other in [
-            "",
-            "error looking up volume plugin nfs: plugin \"nfs\" not found",
-            "failed to create endpoint web on network weft: remote: no address",
-        ] {
-            assert!(!blames_weft(other), "{other}");
-        }
-    }
 }

@@ -46,7 +46,6 @@ use self::known::KnownNetworks;
 use self::sync::Synchroniser;
 
 pub use self::call::{OPTION_IP, OPTION_IP6};
-pub use self::containers::blames_weft;
 pub use self::networks::{DRIVER, copy_of};
 pub use self::swarm::Swarm;
 pub use self::task::{TaskOption, task_network, task_network_id, task_network_name, task_of};

@@ -20,11 +20,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 use weft_base::http::server::{Clients, Server};
+use weft_engine::messages::PLUGIN_REFUSAL;
 
 use crate::call::{Call, Refused};
 
-/// Start of refusals, by which the errors of containers are told from those of other plugins.
-pub(super) const REFUSAL: &str = "weft: ";
 /// Time limit of a call.
 const LIMIT: Duration = Duration::from_secs(18);
 const SERVER: Server = Server {
@@ -108,7 +107,7 @@ async fn answer<H: Handler>(
 }
 
 fn refusal(why: &str) -> Value {
-    json!({"Err": format!("{REFUSAL}{why}")})
+    json!({"Err": format!("{PLUGIN_REFUSAL}{why}")})
 }
 
 fn json_of(answer: &Value) -> impl IntoResponse + use<> {

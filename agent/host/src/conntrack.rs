@@ -1,6 +1,6 @@
 //! Reads how full the host's connection tracking table is. When it is full, the kernel drops new connections.
 
-use crate::finding::{Finding, Severity};
+use weft_api::types::{Cause, Finding, Severity};
 
 /// Share of the limit from which the table is reported.
 const FULL_PERCENT: u64 = 90;
@@ -40,7 +40,7 @@ impl ConntrackUsage {
                  /etc/sysctl.d",
                 limit * 2
             );
-            Finding::new(Severity::Warning, "conntrack", message, remedy)
+            Finding::caused(Severity::Warning, Cause::ConntrackFull, message, remedy)
         })
     }
 }

@@ -24,15 +24,15 @@ pub fn features(features: &Features) -> Vec<Feature> {
     features
         .list
         .iter()
-        .map(|feature| Feature {
-            name: feature.name.to_owned(),
-            present: feature.missing.is_none(),
-            hint: feature.missing.as_ref().map(|why| {
-                format!(
-                    "{why}; without it, {}: use a kernel with {}",
-                    feature.lost, feature.option
-                )
-            }),
+        .map(|feature| {
+            let remedy = format!("use a kernel with {}", feature.option);
+            let missing = feature.missing.as_ref();
+            Feature {
+                name: feature.name.to_owned(),
+                present: missing.is_none(),
+                hint: missing.map(|why| format!("{why}; without it, {}: {remedy}", feature.lost)),
+                remedy: missing.is_some().then_some(remedy),
+            }
         })
         .collect()
 }

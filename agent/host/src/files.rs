@@ -15,6 +15,9 @@ pub const GATEWAY_HUB: &str = "gateway";
 /// File in the run directory with the revision that the kernel reflects.
 pub const APPLIED_REVISION: &str = "applied";
 
+/// File in the run directory with the nodes whose tunnels are broken, which a restarted agent keeps avoiding.
+pub const AVOIDED_NODES: &str = "avoided";
+
 /// File in the data directory, with a line for each endpoint: network, revision, addresses, name.
 pub const FORMER_ADDRESSES: &str = "addresses";
 

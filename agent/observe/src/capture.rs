@@ -202,10 +202,7 @@ fn sources(
     let is_partial = !rows.iter().all(|row| scope.includes(row.node));
     (
         sources,
-        Vec::from_iter(is_partial.then(|| Warning {
-            node: None,
-            message: scope.restriction(),
-        })),
+        Vec::from_iter(is_partial.then(|| Warning::new(None, scope.restriction()))),
     )
 }
 

@@ -140,16 +140,20 @@ impl Gathering {
             .map(|it| it.longest_ms)
             .max()
             .unwrap_or_default();
-        // Both hosts count a flow between them. The server's count prevails.
+        // Both hosts count a flow between them. The server's count prevails, except for unanswered attempts.
         let flows = answers.values().flat_map(|answer| &answer.flows);
-        let flows =
-            flows.filter(|(server, _)| server.is_none_or(|node| !answers.contains_key(&node)));
-        let (flows, omitted) = ledger::merge(flows.map(|(_, flow)| (None, flow.clone())));
+        let flows = flows.filter_map(|(server, flow)| {
+            if server.is_some_and(|node| answers.contains_key(&node)) {
+                ledger::only_unanswered(flow)
+            } else {
+                Some(flow.clone())
+            }
+        });
+        let (flows, omitted) = ledger::merge(flows.map(|flow| (None, flow)));
         report.flows = flows.into_iter().map(|(_, flow)| flow).collect();
-        report.warnings.extend(omitted.map(|message| Warning {
-            node: None,
-            message,
-        }));
+        report
+            .warnings
+            .extend(omitted.map(|message| Warning::new(None, message)));
         Some(report)
     }
 
@@ -171,10 +175,6 @@ impl Gathering {
             .then(|| scope.restriction())
             .into_iter()
             .chain(segments);
-        all.map(|message| Warning {
-            node: None,
-            message,
-        })
-        .collect()
+        all.map(|message| Warning::new(None, message)).collect()
     }
 }

@@ -65,10 +65,7 @@ impl Peer {
     }
 
     pub(crate) fn warning(&self, message: String) -> Warning {
-        Warning {
-            node: Some(self.name.clone()),
-            message,
-        }
+        Warning::new(Some(self.name.clone()), message)
     }
 
     async fn exchange(&mut self, request: &impl Serialize) -> Result<Vec<u8>> {

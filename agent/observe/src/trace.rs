@@ -1,10 +1,12 @@
 //! Follows one packet across hosts with nftrace.
 //!
 //! [`plan`] explains the path and selects namespaces. Each node installs [`rules`] there and turns the kernel's
-//! messages into [`visit`]s. [`path`] orders the visits, and [`verdict`] finds the cause.
+//! messages into [`visit`]s. [`path`] orders the visits, and [`verdict`] finds the cause. [`pairs`] repeats this
+//! for the other hosts of services.
 
 mod armed;
 mod origin;
+mod pairs;
 mod path;
 mod plan;
 mod probe;
@@ -19,14 +21,16 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 use weft_api::types::{
-    ApiError, ErrorCode, Trace, TraceOutcome, TraceRequest, TraceVerdict, Warning,
+    ApiError, ErrorCode, ProbedPair, Trace, TraceOutcome, TraceRequest, TraceVerdict, Warning,
 };
 
 pub(crate) use self::armed::{ArmedTrace, TraceStep};
 use self::armed::{ClientPacket, Collected};
 use self::origin::Origin;
+use self::pairs::HostPair;
 use self::plan::{Stop, TracePlan};
 use self::verdict::Evidence;
 use crate::peer::Peer;
@@ -39,6 +43,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
 /// Time limit of the further requests to a node that has joined.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Pairs of hosts that a trace probes: at most, concurrently, and the time after which it begins no further ones.
+const PAIRS_MAX: usize = 36;
+const PAIRS_AT_A_TIME: usize = 3;
+const PAIRS_TIME: Duration = Duration::from_secs(8);
 
 impl Observer {
     /// Explains a path and follows one packet along it.
@@ -64,16 +72,7 @@ impl Observer {
         }
         let plan = match planned {
             Ok(plan) => plan,
-            Err(Stop::Refused(error)) => return Err(error),
-            Err(Stop::Verdict(verdict)) => {
-                return Ok(Trace {
-                    verdict: *verdict,
-                    ..Trace::default()
-                });
-            }
-            Err(Stop::External(name)) => {
-                return Err(ApiError::failed(format!("cannot resolve {name}")));
-            }
+            Err(stop) => return stop.into_result(),
         };
         let mut trace = if request.dry_run {
             let verdict = TraceVerdict {
@@ -88,8 +87,86 @@ impl Observer {
         } else {
             self.follow(&scope, &plan, wait.unwrap_or_default()).await?
         };
-        trace.explanation = plan.explanation;
+        trace.explanation.clone_from(&plan.explanation);
+        if trace.verdict.outcome == TraceOutcome::Reached {
+            self.follow_pairs(&scope, &request, &plan, &mut trace).await;
+        }
         Ok(trace)
+    }
+
+    /// Probes the pairs of hosts. The first that fails replaces the path and the verdict of `trace`.
+    async fn follow_pairs(
+        &self,
+        scope: &Scope,
+        request: &TraceRequest,
+        plan: &TracePlan,
+        trace: &mut Trace,
+    ) {
+        let (pairs, total) = pairs::select(scope, request, plan, PAIRS_MAX);
+        if pairs.is_empty() {
+            return;
+        }
+        let deadline = Instant::now() + PAIRS_TIME;
+        let timely =
+            stream::iter(pairs).take_while(|_| std::future::ready(Instant::now() < deadline));
+        let probes =
+            timely.map(|pair| async move { (self.follow_pair(scope, &pair, plan).await, pair) });
+        let mut failed = Vec::new();
+        for (result, pair) in probes.buffered(PAIRS_AT_A_TIME).collect::<Vec<_>>().await {
+            let (from, to) = (scope.name(pair.from), scope.name(pair.to));
+            let found = match result {
+                Ok(found) => found,
+                Err(error) => {
+                    trace.warnings.push(Warning::new(
+                        Some(from),
+                        format!("no probe to {to}: {error}"),
+                    ));
+                    continue;
+                }
+            };
+            let outcome = found.verdict.outcome;
+            if outcome != TraceOutcome::Reached {
+                if failed.is_empty() {
+                    (trace.hops, trace.verdict) = (found.hops, found.verdict);
+                    let new = found
+                        .warnings
+                        .into_iter()
+                        .filter(|it| !trace.warnings.contains(it));
+                    trace.warnings.extend(Vec::from_iter(new));
+                }
+                failed.push(format!("{from} to {to}"));
+            }
+            trace.pairs.push(ProbedPair { from, to, outcome });
+        }
+        let result = if failed.is_empty() {
+            "all work".to_owned()
+        } else {
+            format!("these fail: {}", failed.join(", "))
+        };
+        let probed = trace.pairs.len();
+        trace.explanation.push(format!(
+            "Probed {probed} of {total} pairs of hosts; {result}."
+        ));
+    }
+
+    async fn follow_pair(
+        &self,
+        scope: &Scope,
+        pair: &HostPair,
+        first: &TracePlan,
+    ) -> Result<Trace, ApiError> {
+        match TracePlan::new(scope, &pair.request, Some(&[])) {
+            Ok(mut plan) => {
+                plan.destination = format!(
+                    "{} at {} on {}",
+                    first.destination,
+                    pair.backend,
+                    scope.name(pair.to)
+                );
+                self.follow(scope, &plan, Duration::ZERO).await
+            }
+            Err(stop) => stop.into_result(),
+        }
     }
 
     async fn follow(
@@ -157,10 +234,7 @@ impl Observer {
     async fn arm(&self, scope: &Scope, plan: &TracePlan, warnings: &mut Vec<Warning>) -> Vec<Peer> {
         let spec = &plan.spec(&scope.view, fastrand::u32(..));
         if !plan.places.keys().all(|node| scope.includes(*node)) {
-            warnings.push(Warning {
-                node: None,
-                message: scope.restriction(),
-            });
+            warnings.push(Warning::new(None, scope.restriction()));
         }
         let limit = match plan.origin {
             Origin::Inside(..) => ARM_TIMEOUT,

@@ -237,7 +237,7 @@ fn service(view: &View, network: &Network, row: &Service, members: &[&Endpoint],
     let Some(on) = row.networks.iter().find(|on| on.network == network.id) else {
         return;
     };
-    let mut ready = weights(view, members.iter().copied());
+    let mut ready = weights(view, members.iter().copied(), |node| view.is_down(node));
     ready.retain(|(_, weight)| *weight > 0);
     let own = row.name.to_ascii_lowercase();
     let tasks = format!("tasks.{own}");

@@ -122,7 +122,7 @@ fn has_unique_vtep(node: &Node, here: &Node, peers: &[&Node]) -> bool {
 }
 
 /// Returns the other nodes of a network; `None` if `local` has no part in it.
-fn other_nodes<'a>(
+pub(super) fn other_nodes<'a>(
     view: &'a View,
     index: &EndpointIndex,
     network: NetworkId,

@@ -11,6 +11,7 @@ mod index;
 mod ranges;
 mod segment;
 pub mod services;
+mod tunnels;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -33,6 +34,7 @@ pub use endpoint_changes::endpoint_changes;
 pub use index::{Dirty, EndpointIndex};
 pub use ranges::{hidden_by, hidden_from, overlap_changes};
 pub use segment::{device, segment};
+pub use tunnels::tested_peers;
 pub use weft_runtimes::container::netns;
 
 /// VXLAN overhead over IPv6, whose header has 40 bytes.

@@ -12,7 +12,7 @@ const INTERVAL_MS = {
   status: 1000,
   flows: 2000,
   events: 2000,
-  findings: 5000,
+  findings: 2000,
   nodes: 10_000,
   networks: 10_000,
   services: 10_000,

@@ -20,7 +20,23 @@ export function bytes(amount) {
 export const rate = (perSecond) => (perSecond ? `${bytes(perSecond)}/s` : "idle");
 
 /** @param {number} seconds */
-export const duration = (seconds) => (seconds < 120 ? `${Math.round(seconds)} s` : `${Math.round(seconds / 60)} min`);
+export function duration(seconds) {
+  if (seconds < 120) return `${Math.round(seconds)} s`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+  return seconds < 172_800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86_400)} d`;
+}
+
+/** Omits the digest, which Docker adds to most images. @param {string} [name] */
+export const image = (name = "") => name.replace(/(.:[^/@]+)@sha256:.*/, "$1");
+
+/** @param {Api.Flow} flow */
+export const portOf = (flow) => (flow.port ? `${flow.port}/${flow.protocol}` : "no such container");
+
+/** @param {Api.Flow} flow */
+export function failures({ unanswered, refused }) {
+  const parts = [unanswered && `${number(unanswered)} unanswered`, refused && `${number(refused)} refused`];
+  return parts.filter(Boolean).join(", ");
+}
 
 /** @param {Api.Warning} warning */
 export const warningText = ({ node, message }) => (node ? `${node}: ${message}` : message);

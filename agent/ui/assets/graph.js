@@ -1,7 +1,7 @@
 // Selects the map's boxes and edges. Rates have no influence, so the map keeps its shape. Pure.
 
-import { compare, number } from "./format.js";
-import { groupBy, idsInScope, isUnanswered, parseId, RANK, sum } from "./model.js";
+import { compare, number, portOf } from "./format.js";
+import { groupBy, idsInScope, isFailing, parseId, RANK, readiness, sum } from "./model.js";
 
 const MAX_BOXES = 40;
 /** More addresses or hosts than this share one box. */
@@ -85,6 +85,7 @@ function box(model, id, members) {
     return { id, kind, tone, name: `${size} ${PEER_GROUPS[name]}`, detail: "open the flows" };
   }
   const ready = `${sum(units, (unit) => unit.ready)}/${sum(units, (unit) => unit.total)} ready`;
+  if (units.length === 1 && readiness(units[0]) === "completed") return { id, kind, tone, name, detail: "completed" };
   return { id, kind, tone, name, detail: units.length ? ready : (PEER_DETAILS[kind] ?? "removed") };
 }
 
@@ -99,7 +100,7 @@ function edges(links, boxOf) {
     source: group[0].source,
     target: group[0].target,
     rate: sum(group, (link) => link.bytes_per_s),
-    answered: !group.every(isUnanswered),
-    ports: new Set(group.map(({ port, protocol }) => `${port}/${protocol}`)),
+    failing: group.some(isFailing),
+    ports: new Set(group.map(portOf)),
   }));
 }

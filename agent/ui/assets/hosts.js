@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { compare, count } from "./format.js";
-import { groupBy, toneOf } from "./model.js";
+import { findingsOf, groupBy, toneOf } from "./model.js";
 import { route, selectHref } from "./route.js";
 import { badge, matches, noMatch, toolbar } from "./widgets.js";
 
@@ -29,10 +29,11 @@ export function hostsView(model) {
 }
 
 /** Returns the most urgent fact about a host. @param {Model} model @param {Api.Node} node */
-function condition({ status, findings }, node) {
+function condition(model, node) {
+  const { status } = model;
   if (node.status !== "ready") return node.status;
   if (status?.encryption?.peers.some(({ name, state }) => name === node.name && state === "blocked")) return "blocked";
-  const severity = findings?.find((finding) => finding.node === node.name)?.severity;
+  const severity = findingsOf(model, node.name)[0]?.severity;
   if (severity || node.warnings.length) return severity ?? "warning";
   return node.availability === "active" ? "ready" : node.availability;
 }
@@ -44,7 +45,8 @@ function tile(model, node, containers) {
   const word = condition(model, node);
   const squares = containers.map(({ name, state, unit }) => {
     const faded = model.units.has(select) && unit !== select;
-    const caption = model.containers.length <= MAX_NAMED && name;
+    // The tasks of global services end with the ID of their node.
+    const caption = model.containers.length <= MAX_NAMED && name.replace(`.${node.id}`, "");
     const square = h("i.square", { class: toneOf(state) });
     return h("span.named", { class: faded && "faded", title: `${name}: ${state}` }, square, caption);
   });

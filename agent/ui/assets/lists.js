@@ -1,8 +1,22 @@
 // The views that list services, tasks, flows, events and problems.
 
 import { h } from "./dom.js";
-import { bytes, compare, count, destination, duration, number, published, rate, time, warningText } from "./format.js";
-import { groupBy, idsInScope, isUnanswered, RANK, sum, toneOf } from "./model.js";
+import {
+  bytes,
+  compare,
+  count,
+  destination,
+  duration,
+  failures,
+  image,
+  number,
+  portOf,
+  published,
+  rate,
+  time,
+  warningText,
+} from "./format.js";
+import { groupBy, idsInScope, isFailing, RANK, readiness, sum, toneOf } from "./model.js";
 import { route, traceHref } from "./route.js";
 import { table } from "./table.js";
 import {
@@ -39,11 +53,9 @@ export function servicesView(model) {
     toolbar("Services", `${count(services, "service")}, ${count(units.length - services, "single container")}`),
     table(units, ({ id }) => id, [
       ["Name", ({ name }) => name, ({ id }) => iconLink(id)],
-      [
-        "Ready",
-        ({ ready, total }) => `${ready}/${total}`,
-        ({ ready, total, tone }) => badge(`${ready}/${total}`, tone),
-      ],
+      ["Ready", readiness, (unit) => badge(readiness(unit), unit.tone)],
+      ["Stack", ({ service }) => service?.workload?.stack ?? ""],
+      ["Image", ({ service }) => image(service?.workload?.image)],
       ["Networks", ({ networks }) => networks.join(" "), ({ networks }) => networkLinks(networks)],
       ["Published ports", ({ service }) => published(service)],
       ["Hosts", ({ containers }) => new Set(containers.map(({ node }) => node)).size],
@@ -58,6 +70,8 @@ export function tasksView({ status, services = [] }) {
   const tasks = services.flatMap(({ workload }) => workload?.tasks ?? []);
   if (!tasks.length) return empty("No tasks", "`docker service create` and `docker stack deploy` start tasks.");
   tasks.sort((a, b) => RANK[toneOf(a.state)] - RANK[toneOf(b.state)] || compare(a.name, b.name));
+  /** @param {Api.Task} task */
+  const age = ({ created_ms }) => Math.max(0, Math.round((Date.now() - created_ms) / 1000));
   const states = [...groupBy(tasks, ({ state }) => state)].map(([state, group]) => `${number(group.length)} ${state}`);
   return [
     toolbar("Tasks", states.join(", ")),
@@ -66,7 +80,9 @@ export function tasksView({ status, services = [] }) {
       ["Host", ({ node }) => node ?? "", hostLink],
       ["State", ({ state }) => state, ({ state }) => badge(state)],
       ["Desired", ({ desired }) => desired],
-      ["Reason", ({ reason }) => reason ?? "", ({ reason }) => h("p", {}, prose(reason ?? ""))],
+      ["Image", (task) => image(task.image)],
+      ["Age", age, (task) => duration(age(task))],
+      ["Reason", ({ reason }) => reason ?? "", ({ reason }) => reason && h("p", {}, prose(reason))],
     ]),
   ];
 }
@@ -91,23 +107,23 @@ export const flowKey = ({ source, target, port, protocol, network }) =>
 export function traceLink({ from, to, port, protocol }) {
   const target = destination(to.name, port, protocol);
   const attributes = { href: traceHref(from.name, target), "aria-label": `Trace ${from.name} to ${target}` };
-  return !["outside", "address"].includes(from.kind) && h("a.action", attributes, "Trace");
+  return port > 0 && !["outside", "address"].includes(from.kind) && h("a.action", attributes, "Trace");
 }
+
+/** @param {Api.Flow} flow */
+export const failureBadge = (flow) => failures(flow) && badge(failures(flow), isFailing(flow) ? "bad" : "plain");
 
 /** @param {Model} model */
 export function flowsView({ flows, links }) {
   const rows = table(links, flowKey, [
     ["From", ({ source }) => source, ({ source }) => iconLink(source)],
     ["To", ({ target }) => target, ({ target }) => iconLink(target)],
-    ["Port", ({ port, protocol }) => `${port}/${protocol}`],
+    ["Port", portOf],
     ["Network", ({ network }) => network ?? "", ({ network }) => network && link(`network:${network}`)],
     ["Connections", (flow) => flow.connections, (flow) => (flow.protocol === "udp" ? "–" : number(flow.connections))],
+    ["Failed", (flow) => flow.unanswered + flow.refused, failureBadge],
     ["Sent", (flow) => flow.sent_bytes, (flow) => bytes(flow.sent_bytes)],
-    [
-      "Returned",
-      (flow) => flow.returned_bytes,
-      (flow) => (isUnanswered(flow) ? badge("no answer", "bad") : bytes(flow.returned_bytes)),
-    ],
+    ["Returned", (flow) => flow.returned_bytes, (flow) => bytes(flow.returned_bytes)],
     ["Rate", (flow) => flow.bytes_per_s, (flow) => rate(flow.bytes_per_s)],
     ["Last", (flow) => flow.idle_s, (flow) => (flow.idle_s < 5 ? "now" : `${duration(flow.idle_s)} ago`)],
     ["", () => "", traceLink],
@@ -153,16 +169,26 @@ export function eventsView({ events, status }) {
 
 /** @param {Api.Finding} finding @param {Child} extra */
 export function findingCard(finding, extra = h("span.muted", {}, finding.check)) {
-  const message = h("p", {}, finding.node && [hostLink(finding), ": "], prose(finding.message));
+  const node = finding.node ?? finding.nodes[0];
+  const message = h("p", {}, node && [hostLink({ node }), ": "], prose(finding.message));
   const text = h("div", {}, message, remedy(finding.remedy));
-  return h("article.finding", { "data-key": `${finding.check} ${finding.node}` }, badge(finding.severity), text, extra);
+  return h(
+    "article.finding",
+    { "data-key": `${finding.check} ${finding.nodes}` },
+    badge(finding.severity),
+    text,
+    extra,
+  );
 }
 
 /** @param {Model} model */
-export function problemsView({ findings }) {
-  const origin = "`weft doctor` examines this host and its paths to the other hosts.";
+export function problemsView({ findings, status }) {
+  const origin = "Each host examines itself and its tunnels, and reports to the managers.";
   if (!findings) return empty("Checking…", origin);
-  if (!findings.length) return empty("No problems found", origin, "check");
+  const gaps = [...groupBy(status?.unexamined ?? [], ({ reason }) => reason)].map(([reason, nodes]) =>
+    note(`Not examined: ${nodes.map(({ node }) => node).join(", ")} (${reason}).`),
+  );
+  if (!findings.length) return [gaps, empty("No problems found", origin, "check")];
   const cards = findings.filter((item) => matches(Object.values(item).join(" "))).map((item) => findingCard(item));
-  return [toolbar("Problems", prose(origin)), cards.length ? h("div.card", { id: "content" }, cards) : noMatch()];
+  return [toolbar("Problems", origin), gaps, cards.length ? h("div.card", { id: "content" }, cards) : noMatch()];
 }

@@ -46,7 +46,7 @@ function drawing(boxes, edges) {
     if (collides || relevant.size > MAX_LABELS || !relevant.has(edge)) return false;
     taken.push(label);
     const plate = svg("rect", { x: label.x - 31, y: label.y - 9, width: 62, height: 18, rx: 9 });
-    return svg("g.rate", {}, plate, svg("text", label, edge.answered ? rate(edge.rate) : "no answer"));
+    return svg("g.rate", {}, plate, svg("text", label, edge.failing ? "failing" : rate(edge.rate)));
   });
   const inTabOrder = boxes.toSorted((a, b) => at(a.id).x - at(b.id).x || at(a.id).y - at(b.id).y);
   const picture = svg(
@@ -64,7 +64,7 @@ function drawing(boxes, edges) {
 
 /** @param {Edge} edge @param {{d: string, arrow: string}} path @param {boolean} relevant */
 function edgeShape(edge, { d, arrow }, relevant) {
-  const classes = [!edge.rate && "idle", !edge.answered && "unanswered", !relevant && "faded"].filter(Boolean);
+  const classes = [!edge.rate && "idle", edge.failing && "failing", !relevant && "faded"].filter(Boolean);
   const [from, to] = [edge.source, edge.target].map((id) => parseId(id).name || "others");
   const width = Math.min(6, Math.max(1.2, Math.log10(edge.rate + 1) - 3));
   return svg(

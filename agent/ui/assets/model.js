@@ -2,6 +2,8 @@
 
 import { compare } from "./format.js";
 
+/** Seconds for which a flow stays marked after failed attempts. */
+const FAILING_S = 20;
 /** Order of urgency. */
 export const RANK = { bad: 0, warn: 1, good: 2, plain: 3 };
 
@@ -88,8 +90,17 @@ export function buildModel(data) {
   return { ...data, containers, units, links };
 }
 
-/** Whether a TCP server has sent nothing; UDP needs no answer. @param {Api.Flow} flow */
-export const isUnanswered = (flow) => flow.protocol === "tcp" && !flow.returned_bytes;
+/** Whether a share of the recent attempts has failed, or all did. UDP needs no answer. @param {Api.Flow} flow */
+export function isFailing({ connections, unanswered, refused, failed_s }) {
+  return failed_s !== null && (failed_s < FAILING_S || unanswered + refused >= connections);
+}
+
+/** @param {Unit} unit */
+export const readiness = ({ ready, total, service }) =>
+  !total && service?.workload?.completed ? "completed" : `${ready}/${total}`;
+
+/** Returns the findings that concern a node. @param {Model} model @param {string} name */
+export const findingsOf = ({ findings = [] }, name) => findings.filter(({ nodes }) => nodes.includes(name));
 
 /** Returns the ids in a network, or an id and its peers. @param {Model} model @param {string} scope */
 export function idsInScope({ units, links }, scope) {

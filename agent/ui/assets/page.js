@@ -2,7 +2,7 @@
 
 import { currentFailures, data, failures, hasObjects, isRefused, lastContact } from "./api.js";
 import { h } from "./dom.js";
-import { number, time } from "./format.js";
+import { count, number, time } from "./format.js";
 import { hostsView } from "./hosts.js";
 import { eventsView, flowsView, problemsView, servicesView, tasksView } from "./lists.js";
 import { mapView } from "./map.js";
@@ -98,7 +98,8 @@ function health({ status, nodes = [], containers, findings }) {
     role === "worker"
       ? figure("hosts", "known", "Leader", "good")
       : share("hosts", "managers reachable", managers.reachable, managers.total);
-  const severity = findings?.length ? toneOf(findings[0].severity) : "good";
+  const gaps = status.unexamined.length;
+  const severity = findings?.length ? toneOf(findings[0].severity) : gaps ? "plain" : "good";
   return h(
     "section",
     { id: "health", "aria-label": "Health" },
@@ -117,5 +118,6 @@ function health({ status, nodes = [], containers, findings }) {
       `${findings?.length ?? "…"}`,
       findings ? severity : "plain",
     ),
+    gaps > 0 && figure("problems", "not examined", count(gaps, "host"), "plain"),
   );
 }

@@ -1,9 +1,9 @@
 // The side panel: details of the selected object, or a trace.
 
 import { h } from "./dom.js";
-import { compare, destination, published, rate, warningText } from "./format.js";
-import { flowKey, traceLink } from "./lists.js";
-import { isUnanswered, parseId, RANK, toneOf } from "./model.js";
+import { compare, destination, image, portOf, published, rate, warningText } from "./format.js";
+import { failureBadge, flowKey, traceLink } from "./lists.js";
+import { findingsOf, isFailing, parseId, RANK, readiness, toneOf } from "./model.js";
 import { route, selectHref, traceHref, viewHref } from "./route.js";
 import { traceForm } from "./trace.js";
 import { badge, command, icon, link, networkLinks, note } from "./widgets.js";
@@ -76,8 +76,8 @@ function traffic({ links }, id) {
   const items = (own, peer) => {
     const flows = links.filter((flow) => flow[own] === id).sort((a, b) => compare(flowKey(a), flowKey(b)));
     return flows.map((flow) => {
-      const name = h("span", {}, link(flow[peer]), h("span.muted", {}, ` ${flow.port}/${flow.protocol}`));
-      const load = isUnanswered(flow) ? badge("no answer", "bad") : h("span.number", {}, rate(flow.bytes_per_s));
+      const name = h("span", {}, link(flow[peer]), h("span.muted", {}, ` ${portOf(flow)}`));
+      const load = isFailing(flow) ? failureBadge(flow) : h("span.number", {}, rate(flow.bytes_per_s));
       return h("li.spread", { "data-key": flowKey(flow) }, name, load, traceLink(flow));
     });
   };
@@ -98,7 +98,8 @@ function containerList(containers, title) {
 }
 
 /** @param {Model} model @param {Unit} unit */
-function unitDetails(model, { id, name, service, containers, networks, ready, total, tone }) {
+function unitDetails(model, unit) {
+  const { id, name, service, containers, networks, tone } = unit;
   const ports = service?.ports.map(({ target, protocol }) => ({ port: target, protocol }));
   const served = model.links.find(({ target }) => target === id) ?? ports?.[0];
   const workload = service?.workload;
@@ -108,7 +109,9 @@ function unitDetails(model, { id, name, service, containers, networks, ready, to
     service?.warnings.map((warning) => note(warningText(warning))),
     workload?.warnings.map((warning) => note(warning)),
     facts({
-      Ready: badge(`${ready}/${total}`, tone),
+      Ready: badge(readiness(unit), tone),
+      Stack: workload?.stack,
+      Image: image(workload?.image),
       Tasks: workload && h("a", { href: viewHref("tasks", { filter: `${name}.` }) }, workload.mode),
       Update: workload?.update,
       Networks: networkLinks(networks),
@@ -126,11 +129,11 @@ function unitDetails(model, { id, name, service, containers, networks, ready, to
 
 /** @param {Model} model @param {Api.Node} node */
 function hostDetails(model, node) {
-  const { status, findings = [] } = model;
+  const { status } = model;
   const id = `node:${node.name}`;
   const rtt = status?.peers.find(({ name }) => name === node.name)?.rtt_us;
   const keys = status?.encryption?.peers.find(({ name }) => name === node.name);
-  const problems = findings.filter((finding) => finding.node === node.name);
+  const problems = findingsOf(model, node.name);
   return [
     actions(id, node.name),
     problems.map(({ message, remedy, severity }) => note(`${message}; ${remedy}`, toneOf(severity))),

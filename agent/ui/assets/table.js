@@ -34,7 +34,7 @@ export function table(all, keyOf, columns) {
     return h(
       "tr",
       { "data-key": keyOf(row) },
-      cells.map((cell, index) => h("td", { class: classes[index] }, cell)),
+      cells.map((cell, index) => h("td", { class: classes[index], "data-title": columns[index][0] }, cell)),
     );
   });
   const more = lines.length < rows.length && h("a", { href: href({ rows: `${lines.length + PAGE}` }) }, "Show more");

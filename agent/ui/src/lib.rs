@@ -12,15 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::middleware;
-use futures_util::future::BoxFuture;
 use ring::rand::{SystemRandom, generate};
 use tokio::net::TcpListener;
 use weft_api::client::Client;
 use weft_base::http::server::{Clients, Server};
-use weft_host::finding::Finding;
-
-/// Returns the findings of `weft doctor`.
-pub type Examine = Arc<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
 
 /// A listening socket with a new token.
 pub struct Page {
@@ -57,9 +52,9 @@ impl Page {
     }
 
     /// Serves requests until it is dropped.
-    pub async fn serve(self, client: Client, examine: Examine) {
-        let router = routes::router(client, examine)
-            .layer(middleware::from_fn_with_state(self.token, guard::admit));
+    pub async fn serve(self, client: Client) {
+        let router =
+            routes::router(client).layer(middleware::from_fn_with_state(self.token, guard::admit));
         let server = Server {
             name: "web page",
             connections: 128,

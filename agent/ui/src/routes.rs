@@ -1,42 +1,34 @@
 //! The page's files and data.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{
     ApiError, Event, FlowReport, FlowsRequest, HistoryQuery, Kind, Probe, TraceRequest,
 };
-use weft_host::finding::Finding;
 
-use crate::Examine;
 use crate::feed::Feed;
 
 /// Name, media type and content.
 const ASSETS: &[(&str, &str, &str)] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 const EVENTS: usize = 500;
-/// Pause between examinations, which send test packets to all nodes.
-const EXAMINATION_PAUSE: Duration = Duration::from_secs(10);
 
 struct PageData {
     client: Client,
-    examine: Examine,
-    findings: Feed<Vec<Finding>>,
     flows: Feed<FlowReport>,
     events: Feed<Event>,
 }
 
 type Data = State<Arc<PageData>>;
 
-pub(crate) fn router(client: Client, examine: Examine) -> Router {
+pub(crate) fn router(client: Client) -> Router {
     let mut router = Router::new()
         .route(
             "/api/status",
@@ -52,7 +44,10 @@ pub(crate) fn router(client: Client, examine: Examine) -> Router {
         )
         .route("/api/services", get(services))
         .route("/api/endpoints", get(endpoints))
-        .route("/api/findings", get(findings))
+        .route(
+            "/api/findings",
+            get(async |data: Data| respond(data.client.status().await.map(|it| it.findings))),
+        )
         .route("/api/flows", get(flows))
         .route("/api/events", get(events))
         .route("/api/trace", post(trace));
@@ -62,8 +57,6 @@ pub(crate) fn router(client: Client, examine: Examine) -> Router {
     }
     router.with_state(Arc::new(PageData {
         client,
-        examine,
-        findings: Feed::new(1),
         flows: Feed::new(1),
         events: Feed::new(EVENTS),
     }))
@@ -95,21 +88,6 @@ async fn endpoints(data: Data) -> Response {
         }
     }
     respond(endpoints)
-}
-
-async fn findings(data: Data) -> Response {
-    let rounds = stream::unfold(
-        (data.examine.clone(), Duration::ZERO),
-        |(examine, pause)| async move {
-            tokio::time::sleep(pause).await;
-            Some((Ok(examine().await), (examine, EXAMINATION_PAUSE)))
-        },
-    );
-    respond(
-        data.findings
-            .latest(std::future::ready(Ok(rounds.boxed())))
-            .await,
-    )
 }
 
 async fn flows(data: Data) -> Response {

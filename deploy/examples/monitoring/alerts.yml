@@ -19,6 +19,14 @@ groups:
           summary: The host at {{ $labels.instance }} reports problems, such as its disk, certificate or firewall.
           remedy: Run `weft doctor` on that host.
 
+      - alert: WeftClusterErrors
+        expr: max by (job, check, node) (weft_findings{severity="error"} and on (job, instance) weft_leader == 1) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The check {{ $labels.check }} fails in {{ $labels.job }} {{ $labels.node }}.
+          remedy: Run `weft doctor` on a manager.
+
       - alert: WeftNoLeader
         expr: max by (job) (weft_leader_known) == 0
         for: 1m

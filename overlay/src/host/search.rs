@@ -126,6 +126,15 @@ impl PathSearch {
         }
     }
 
+    /// Like [`Self::new`], but the first search also waits for its turn.
+    pub fn in_turn(base: u32, top: u32) -> Self {
+        let until = Duration::from_nanos(1);
+        Self {
+            state: SearchState::Rest { until },
+            ..Self::new(base, top)
+        }
+    }
+
     /// Changes the limit of the devices at both ends, and restarts the search if it differs.
     pub fn set_top(&mut self, top: u32) {
         if top.max(self.base) != self.top {

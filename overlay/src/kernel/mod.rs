@@ -25,7 +25,7 @@ use crate::{ApplyError, ReconcileReport};
 
 pub(crate) use network::{OverlayContext, Scope};
 pub(crate) use probe::probe;
-pub(crate) use tunnels::{test_device, tunnel_ports};
+pub(crate) use tunnels::{test_device, tunnel_ports, unprivileged_from};
 
 /// Makes one network's state in the kernel match its spec, or removes it, with at most `limit` steps. Returns the
 /// report, and whether steps remain. Blocks.

@@ -41,7 +41,7 @@ pub(crate) fn tunnel_ports(context: &OverlayContext) -> Result<TunnelPorts, Stri
 }
 
 /// The first port that ordinary users of the host may bind.
-pub(super) fn unprivileged_from(host: &Netns) -> Result<u16, String> {
+pub(crate) fn unprivileged_from(host: &Netns) -> Result<u16, String> {
     let value = host.sysctl(UNPRIVILEGED_FROM).map_err(|e| e.to_string())?;
     let value = value.and_then(|value| value.parse().ok());
     Ok(value.unwrap_or(UNPRIVILEGED_DEFAULT))

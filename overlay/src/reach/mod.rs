@@ -6,17 +6,19 @@
 //! packets, and the kernel replies to them.
 
 mod message;
+mod probes;
 mod series;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage;
 use nix::net::if_::if_nametoindex;
-use socket2::{Domain, Protocol, SockRef, Type};
+use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 use weft_netns::engine::{Setting, requests};
@@ -24,16 +26,21 @@ use weft_netns::objects::{Entry, Forward, Route};
 use weft_netns::rtnl::{Rtnl, RtnlRequest};
 use weft_netns::{Family, Netns, fnv1a};
 
+use self::message::IDENTIFIER;
+pub use self::probes::{ProbeReply, ProbeSocket};
 pub use self::series::Replies;
 use self::series::Series;
 use crate::host::send_probe;
-use crate::kernel::test_device;
+use crate::kernel::{test_device, unprivileged_from};
 use crate::plan::interface::{ROUTE_METRIC, ROUTE_PROTOCOL};
 use crate::spec::{Mac, Vtep};
+use crate::tunnels::source_ports;
 
 /// VNI of the test device: the highest one, which the cluster only assigns to a network on request.
 pub const TEST_VNI: u32 = (1 << 24) - 1;
 const DEVICE: &str = "wftest";
+/// MTU of the device: the underlay shall limit the probes.
+const MTU: u32 = 65_000;
 /// Number of requests that test one direction.
 const ATTEMPTS: usize = 4;
 /// Time limit of a test.
@@ -48,19 +55,19 @@ const BUDGET: usize = 12_000;
 const FEWEST: usize = 16;
 const MOST: usize = 100;
 
-/// VXLAN device for reachability tests. Its calls block for a few milliseconds, except
-/// [`TunnelTest::socket`] and the use of that socket.
+/// Device for reachability tests. Its calls block for a few milliseconds, except those that open a socket.
 #[derive(Debug)]
 pub struct TunnelTest {
     vtep: Vtep,
     peers: BTreeSet<IpAddr>,
-    netns: Netns,
+    netns: Arc<Netns>,
     rtnl: Rtnl,
     index: u32,
+    is_port: bool,
 }
 
 impl TunnelTest {
-    /// Creates the device, with tunnels in the calling thread's network namespace.
+    /// Creates a VXLAN device, with tunnels in the calling thread's network namespace.
     ///
     /// # Errors
     /// When the kernel rejects a request, with a description.
@@ -69,17 +76,40 @@ impl TunnelTest {
         let host = Netns::current().map_err(text)?;
         let netns = Netns::anonymous().map_err(text)?;
         let mut device = test_device(TEST_VNI, vtep);
-        device.settings.insert(Setting::Mac(mac(vtep.local)));
+        // The host drops tunnel packets from ports that its users may bind.
+        let (first, last) = source_ports(unprivileged_from(&host)?);
+        device
+            .settings
+            .retain(|it| !matches!(it, Setting::SourcePorts(..)));
+        device.settings.insert(Setting::SourcePorts(first, last));
         let make = requests::create(DEVICE, &device, &[requests::inside(&netns)]);
         let made = Rtnl::open(&host)?.change(&make);
         made.map_err(|error| error.to_string())?;
+        Self::configure(vtep, Arc::new(netns), DEVICE, false)
+    }
+
+    /// Uses a device whose frames another program puts into the tunnels, by their destination [`mac`].
+    ///
+    /// # Errors
+    /// When the device is missing or the kernel rejects a request, with a description.
+    pub fn on_port(vtep: Vtep, netns: Arc<Netns>, device: &str) -> Result<Self, String> {
+        Self::configure(vtep, netns, device, true)
+    }
+
+    fn configure(
+        vtep: Vtep,
+        netns: Arc<Netns>,
+        device: &str,
+        is_port: bool,
+    ) -> Result<Self, String> {
+        let text = |error: weft_netns::NetnsError| error.to_string();
         // These sysctls are inherited from the host.
         let quiet = [
             ("ipv4/conf/all/forwarding", "0"),
             ("ipv6/conf/all/forwarding", "0"),
         ];
         netns.set_sysctls(&quiet).map_err(text)?;
-        let index = netns.run(|| if_nametoindex(DEVICE)).map_err(text)?;
+        let index = netns.run(|| if_nametoindex(device)).map_err(text)?;
         let index = index.map_err(|error| error.to_string())?;
         let mut test = Self {
             vtep,
@@ -87,7 +117,12 @@ impl TunnelTest {
             rtnl: Rtnl::open(&netns)?,
             netns,
             index,
+            is_port,
         };
+        let mut settings = BTreeSet::from([Setting::Mtu(MTU), Setting::Mac(mac(vtep.local))]);
+        // A port would count the kernel's router solicitations as dropped frames.
+        settings.extend(is_port.then_some(Setting::NoLinkLocal));
+        test.change(&requests::configure(index, &settings, None))?;
         test.change(&[
             RtnlRequest::add_address(index, IpNet::from(vtep.local)),
             requests::raise(index),
@@ -100,24 +135,41 @@ impl TunnelTest {
         self.vtep
     }
 
+    /// Whether it was created by [`Self::on_port`].
+    pub fn is_port(&self) -> bool {
+        self.is_port
+    }
+
+    /// Whether the device still exists.
+    pub fn exists(&mut self) -> bool {
+        matches!(self.rtnl.link_at(self.index), Ok(Some(_)))
+    }
+
     /// Returns the VTEP addresses of the tested hosts.
     pub fn peers(&self) -> &BTreeSet<IpAddr> {
         &self.peers
     }
 
-    /// Adds a host by its VTEP address.
+    /// Adds the hosts with these VTEP addresses, unless it has them.
     ///
     /// # Errors
     /// When the kernel rejects a request, with a description.
-    pub fn add(&mut self, peer: IpAddr) -> Result<(), String> {
-        let route = Route::<u32>::new(ROUTE_PROTOCOL, IpNet::from(peer), ROUTE_METRIC);
-        let (index, mac) = (self.index, mac(peer));
-        self.change(&[
-            Entry::Forward(Forward::to(mac, peer)).set(index),
-            Entry::Neighbour(peer, Some(mac)).set(index),
-            RtnlRequest::ensure(RouteNetlinkMessage::NewRoute(route.message(Some(index)))),
-        ])?;
-        self.peers.insert(peer);
+    pub fn add_missing(&mut self, peers: impl IntoIterator<Item = IpAddr>) -> Result<(), String> {
+        for peer in peers {
+            if self.peers.contains(&peer) {
+                continue;
+            }
+            let route = Route::<u32>::new(ROUTE_PROTOCOL, IpNet::from(peer), ROUTE_METRIC);
+            let (index, mac) = (self.index, mac(peer));
+            if !self.is_port {
+                self.change(&[Entry::Forward(Forward::to(mac, peer)).set(index)])?;
+            }
+            self.change(&[
+                Entry::Neighbour(peer, Some(mac)).set(index),
+                RtnlRequest::ensure(RouteNetlinkMessage::NewRoute(route.message(Some(index)))),
+            ])?;
+            self.peers.insert(peer);
+        }
         Ok(())
     }
 
@@ -127,25 +179,59 @@ impl TunnelTest {
         done.map_err(|error| error.to_string())
     }
 
-    /// Opens the socket for [`ask`]. Call it inside a tokio runtime.
+    /// Opens the socket for [`ask`] and [`send`]. Call it inside a tokio runtime.
     ///
     /// # Errors
     /// When the kernel rejects a request.
     pub fn socket(&self) -> io::Result<UdpSocket> {
-        let (domain, protocol) = match self.vtep.local {
-            IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4),
-            IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6),
+        let socket = self.raw_socket()?;
+        // A full buffer would look like packet loss, and other hosts may send their requests at the same time.
+        socket.attach_filter(&message::reply_filter(self.family(), IDENTIFIER))?;
+        socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
+        // Raw sockets send and receive like UDP sockets.
+        UdpSocket::from_std(socket.into())
+    }
+
+    /// Opens the socket for [`hear`]. Call it inside a tokio runtime.
+    ///
+    /// # Errors
+    /// When the kernel rejects a request.
+    pub fn listener(&self) -> io::Result<UdpSocket> {
+        let socket = self.raw_socket()?;
+        socket.attach_filter(&message::request_filter(self.family()))?;
+        UdpSocket::from_std(socket.into())
+    }
+
+    /// Opens a socket for single probes. Sockets with different numbers do not receive each other's replies.
+    ///
+    /// # Errors
+    /// When the kernel rejects a request.
+    pub fn probe_socket(&self, number: u8) -> io::Result<ProbeSocket> {
+        ProbeSocket::new(
+            self.raw_socket()?,
+            self.family(),
+            IDENTIFIER + 1 + u16::from(number),
+        )
+    }
+
+    fn family(&self) -> Family {
+        Family::of(self.vtep.local)
+    }
+
+    fn raw_socket(&self) -> io::Result<Socket> {
+        let (domain, protocol) = match self.family() {
+            Family::V4 => (Domain::IPV4, Protocol::ICMPV4),
+            Family::V6 => (Domain::IPV6, Protocol::ICMPV6),
         };
         let socket = self.netns.socket(domain, Type::RAW, Some(protocol));
         let socket = socket.map_err(io::Error::other)?;
         socket.set_nonblocking(true)?;
-        // Raw sockets send and receive like UDP sockets.
-        UdpSocket::from_std(socket.into())
+        Ok(socket)
     }
 }
 
 impl Drop for TunnelTest {
-    /// Deletes the device to free the VNI immediately; the namespace's cleanup would do so later.
+    /// Deletes a VXLAN device to free the VNI immediately; the namespace's cleanup would do so later.
     fn drop(&mut self) {
         let _ = self.rtnl.change(&requests::delete(DEVICE));
     }
@@ -153,13 +239,6 @@ impl Drop for TunnelTest {
 
 /// Sends requests to hosts through the tunnels. Returns the hosts that replied.
 pub async fn ask(socket: &UdpSocket, peers: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Replies> {
-    if let Some(peer) = peers.first() {
-        // A full buffer would look like packet loss, and other hosts may send their requests at the same time.
-        // The test also works without these settings.
-        let options = SockRef::from(socket);
-        let _ = options.attach_filter(&message::reply_filter(Family::of(*peer)));
-        let _ = options.set_recv_buffer_size(RECEIVE_BUFFER);
-    }
     let enough = (BUDGET / peers.len().max(1)).clamp(FEWEST, MOST);
     let mut all: BTreeMap<_, _> = { peers.iter().map(|peer| (*peer, Series::default())) }.collect();
     let mut waiting: VecDeque<IpAddr> = peers.iter().copied().collect();
@@ -192,7 +271,7 @@ async fn receive(socket: &UdpSocket, all: &mut BTreeMap<IpAddr, Series>) {
             continue;
         };
         let packet = buffer.get(..length).unwrap_or_default();
-        let answer = message::answer(packet, Family::of(from.ip()), now_ms());
+        let answer = message::answer(packet, Family::of(from.ip()), Some(now_ms()));
         if let (Some(series), Some((sequence, ahead))) = (all.get_mut(&from.ip()), answer) {
             series.reply(sequence, ahead);
         }
@@ -208,7 +287,7 @@ pub fn send(socket: &UdpSocket, peer: IpAddr) {
 }
 
 fn request(socket: &UdpSocket, peer: IpAddr, sequence: u16) {
-    let packet = message::request(Family::of(peer), sequence, now_ms());
+    let packet = message::request(Family::of(peer), IDENTIFIER, sequence, now_ms());
     send_probe(socket, &packet, peer);
 }
 
@@ -217,14 +296,7 @@ fn request(socket: &UdpSocket, peer: IpAddr, sequence: u16) {
 /// # Errors
 /// When the socket cannot be read.
 pub async fn hear(socket: &UdpSocket) -> io::Result<IpAddr> {
-    let mut buffer = [0; 2048];
-    loop {
-        let (length, from) = socket.recv_from(&mut buffer).await?;
-        let packet = buffer.get(..length).unwrap_or_default();
-        if message::is_request(packet, Family::of(from.ip())) {
-            return Ok(from.ip());
-        }
-    }
+    Ok(socket.recv_from(&mut [0; 64]).await?.1.ip())
 }
 
 /// Returns the milliseconds since midnight, UTC.
@@ -235,7 +307,7 @@ fn now_ms() -> u32 {
 }
 
 /// Returns the MAC address of the test device on the host with the VTEP address `address`.
-fn mac(address: IpAddr) -> Mac {
+pub fn mac(address: IpAddr) -> Mac {
     let [a, b, c, d] = match address {
         IpAddr::V4(address) => address.octets(),
         IpAddr::V6(address) => fnv1a(&address.octets()).to_be_bytes(),

@@ -23,7 +23,7 @@ fn tunnel_test(host: &Host, own: u8, peer: u8) -> TunnelTest {
     let open = || TunnelTest::open(Vtep { local, port: 4789 });
     let opened = Netns::open(&host.netns).unwrap().run(open).unwrap();
     let mut test = opened.unwrap();
-    test.add(vtep(peer)).unwrap();
+    test.add_missing([vtep(peer)]).unwrap();
     test
 }
 
@@ -32,7 +32,7 @@ fn tunnel_socket() {
         let lab = Lab::new();
         let [h1, h2] = lab.two_hosts();
         let (sender, receiver) = (tunnel_test(&h1, 1, 2), tunnel_test(&h2, 2, 1));
-        let listener = receiver.socket().unwrap();
+        let listener = receiver.listener().unwrap();
         reach::send(&sender.socket().unwrap(), vtep(2));
         let heard = timeout(PATIENCE, reach::hear(&listener)).await;
         assert_eq!(heard.expect("no request arrived").unwrap(), vtep(1));

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
+use crate::cause::Explanation;
 use crate::codec::{self, OLDEST_VERSION, since};
 use crate::protocol::{
     ADDRESS_RANGES, HISTORIES, HOST_PORTS, REPLICAS, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
@@ -717,6 +718,12 @@ pub struct Refusal {
     pub kind: RefusalKind,
     /// Human-readable message.
     pub message: String,
+    /// Set for refusals that programs tell apart.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub explanation: Option<Explanation>,
 }
 
 /// Reason for rejecting a command.

@@ -95,6 +95,7 @@ fn commands() -> Vec<Command> {
                 notices: Some(vec![Notice {
                     service: Some(service_id(1)),
                     message: "no".to_owned(),
+                    explanation: None,
                 }]),
                 paths: Some(BTreeMap::from([(node_id(1), 1400)])),
                 certificate: Some(NodeCertificate {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use utoipa::ToSchema;
 
+use crate::cause::{Advice, Cause};
 use crate::command::{Refusal, RefusalKind};
 
 /// Why a request failed. Nothing was changed, unless the code is `timed_out` or `failed`; the message then
@@ -15,6 +16,12 @@ pub struct ApiError {
     pub code: ErrorCode,
     /// One line for people: the rejected value, the reason and the accepted form.
     pub message: String,
+    /// A cause that is more specific than the code, or `other`.
+    #[serde(default)]
+    pub cause: Cause,
+    /// For a specific cause: the remedy, with which the message ends.
+    #[serde(default)]
+    pub remedy: Option<String>,
 }
 
 /// Kind of an [`ApiError`].
@@ -85,7 +92,24 @@ impl ApiError {
         Self {
             code,
             message: message.into(),
+            cause: Cause::Other,
+            remedy: None,
         }
+    }
+
+    /// Creates an error with a cause and a remedy.
+    pub fn advised(code: ErrorCode, advice: Advice) -> Self {
+        Self {
+            code,
+            message: advice.to_string(),
+            cause: advice.cause,
+            remedy: Some(advice.remedy),
+        }
+    }
+
+    /// Returns the parts of the message.
+    pub fn advice(&self) -> Advice {
+        Advice::of_message(self.cause, &self.message, self.remedy.as_deref())
     }
 
     /// Creates an [`ErrorCode::Invalid`] error.
@@ -105,9 +129,10 @@ impl ApiError {
 
     /// Error for a request that exceeds the agent's limit of concurrent ones.
     pub fn busy() -> Self {
-        Self::new(
+        let reason = "too many concurrent requests to the agent";
+        Self::advised(
             ErrorCode::Exhausted,
-            "too many concurrent requests to the agent; try again",
+            Advice::new(Cause::Busy, reason, "try again"),
         )
     }
 
@@ -121,10 +146,9 @@ impl ApiError {
 
     /// Error of every command except `init`, `join` and `status` on a node without a cluster.
     pub fn not_member() -> Self {
-        Self::new(
-            ErrorCode::NotMember,
-            "this node is not in a cluster; create one with 'weft init' or join one with 'weft join'",
-        )
+        let remedy = "create one with 'weft init' or join one with 'weft join'";
+        let advice = Advice::new(Cause::Membership, "this node is not in a cluster", remedy);
+        Self::advised(ErrorCode::NotMember, advice)
     }
 }
 
@@ -137,6 +161,17 @@ impl From<Refusal> for ApiError {
             RefusalKind::InUse => ErrorCode::InUse,
             RefusalKind::Exhausted => ErrorCode::Exhausted,
         };
-        Self::new(code, refusal.message)
+        let cause = match (&refusal.explanation, refusal.kind) {
+            (Some(explanation), _) => explanation.cause,
+            (None, RefusalKind::Outdated) => Cause::Outdated,
+            (None, RefusalKind::Conflict) => Cause::of_earlier_conflict(&refusal.message),
+            (None, _) => Cause::Other,
+        };
+        Self {
+            code,
+            message: refusal.message,
+            cause,
+            remedy: refusal.explanation.map(|explanation| explanation.remedy),
+        }
     }
 }

@@ -9,6 +9,7 @@
 extern crate self as weft_model;
 
 pub mod base32;
+pub mod cause;
 pub mod codec;
 pub mod command;
 #[cfg(test)]

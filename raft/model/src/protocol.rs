@@ -46,3 +46,9 @@ pub const MANAGED_AVAILABILITY: u16 = 13;
 
 /// Protocol version from which nodes and networks have dates.
 pub const DATES: u16 = 13;
+
+/// Protocol version from which refusals and notices have a cause and a separate remedy.
+pub const CAUSES: u16 = 13;
+
+/// Protocol version from which nodes test their tunnels continuously, and report their problems to the managers.
+pub const FINDINGS: u16 = 13;

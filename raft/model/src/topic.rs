@@ -25,6 +25,13 @@ pub enum Topic {
     EventReasons,
     /// Containers of the tasks on the receiving node, including Swarm's. It needs protocol 13.
     TaskContainers,
+    /// The caller's problems, for a manager. It needs protocol 13.
+    ReportFindings,
+    /// The problems of the receiving node. It needs protocol 13.
+    OwnFindings,
+    /// Like [`Self::TestTunnel`] for the plain or the encrypted tunnel, with the age of the receiver's device.
+    /// It needs protocol 13.
+    TestPath,
 }
 
 impl Topic {
@@ -33,17 +40,27 @@ impl Topic {
         matches!(self, Self::TaskLogs | Self::Observe)
     }
 
+    /// Whether its calls are too rare to keep a connection, whose keep-alives would cost more.
+    pub fn is_rare(self) -> bool {
+        matches!(
+            self,
+            Self::ReportFindings | Self::OwnFindings | Self::TestTunnel | Self::TestPath
+        )
+    }
+
     /// Whether workers may use it. Managers always may.
     pub fn is_open_to_workers(self) -> bool {
         match self {
             // One worker could make all nodes work.
-            Self::OwnNumbers | Self::EventReasons | Self::TaskContainers => false,
+            Self::OwnNumbers | Self::EventReasons | Self::TaskContainers | Self::OwnFindings => {
+                false
+            }
             // Output and packets may contain secrets.
             Self::TaskLogs | Self::Observe => false,
             // The answers concern only the caller.
-            Self::Assignments | Self::TaskDetails => true,
+            Self::Assignments | Self::TaskDetails | Self::ReportFindings => true,
             // A manager limits its gatherings, and a test costs only a few packets to the caller.
-            Self::ServiceNumbers | Self::TestTunnel => true,
+            Self::ServiceNumbers | Self::TestTunnel | Self::TestPath => true,
         }
     }
 }

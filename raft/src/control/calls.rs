@@ -126,10 +126,10 @@ impl ControlPlane {
             let is_mixed = !self.with_view(|view| view.is_at(TOPICS));
             let request = is_mixed.then(|| earlier::request(topic, &body)).flatten();
             let request = request.unwrap_or(Request::Agent(topic, Blob(body)));
-            let response = match node.role {
-                Role::Manager => running.ask(node.addr, node.id, &request, limit).await?,
-                // Too rare to keep a connection for.
-                Role::Worker => running.ask_once(&node, &request, limit).await?,
+            let response = if node.role == Role::Manager && !topic.is_rare() {
+                running.ask(node.addr, node.id, &request, limit).await?
+            } else {
+                running.ask_once(&node, &request, limit).await?
             };
             match response {
                 Response::Agent(body) => Ok(body.0),

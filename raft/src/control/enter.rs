@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use tokio::time::timeout;
+use weft_model::cause::{Advice, Cause};
 use weft_model::command::{Command, InitCluster, NodeSpec, Proposal, Secrets, UnlockSecret};
 use weft_model::protocol::ADDRESS_RANGES;
 use weft_model::state::State;
@@ -38,7 +39,7 @@ impl Inner {
         }
         let locked = self.vault.is_locked().map_err(|error| OpenError::File {
             path: dir.join(Padlock::FILE),
-            problem: format!("it cannot be read ({error})"),
+            problem: Advice::new(Cause::Other, format!("it cannot be read ({error})"), ""),
         })?;
         if locked && let Some((node, role, cluster)) = Identity::whose(dir)? {
             tracing::warn!("{}", super::error::LOCKED);
@@ -326,14 +327,8 @@ impl Inner {
 }
 
 pub(super) fn without_identity(dir: &Path) -> OpenError {
-    OpenError::File {
-        path: dir.to_owned(),
-        problem: format!(
-            "it contains a store but no identity (node.crt); restore {0} from a backup, or remove \
-             {0} and join the cluster again",
-            dir.display()
-        ),
-    }
+    let reason = "it contains a store but no identity (node.crt)";
+    OpenError::damaged(dir, dir.to_owned(), reason)
 }
 
 pub(super) async fn close(store: Option<Store>) {

@@ -1,9 +1,10 @@
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use weft_base::lock::LockError;
+use weft_model::cause::{Advice, Cause};
 use weft_model::command::Refusal;
 use weft_model::{ClusterId, NodeId, Revision, Role};
 
@@ -30,8 +31,8 @@ pub enum OpenError {
     File {
         /// Path of the file.
         path: PathBuf,
-        /// Description of the problem and its remedy.
-        problem: String,
+        /// The problem and its remedy.
+        problem: Advice,
     },
     /// The control port cannot be opened.
     #[error(transparent)]
@@ -39,6 +40,26 @@ pub enum OpenError {
     /// Consensus could not be started.
     #[error("the control plane cannot start: {0}")]
     Raft(String),
+}
+
+impl OpenError {
+    /// Describes the failure without its remedy, which assumes a stopped agent.
+    pub fn reason(&self) -> String {
+        match self {
+            Self::File { path, problem } => format!("{}: {}", path.display(), problem.reason),
+            other => other.to_string(),
+        }
+    }
+
+    /// Creates the error of a file in `dir` that the node cannot do without.
+    pub(super) fn damaged(dir: &Path, path: PathBuf, reason: impl Into<String>) -> Self {
+        let remedy = format!(
+            "restore {0} from a backup, or remove {0} and join the cluster again",
+            dir.display()
+        );
+        let problem = Advice::new(Cause::Other, reason, remedy);
+        Self::File { path, problem }
+    }
 }
 
 /// Failure to create a cluster.

@@ -1,5 +1,6 @@
 //! Maps errors of the control plane to those of the local API.
 
+use weft_model::cause::Cause;
 use weft_model::error::{ApiError, ErrorCode};
 
 use super::{
@@ -83,6 +84,12 @@ impl From<JoinError> for ApiError {
                 ErrorCode::Invalid
             }
             JoinError::NoLeader(_) => ErrorCode::NoLeader,
+            JoinError::Unreachable { .. } => {
+                return Self {
+                    cause: Cause::ManagersUnreachable,
+                    ..Self::failed(error.to_string())
+                };
+            }
             _ => ErrorCode::Failed,
         };
         Self::new(code, error.to_string())

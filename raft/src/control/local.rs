@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use weft_model::cause::{Advice, Cause};
 use weft_model::{ClusterId, NodeId, Revision, codec};
 
 use super::OpenError;
@@ -66,13 +67,7 @@ pub(super) fn save(dir: &Path, local: &Local) -> io::Result<()> {
 /// Reads the file, which every member has.
 pub(super) fn load(dir: &Path) -> Result<Local, OpenError> {
     let path = dir.join(FILE);
-    let refused = |problem: String| OpenError::File {
-        path: path.clone(),
-        problem: format!(
-            "{problem}; restore {0} from a backup, or remove {0} and join the cluster again",
-            dir.display()
-        ),
-    };
+    let refused = |reason: String| OpenError::damaged(dir, path.clone(), reason);
     let bytes = files::read(&path, LIMIT)
         .map_err(|error| refused(format!("it cannot be read ({error})")))?
         .ok_or_else(|| refused("it is missing".to_owned()))?;
@@ -203,7 +198,7 @@ impl From<MarkError> for OpenError {
         match error {
             MarkError::Io { path, source } => Self::File {
                 path,
-                problem: format!("it cannot be written ({source})"),
+                problem: Advice::new(Cause::Other, format!("it cannot be written ({source})"), ""),
             },
             MarkError::Identity(error) => error.into(),
             MarkError::Store(error) => error.into(),

@@ -20,7 +20,7 @@ pub struct ControlProblem {
     pub object: &'static str,
     /// The cause.
     pub message: String,
-    /// The remedy, without a semicolon.
+    /// The remedy.
     pub remedy: String,
 }
 
@@ -106,7 +106,7 @@ impl ActiveMembership {
             )
         }));
         problems.extend(self.claims.unregistered().iter().map(|it| {
-            let (name, reason) = (&it.endpoint.name, it.reason.split("; ").next().unwrap_or_default());
+            let (name, reason) = (&it.endpoint.name, &it.reason);
             let missing = if it.is_attached { "service" } else { "network" };
             ControlProblem::new(
                 "registration",

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
+use weft_model::error::ApiError;
 use weft_model::protocol::HISTORIES;
 use weft_model::{Endpoint, EndpointKind, Id, NodeId, Revision, View, WatchItem};
 
@@ -32,7 +33,7 @@ pub struct Unregistered {
     pub endpoint: Arc<Endpoint>,
     /// Whether it has its address, and only its service is missing.
     pub is_attached: bool,
-    /// The cluster's reason.
+    /// The cluster's reason, without its remedy.
     pub reason: String,
 }
 
@@ -228,11 +229,10 @@ impl ActiveMembership {
                     return Ok(None);
                 }
                 Err(ProposeError::Forbidden { reason, .. }) => refusal = Some(reason),
-                Err(
-                    error @ (ProposeError::Refused(_)
-                    | ProposeError::TooLarge { .. }
-                    | ProposeError::Failed(_)),
-                ) => {
+                Err(ProposeError::Refused(refused)) => {
+                    refusal = Some(ApiError::from(refused).advice().reason);
+                }
+                Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Failed(_))) => {
                     refusal = Some(error.to_string());
                 }
                 Err(error) => return Err(error),

@@ -51,8 +51,7 @@ impl DataDir<'_> {
             .map(|name| dir.join(name))
             .find(|path| !path.exists())
         {
-            let problem = "it is missing".to_owned();
-            return Err(OpenError::File { path, problem });
+            return Err(OpenError::damaged(dir, path, "it is missing"));
         }
         if !self.is_locked() {
             Identity::load(dir)?;

@@ -5,6 +5,7 @@
 //! nothing at all. Hence the short [`DURING_CALL`].
 
 mod activation;
+pub mod messages;
 pub mod objects;
 mod tasks;
 mod turns;

@@ -201,6 +201,27 @@ pub struct Health {
     pub status: String,
     /// Consecutive failed checks. A paused container is unhealthy without any.
     pub failing_streak: u64,
+    /// The latest checks, the oldest first.
+    #[serde(deserialize_with = "or_default")]
+    pub log: Vec<HealthResult>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct HealthResult {
+    pub output: String,
+}
+
+impl Health {
+    /// Returns the output of the last check, in one line.
+    pub fn output(&self) -> String {
+        let words = self
+            .log
+            .last()
+            .into_iter()
+            .flat_map(|it| it.output.split_whitespace());
+        words.collect::<Vec<_>>().join(" ")
+    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -12,7 +12,7 @@ use hyper::StatusCode;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
-use weft_api::types::{ApiError, ErrorCode};
+use weft_api::types::{ApiError, Cause, ErrorCode};
 use weft_base::http::segment;
 use weft_engine::EngineError;
 use weft_model::Revision;
@@ -148,13 +148,18 @@ impl From<String> for Failure {
 }
 
 impl From<ApiError> for Failure {
-    fn from(ApiError { code, message }: ApiError) -> Self {
-        // Swarm has three statuses for what weft calls a conflict.
-        let is_name_taken =
-            message.contains("already exists") || message.contains("` is already taken");
+    fn from(
+        ApiError {
+            code,
+            message,
+            cause,
+            ..
+        }: ApiError,
+    ) -> Self {
+        // Swarm has three statuses for weft's conflicts.
         let status = match code {
-            ErrorCode::Conflict if message.starts_with("update out of sequence") => 500,
-            ErrorCode::Conflict if is_name_taken => 409,
+            ErrorCode::Conflict if cause == Cause::Outdated => 500,
+            ErrorCode::Conflict if cause == Cause::NameTaken => 409,
             ErrorCode::Conflict | ErrorCode::InUse | ErrorCode::Exhausted => 400,
             ErrorCode::NotMember | ErrorCode::Locked => 503,
             code => code.http_status(),

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use weft_api::lookup;
 use weft_api::plugin::is_refusal;
+use weft_api::types::Cause;
 use weft_model::workload::{Hidden, Update, UpdatePhase, Workload, WorkloadCommand};
 use weft_model::{LABEL_WORKLOAD, PublishMode, ServiceId};
 use weft_tasks::container::TASK_NETWORK;
@@ -163,14 +164,9 @@ pub(super) async fn remove(call: &Call, cluster: &Cluster, id: &str) -> Answer {
 async fn submit(call: &Call, cluster: &Cluster, command: WorkloadCommand) -> Answer<Vec<String>> {
     let backend = &call.shared.backend;
     let deadline = Instant::now() + PORT_RELEASE;
-    let is_dockers = |message: &str| {
-        ["dockerd listens", "docker-proxy listens"]
-            .iter()
-            .any(|start| message.starts_with(start))
-    };
     let mut error = loop {
         match backend.submit(command.clone()).await {
-            Err(error) if is_dockers(&error.message) && Instant::now() < deadline => {
+            Err(error) if error.cause == Cause::PortInUseByDocker && Instant::now() < deadline => {
                 sleep(PORT_RELEASE / 16).await
             }
             Err(error) if is_refusal(&error) => break error,
@@ -182,11 +178,10 @@ async fn submit(call: &Call, cluster: &Cluster, command: WorkloadCommand) -> Ans
         let _ = backend.network_remove(TASK_NETWORK.to_owned()).await;
     }
     // Docker's flag of this name has another meaning.
-    if let Some((cause, remedy)) = error.message.split_once("; ")
-        && remedy.contains("--force")
-    {
+    if matches!(error.cause, Cause::PortInUse | Cause::PortInUseByDocker) {
+        let reason = error.advice().reason;
         error.message =
-            format!("EndpointSpec.Ports: {cause}; stop that program, or choose another port");
+            format!("EndpointSpec.Ports: {reason}; stop that program, or choose another port");
     }
     Err(error.into())
 }

@@ -8,12 +8,13 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use weft_base::mutex::lock;
-use weft_docker::blames_weft;
+use weft_engine::messages;
 use weft_engine::objects::{Container, Info};
 use weft_engine::{EngineError, OWNER, TIMEOUT, Turns};
 use weft_model::workload::{Definition, Task};
 use weft_model::{Revision, ServiceId, TaskId};
 use weft_tasks::container::{self, HostPaths};
+use weft_tasks::short_line;
 use weft_tasks::template::Context;
 use weft_tasks::version::Version;
 
@@ -213,8 +214,8 @@ impl Docker {
         let count = all.entry(task).or_default();
         // Without a leader every start fails, so those attempts do not count.
         *count += u32::from(self.shared.backend.has_leader());
-        let lacks_network = error.contains("network") && error.ends_with("not found");
-        *count < NETWORK_ATTEMPTS && (blames_weft(error) || lacks_network)
+        *count < NETWORK_ATTEMPTS
+            && (messages::blames_weft(error) || messages::lacks_network(error))
     }
 }
 
@@ -269,7 +270,7 @@ impl Runtime for Docker {
             .await
         {
             // The request of the previous agent is still in progress.
-            Err(error) if error.to_string().contains("is already in use by container") => {
+            Err(error) if messages::is_name_in_use(&error.to_string()) => {
                 return Err(transient(error));
             }
             created => created?,
@@ -295,7 +296,7 @@ impl Runtime for Docker {
             match started.await.map_err(Fault::from) {
                 Err(Fault::Final(error)) if self.may_retry(id, &error) => why = error,
                 Err(Fault::Final(error)) => {
-                    let error = container::without_arguments(&error);
+                    let error = messages::without_arguments(&error);
                     return Err(Fault::Final(format!("starting container failed: {error}")));
                 }
                 started => return started,
@@ -344,7 +345,13 @@ impl Runtime for Docker {
                 .then(|| End::Interruption("its node was rebooted".into()))
         } else if is_unhealthy {
             // Without a leader, nothing would replace it.
-            let failure = || End::Failure("unhealthy container: its health check fails".into());
+            let failure = || {
+                let output = health.output();
+                let colon = if output.is_empty() { "" } else { ": " };
+                End::Failure(short_line(&format!(
+                    "unhealthy container: its health check fails{colon}{output}"
+                )))
+            };
             self.shared.backend.has_leader().then(failure)
         } else if !has_networks(container) {
             Some(End::Failure("it was disconnected from a network".into()))

@@ -129,22 +129,6 @@ pub fn request(
     Ok(body)
 }
 
-/// Removes arguments from Docker's error about a command. Docker quotes the program, which is the whole command if that
-/// was written as one word, and may then contain a password.
-pub fn without_arguments(error: &str) -> String {
-    let Some((_, quoted)) = error.split_once("exec: \"") else {
-        return error.to_owned();
-    };
-    let end = quoted.find(|c: char| c.is_whitespace() || "\"=\\".contains(c));
-    let (program, rest) = quoted.split_at(end.unwrap_or(quoted.len()));
-    if rest.starts_with('"') {
-        return error.to_owned();
-    }
-    format!(
-        "cannot run `{program} ..`, which is written as one word; pass its arguments separately"
-    )
-}
-
 fn labels(spec: &ContainerSpec, context: &Context) -> Labels {
     let own = [
         (NODE_ID, context.node_id.as_str()),

@@ -25,6 +25,7 @@ pub mod beside;
 mod constraint;
 pub mod container;
 pub mod decode;
+pub mod deployment;
 pub mod filter;
 pub mod http1;
 pub mod leftovers;

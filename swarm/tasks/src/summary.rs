@@ -3,13 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::ServiceId;
-use weft_model::workload::{Desired, Task, TaskState, Update, UpdatePhase, Workload, Workloads};
+use weft_model::workload::{
+    Cause, Desired, Task, TaskState, Update, UpdatePhase, Workload, Workloads,
+};
 
 use crate::spec::Spec;
 use crate::version::Versions;
 
-/// Consecutive short runs from which a slot counts as failing.
-const FAILING: u32 = 3;
+/// Consecutive ends from which a slot counts as failing.
+const FAILING: usize = 3;
+/// Longest time between the failures of a crash loop.
+const FAILURE_PERIOD_MS: u64 = 24 * 3_600_000;
+/// Longest time between its ends with status 0. Workers and scheduled jobs end on purpose after longer times.
+const COMPLETION_PERIOD_MS: u64 = 300_000;
+/// Shortest run that ends a crash loop.
+const RECOVERY_MS: u64 = 10_000;
 
 /// A workload with its tasks.
 pub struct Summary<'a> {
@@ -111,8 +119,21 @@ impl Summary<'_> {
             .count() as u64
     }
 
-    /// Returns what needs an operator's attention, with at most one line for each slot.
-    pub fn problems(&self) -> Vec<String> {
+    /// Number of slots whose task has completed and is not restarted.
+    pub fn finished(&self) -> u64 {
+        let slots = self
+            .tasks
+            .chunk_by(|one, other| one.plan.slot == other.plan.slot);
+        let is_finished = |task: &&&Task| {
+            task.plan.is_final
+                && task.plan.desired != Desired::Remove
+                && task.status.state == TaskState::Complete
+        };
+        slots.filter_map(<[_]>::first).filter(is_finished).count() as u64
+    }
+
+    /// Returns the problems that need an operator's attention, with at most one line for each slot.
+    pub fn problems(&self, now_ms: u64) -> Vec<String> {
         let paused = self
             .workload
             .update
@@ -122,7 +143,7 @@ impl Summary<'_> {
             .tasks
             .chunk_by(|one, other| one.plan.slot == other.plan.slot);
         let slots = slots.filter_map(|tasks| {
-            let problem = problem_of(tasks)?;
+            let problem = problem_of(tasks, now_ms)?;
             Some(format!(
                 "task {}.{} {problem}",
                 self.spec.name,
@@ -133,7 +154,27 @@ impl Summary<'_> {
     }
 }
 
-fn problem_of(slot: &[&Task]) -> Option<String> {
+/// Whether the latest tasks of a slot have ended by themselves, and the current one has not clearly outlived them.
+fn is_crash_loop(slot: &[&Task], now_ms: u64) -> bool {
+    let periods = slot.windows(2).map_while(|pair| {
+        let (successor, task) = (&pair[0].plan, pair[1]);
+        let longest = match task.status.state {
+            TaskState::Failed | TaskState::Rejected => FAILURE_PERIOD_MS,
+            TaskState::Complete => COMPLETION_PERIOD_MS,
+            _ => return None,
+        };
+        let period = successor.since_ms.saturating_sub(task.plan.since_ms);
+        (successor.cause == Cause::Restart && period <= longest).then_some(period)
+    });
+    let periods: Vec<u64> = periods.take(FAILING).collect();
+    let (Some(current), Some(longest)) = (slot.first(), periods.iter().max()) else {
+        return false;
+    };
+    let age = now_ms.saturating_sub(current.plan.since_ms + current.plan.delay_ms);
+    periods.len() == FAILING && (!current.is_serving() || age < RECOVERY_MS.max(2 * longest))
+}
+
+fn problem_of(slot: &[&Task], now_ms: u64) -> Option<String> {
     let task = slot.iter().find(|task| task.is_wanted()).or(slot.first())?;
     let error = slot
         .iter()
@@ -144,7 +185,7 @@ fn problem_of(slot: &[&Task]) -> Option<String> {
     if plan.desired == Desired::Remove {
         None
     } else if plan.node.is_none() || task.is_stranded() {
-        Some(format!("is pending: {}", plan.reason))
+        (!plan.reason.is_empty()).then(|| format!("is pending: {}", plan.reason))
     } else if plan.is_final && task.status.state != TaskState::Complete {
         Some(format!(
             "is not restarted, by its restart policy: {}",
@@ -152,8 +193,14 @@ fn problem_of(slot: &[&Task]) -> Option<String> {
         ))
     } else if !task.is_wanted() {
         None
-    } else if plan.restarts.streak >= FAILING && !task.is_serving() {
-        Some(format!("keeps failing: {}", error?))
+    } else if is_crash_loop(slot, now_ms)
+        || (plan.restarts.streak as usize >= FAILING && !task.is_serving())
+    {
+        // A crowded cluster keeps no history, only the streak.
+        Some(match error {
+            Some(error) => format!("keeps failing: {error}"),
+            None => "keeps ending with status 0, and its restart policy starts it again".to_owned(),
+        })
     } else if task.is_serving() {
         task.remark().cloned()
     } else if !task.status.error.is_empty() && !task.status.state.has_ended() {

@@ -163,6 +163,13 @@ impl Versions {
         self.get(workload.id, workload.current)
     }
 
+    /// Like [`Self::current`], for a version that must outlast this cache.
+    pub fn shared(&self, workload: &Workload) -> Option<Arc<Version>> {
+        self.0
+            .get(&(workload.id, workload.current))
+            .map(|(_, version)| version.clone())
+    }
+
     /// Returns the version that a task runs.
     pub fn of_task(&self, task: &Task) -> Option<&Version> {
         self.get(task.service, task.plan.definition)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::Revision;
+use weft_model::cause::{Advice, Cause};
 
 /// State of weft's networks and their containers in this host's Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,15 +36,35 @@ pub struct Findings {
 }
 
 impl DockerReport {
+    /// Returns the warnings about networks whose names Swarm has too.
+    pub fn networks_in_swarm(&self) -> impl Iterator<Item = Advice> {
+        let advice = |name, reason, remedy| {
+            Advice::new(
+                Cause::NetworkInSwarm,
+                format!("network {name}: {reason}"),
+                remedy,
+            )
+        };
+        let shadowed = self.shadowed.iter().map(move |name| {
+            let reason = "'docker run' gets Swarm's network of this name, while tasks get weft's";
+            advice(name, reason, "remove Swarm's, or leave Swarm")
+        });
+        let held = self.held.iter().map(move |name| {
+            advice(
+                name,
+                "Swarm has a network of this name, and cannot start tasks on it here while containers use weft's",
+                "remove them, or replace tasks with 'docker service update --force'",
+            )
+        });
+        shadowed.chain(held)
+    }
+
     /// Returns the warnings about all networks and containers.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        let networks = self.shadowed.iter().map(|name| format!("network {name}: 'docker run' gets Swarm's network of this name, while tasks get weft's; remove Swarm's, or leave Swarm"));
-        let held = self.held.iter().map(|name| format!("network {name}: Swarm has a network of this name, and cannot start tasks on it here while containers use weft's; remove them, or replace tasks with 'docker service update --force'"));
-        networks
-            .chain(held)
-            .chain(self.containers.values().flat_map(|findings| {
-                let warnings = findings.warnings.iter();
-                warnings.map(|warning| format!("container {}: {warning}", findings.name))
-            }))
+        let networks = self.networks_in_swarm().map(|advice| advice.to_string());
+        networks.chain(self.containers.values().flat_map(|findings| {
+            let warnings = findings.warnings.iter();
+            warnings.map(|warning| format!("container {}: {warning}", findings.name))
+        }))
     }
 }

@@ -3,6 +3,8 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::{Finding, Warning};
+
 /// Results of tests that an agent runs on request, in addition to its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Diagnosis {
@@ -30,6 +32,53 @@ pub struct Diagnosis {
     /// Interfaces and paths whose MTU is too small for connections between agents.
     #[serde(default)]
     pub small_mtus: Vec<SmallMtu>,
+    /// The lines of `firewall` with their causes and remedies.
+    #[serde(default)]
+    pub obstacles: Vec<Warning>,
+    /// Further warnings about this host.
+    #[serde(default)]
+    pub warnings: Vec<Warning>,
+    /// Faulty tunnels, according to the continuous tests.
+    #[serde(default)]
+    pub paths: Vec<PathReport>,
+    /// On a manager: the problems that the other nodes have reported, and overdue reports.
+    #[serde(default)]
+    pub reports: Vec<Finding>,
+}
+
+/// A faulty tunnel to a node that shares a network with this one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PathReport {
+    /// Id of the node.
+    pub node: String,
+    /// Whether it is the tunnel of encrypted networks.
+    pub encrypted: bool,
+    /// UDP port of its packets on the underlay.
+    pub port: u16,
+    /// The fault.
+    pub fault: PathFault,
+    /// Whether new connections avoid the node's backends.
+    pub avoided: bool,
+}
+
+/// Fault of a tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum PathFault {
+    /// No packets pass in at least one direction.
+    Blocked {
+        /// Whether packets of this node reach the other one; `null` if unknown.
+        arrives: Option<bool>,
+        /// Whether packets of the other node reach this one; `null` if unknown.
+        returns: Option<bool>,
+    },
+    /// Some round trips fail.
+    Lossy(TestPackets),
+    /// Only full-sized packets are lost.
+    Narrow {
+        /// Their size inside the tunnel, in bytes.
+        mtu: u32,
+    },
 }
 
 /// Test of the tunnel to a node and back.

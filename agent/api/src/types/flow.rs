@@ -32,7 +32,7 @@ pub struct FlowReport {
     pub nodes: u32,
     /// Nodes that have not, and traffic that is missing for other reasons.
     pub warnings: Vec<Warning>,
-    /// The flows, most bytes first.
+    /// The flows, those with failed attempts first, then by bytes.
     pub flows: Vec<Flow>,
 }
 
@@ -47,10 +47,19 @@ pub struct Flow {
     pub network: Option<String>,
     /// The protocol.
     pub protocol: Protocol,
-    /// The server's port.
+    /// The server's port; 0 for attempts to reach an address that no container has.
     pub port: u16,
     /// Attempts to connect; 0 for UDP.
     pub connections: u64,
+    /// Attempts without an answer so far.
+    #[serde(default)]
+    pub unanswered: u64,
+    /// Attempts that the server has refused.
+    #[serde(default)]
+    pub refused: u64,
+    /// Seconds since at least 5 % of the attempts failed; `null` if they never did.
+    #[serde(default)]
+    pub failed_s: Option<u64>,
     /// Bytes to the server, with IP headers.
     pub sent_bytes: u64,
     /// Bytes to the client, with IP headers.

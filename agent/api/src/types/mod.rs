@@ -8,6 +8,7 @@ mod capture;
 mod diagnosis;
 mod endpoint;
 mod event;
+mod finding;
 pub(crate) mod flattened;
 mod flow;
 mod health;
@@ -15,6 +16,7 @@ mod network;
 mod node;
 mod node_request;
 mod port;
+mod problem;
 mod request;
 #[doc(hidden)]
 pub mod samples;
@@ -27,18 +29,21 @@ mod workload;
 
 pub use capture::{CaptureItem, CaptureProtocol, CaptureRequest, CapturedPacket};
 pub use diagnosis::{
-    Diagnosis, Disk, EspReport, MissingRoute, SmallMtu, TestPackets, TunnelReport,
+    Diagnosis, Disk, EspReport, MissingRoute, PathFault, PathReport, SmallMtu, TestPackets,
+    TunnelReport,
 };
 pub use endpoint::{Endpoint, EndpointState, Kind};
 pub use event::{
     Event, EventAction, EventObject, EventType, EventsQuery, FieldChange, HistoryQuery,
 };
+pub use finding::{Finding, Severity, Unexamined};
 pub use flow::{Flow, FlowPeer, FlowReport, FlowsRequest, PeerKind};
 pub use health::{HealthCheck, HealthUpdate, Probe};
 pub use network::{Network, Route, Subnet};
 pub use node::{Listener, Node, Warning, host_wide};
 pub use node_request::{NodeRemoveQuery, NodeUpdateRequest};
 pub use port::{Port, PortKey};
+pub use problem::Problem;
 pub use request::{
     AttachRequest, DetachQuery, EndpointUpdateRequest, EndpointsQuery, InitRequest, JoinRequest,
     KeyChange, LeaveRequest, NetworkCreateRequest, NetworkUpdateRequest, RestoreQuery,
@@ -46,17 +51,18 @@ pub use request::{
 };
 pub use service::{
     Affinity, BackendState, DRAIN_TIMEOUT_MS, Service, ServiceEndpoint, ServiceNetwork, Totals,
-    unassigned_address,
+    port_warnings, unassigned_address,
 };
 pub use service_request::{
     PublishRequest, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest,
 };
 pub use status::{
     Applied, Ca, CaHolder, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus,
-    FastPathStatus, Feature, Joined, Managers, Peer, Problem, ProtectedPeer, ProtectionState,
-    Status, Token, UnlockKey,
+    FastPathStatus, Feature, Joined, Managers, Peer, ProtectedPeer, ProtectionState, Status, Token,
+    UnlockKey,
 };
-pub use trace::{DropRule, Hop, Trace, TraceOutcome, TraceRequest, TraceVerdict};
+pub use trace::{DropRule, Hop, ProbedPair, Trace, TraceOutcome, TraceRequest, TraceVerdict};
+pub use weft_model::cause::{Advice, Cause};
 pub use weft_model::error::{ApiError, ErrorCode};
 pub use weft_model::{
     Availability, EndpointMode, NodeStatus, Protocol, PublishMode, Role, Scheduler, SourceMode,

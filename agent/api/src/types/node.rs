@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use weft_model::cause::{Advice, Cause};
 use weft_model::{Availability, NodeStatus, Protocol, Role};
 
 /// A host in the cluster.
@@ -49,6 +50,9 @@ pub struct Node {
     pub addresses: Vec<IpAddr>,
     /// Obstacles on the host to reaching services, one line each.
     pub warnings: Vec<String>,
+    /// The `warnings` with their causes and remedies.
+    #[serde(default)]
+    pub obstacles: Vec<Warning>,
     /// Expiry of its certificate, in seconds since the Unix epoch. The node renews it long before.
     pub certificate_not_after: Option<u64>,
     /// Ports below 32768 that the host's own programs listen on. Services cannot publish them.
@@ -77,6 +81,51 @@ pub struct Warning {
     pub node: Option<String>,
     /// Description and remedy, in one line.
     pub message: String,
+    /// The cause.
+    #[serde(default)]
+    pub cause: Cause,
+    /// The remedy alone, if it is known.
+    #[serde(default)]
+    pub remedy: Option<String>,
+}
+
+impl Warning {
+    /// Creates a warning without a specific cause.
+    pub fn new(node: Option<String>, message: impl Into<String>) -> Self {
+        Self {
+            node,
+            message: message.into(),
+            cause: Cause::Other,
+            remedy: None,
+        }
+    }
+
+    /// Creates a warning with a cause and a remedy.
+    pub fn advised(node: Option<String>, advice: &Advice) -> Self {
+        Self {
+            cause: advice.cause,
+            remedy: Some(advice.remedy.clone()),
+            ..Self::new(node, advice.to_string())
+        }
+    }
+
+    /// Converts a notice of this node.
+    pub fn of_notice(node: &weft_model::Node, notice: &weft_model::Notice) -> Self {
+        let explanation = notice.explanation.as_ref();
+        let usual = notice
+            .service
+            .map_or(Cause::Firewall, |_| Cause::PublishedPort);
+        Self {
+            cause: explanation.map_or(usual, |it| it.cause),
+            remedy: explanation.map(|it| it.remedy.clone()),
+            ..Self::new(Some(node.name.clone()), &notice.message)
+        }
+    }
+
+    /// Returns the parts of the message.
+    pub fn advice(&self) -> Advice {
+        Advice::of_message(self.cause, &self.message, self.remedy.as_deref())
+    }
 }
 
 impl fmt::Display for Warning {
@@ -114,7 +163,8 @@ impl Node {
             labels: row.labels.clone(),
             revision: row.revision,
             addresses: row.addresses.clone(),
-            warnings: host_wide(row),
+            warnings: host_wide(row).map(|warning| warning.message).collect(),
+            obstacles: host_wide(row).collect(),
             certificate_not_after: row.certificate.map(|certificate| certificate.not_after_s),
             listeners: row.listeners.iter().map(Listener::from).collect(),
         }
@@ -133,8 +183,8 @@ impl From<&weft_model::Listener> for Listener {
 }
 
 /// Returns the warnings that concern all services.
-pub fn host_wide(row: &weft_model::Node) -> Vec<String> {
+pub fn host_wide(row: &weft_model::Node) -> impl Iterator<Item = Warning> {
     let notices = row.notices.iter();
     let host_wide = notices.filter(|notice| notice.service.is_none());
-    host_wide.map(|notice| notice.message.clone()).collect()
+    host_wide.map(|notice| Warning::of_notice(row, notice))
 }

@@ -24,6 +24,7 @@ pub fn a_node() -> Node {
         revision: 7,
         addresses: vec!["192.0.2.1".parse().unwrap()],
         warnings: vec!["a firewall".into()],
+        obstacles: Vec::new(),
         certificate_not_after: Some(1_800_000_000),
         listeners: vec![Listener {
             port: 22,
@@ -149,10 +150,7 @@ pub fn a_service() -> Service {
 }
 
 fn a_warning() -> Warning {
-    Warning {
-        node: Some("h1".into()),
-        message: "port 8080 is in use".into(),
-    }
+    Warning::new(Some("h1".into()), "port 8080 is in use")
 }
 
 fn a_total() -> Totals {
@@ -204,11 +202,9 @@ pub fn a_status() -> Status {
             name: "vxlan".into(),
             present: false,
             hint: Some("load the module: modprobe vxlan".into()),
+            remedy: None,
         }],
-        problems: vec![Problem {
-            object: "network web".into(),
-            message: "no vxlan".into(),
-        }],
+        problems: vec![Problem::with_remedy("network web", "no vxlan", "load it")],
         warnings: vec!["a firewall".into()],
         hung_engines: Vec::new(),
         drops: [("control.malformed".to_owned(), 3)].into(),
@@ -218,12 +214,15 @@ pub fn a_status() -> Status {
         }),
         tasks: None,
         fast_path: Vec::new(),
+        findings: Vec::new(),
+        unexamined: Vec::new(),
         dns: Some(DnsStatus {
             serving: 2,
             failed: 1,
             upstreams: vec!["192.0.2.53".into()],
             error: None,
             queries: [("answered".to_owned(), 7)].into(),
+            recent_failures: 0,
         }),
         dataplane: Some(DataplaneStatus {
             pid: 4712,
@@ -354,6 +353,7 @@ pub fn a_workload() -> Workload {
             desired: "ready".into(),
             state: "pending".into(),
             reason: Some("no suitable node".into()),
+            ..Task::default()
         }],
         warnings: vec!["task front.1 is pending: no suitable node".into()],
         ..Workload::default()

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use weft_base::duration;
 use weft_model::{BackendNumbers, EndpointMode, Scheduler, limits};
 
-use super::{HealthCheck, Port, Warning, Workload};
+use super::{Advice, Cause, HealthCheck, Port, Warning, Workload};
 
 /// Default time for connection draining.
 pub const DRAIN_TIMEOUT_MS: u32 = 10_000;
@@ -187,7 +187,7 @@ impl Service {
             labels: row.labels.clone(),
             ends_with_endpoints: row.ends_with_endpoints,
             revision: row.revision,
-            warnings: warnings(row, view),
+            warnings: port_warnings(row, view),
             workload: None,
         }
     }
@@ -200,7 +200,7 @@ impl Service {
 }
 
 /// Returns the obstacles that live nodes report, and published addresses that no node has.
-fn warnings(row: &weft_model::Service, view: &weft_model::View) -> Vec<Warning> {
+pub fn port_warnings(row: &weft_model::Service, view: &weft_model::View) -> Vec<Warning> {
     if row.ports.is_empty() {
         return Vec::new();
     }
@@ -209,16 +209,16 @@ fn warnings(row: &weft_model::Service, view: &weft_model::View) -> Vec<Warning> 
     let told = up.flat_map(|node| {
         let notices = node.notices.iter();
         let concern = notices.filter(|notice| notice.service.is_none_or(|id| id == row.id));
-        concern.map(|notice| Warning {
-            node: Some(node.name.clone()),
-            message: notice.message.clone(),
-        })
+        concern.map(|notice| Warning::of_notice(node, notice))
     });
     let nowhere = row.ports.iter().filter_map(|port| Some((port, port.ip?)));
     let nowhere = nowhere.filter(|(_, ip)| !weft_model::is_of_a_node(view, *ip));
-    let nowhere = nowhere.map(|(port, ip)| Warning {
-        node: None,
-        message: unassigned_address(ip, port),
+    let nowhere = nowhere.map(|(port, ip)| {
+        let remedy = "give a node that address, or publish the port at another one";
+        Warning::advised(
+            None,
+            &Advice::new(Cause::PublishedPort, unassigned_address(ip, port), remedy),
+        )
     });
     let mut warnings: Vec<Warning> = told.chain(nowhere).collect();
     warnings.sort();

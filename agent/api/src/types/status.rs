@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{NodeStatus, Role, TasksStatus};
+use super::{Finding, NodeStatus, Problem, Role, TasksStatus, Unexamined};
 
 /// State of an agent and its view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -61,6 +61,12 @@ pub struct Status {
     /// Networks with `fast_path`, by name.
     #[serde(default)]
     pub fast_path: Vec<FastPathStatus>,
+    /// Problems of the whole cluster, the most severe first. A worker lacks those that only other nodes know.
+    #[serde(default)]
+    pub findings: Vec<Finding>,
+    /// Nodes whose own problems are missing from `findings`.
+    #[serde(default)]
+    pub unexamined: Vec<Unexamined>,
 }
 
 /// A network's fast path on this node.
@@ -114,32 +120,9 @@ pub struct Feature {
     pub present: bool,
     /// Consequence of its absence, and the remedy.
     pub hint: Option<String>,
-}
-
-/// An object that could not be programmed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Problem {
-    /// The object: `network web`, `endpoint api.web`, `guard`.
-    pub object: String,
-    /// The reason, in one line.
-    pub message: String,
-}
-
-impl Problem {
-    /// The data-plane process.
-    pub const DATAPLANE: &str = "data-plane process";
-    /// Depends on the data-plane process.
-    pub const ENCRYPTION: &str = "encrypted networks";
-    /// Depends on the data-plane process.
-    pub const NAMES: &str = "names in containers";
-    /// Depends on the data-plane process.
-    pub const PORTS: &str = "published ports";
-    /// Its message ends with a remedy, after a semicolon.
-    pub const MTU: &str = "mtu";
-    /// Its message ends with a remedy, like that of [`Self::MTU`].
-    pub const ROUTE: &str = "route";
-    /// This host's Docker hangs.
-    pub const ENGINE: &str = "Docker engine";
+    /// The remedy alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
 }
 
 /// Validity of a node certificate.
@@ -206,6 +189,9 @@ pub struct DnsStatus {
     pub error: Option<String>,
     /// Queries since the data-plane process started, by outcome.
     pub queries: BTreeMap<String, u64>,
+    /// External queries without an answer since most of them were last answered.
+    #[serde(default)]
+    pub recent_failures: u64,
 }
 
 /// Data path of encrypted networks on a node, and its peers.

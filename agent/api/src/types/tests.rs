@@ -24,7 +24,7 @@ fn node_has_documented_fields() {
             "narrow_paths": {"9f2c": 1400},
             "certificate_not_after": 1_800_000_000,
             "version": "0.1.0", "protocol": 9, "labels": {"rack": "1"}, "revision": 7,
-            "addresses": ["192.0.2.1"], "warnings": ["a firewall"],
+            "addresses": ["192.0.2.1"], "warnings": ["a firewall"], "obstacles": [],
             "listeners": [{"port": 22, "protocol": "tcp", "ip": null, "program": "sshd"}],
         }),
     );
@@ -142,7 +142,7 @@ fn service_has_documented_fields() {
             }],
             "connections": 7, "totals": totals,
             "labels": {}, "ends_with_endpoints": false, "revision": 10, "workload": null,
-            "warnings": [{"node": "h1", "message": "port 8080 is in use"}],
+            "warnings": [{"node": "h1", "message": "port 8080 is in use", "cause": "other", "remedy": null}],
         }),
     );
     for (value, text) in [
@@ -174,7 +174,9 @@ fn status_has_documented_fields() {
         "features": [{
             "name": "vxlan", "present": false, "hint": "load the module: modprobe vxlan",
         }],
-        "problems": [{"object": "network web", "message": "no vxlan"}],
+        "problems": [
+            {"object": "network web", "message": "no vxlan; load it", "cause": "not-programmed", "remedy": "load it"},
+        ],
         "warnings": ["a firewall"],
         "drops": {"control.malformed": 3},
         "certificate": {"not_after": 2, "expires_in_s": 7_000_000},
@@ -200,11 +202,13 @@ fn status_has_documented_fields() {
         "tasks": null,
         "dns": {
             "serving": 2, "failed": 1, "upstreams": ["192.0.2.53"], "error": null,
-            "queries": {"answered": 7},
+            "queries": {"answered": 7}, "recent_failures": 0,
         },
     });
     // The macro has reached its limit of fields.
-    expected["hung_engines"] = json!([]);
+    for list in ["hung_engines", "findings", "unexamined"] {
+        expected[list] = json!([]);
+    }
     expected["data_path_port"] = json!(4789);
     expected["fast_path"] = json!([]);
     is(&a_status(), expected);

@@ -36,6 +36,21 @@ pub struct Trace {
     pub warnings: Vec<Warning>,
     /// The result.
     pub verdict: TraceVerdict,
+    /// Further probes, if source or destination have several hosts. After a failure, `hops` and `verdict` describe
+    /// the first pair that failed.
+    #[serde(default)]
+    pub pairs: Vec<ProbedPair>,
+}
+
+/// Result of a probe between two hosts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ProbedPair {
+    /// Name of the source's node.
+    pub from: String,
+    /// Name of the backend's node.
+    pub to: String,
+    /// The result.
+    pub outcome: TraceOutcome,
 }
 
 /// One passage of a packet through a container, a bridge or a host.

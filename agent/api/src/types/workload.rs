@@ -8,11 +8,18 @@ use utoipa::ToSchema;
 pub struct Workload {
     /// `replicated`, `global`, `replicated-job` or `global-job`.
     pub mode: String,
+    /// Name of its stack, if it has one.
+    #[serde(default)]
+    pub stack: Option<String>,
+    /// Image of its current spec.
+    #[serde(default)]
+    pub image: String,
     /// Tasks that serve.
     pub running: u64,
-    /// Tasks that shall run; for a job, those that it has begun and that have not ended.
+    /// Tasks that shall run, without completed ones; for a job, those that it has begun and that have not ended.
     pub desired: u64,
-    /// Tasks that have completed the current run of a job; `null` for other modes.
+    /// Tasks that have completed the current run of a job. In other modes, tasks that have completed and are not
+    /// restarted, or `null`.
     pub completed: Option<u64>,
     /// State of the last update: `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` or
     /// `rollback_completed`; `null` without one.
@@ -41,6 +48,12 @@ pub struct Task {
     pub state: String,
     /// Why it waits or has ended, or which volume it has left behind.
     pub reason: Option<String>,
+    /// Its image; empty if its spec is no longer stored.
+    #[serde(default)]
+    pub image: String,
+    /// When it was created, in milliseconds since the Unix epoch.
+    #[serde(default)]
+    pub created_ms: u64,
 }
 
 /// The tasks of the whole cluster.

@@ -135,7 +135,7 @@ pub enum Verb {
     Exec(ExecArgs),
     /// Show the state of this host's agent and its cluster
     Status(ReadArgs),
-    /// Examine this host and its paths to other hosts, and print remedies
+    /// List the problems of this host and, on a manager, of the whole cluster, with remedies
     Doctor(DoctorArgs),
     /// Wait until every node has applied a change
     Wait(WaitArgs),

@@ -20,6 +20,8 @@ use crate::install::layout;
 /// Facts about a host's installation. While the agent responds, only `next_start` is set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Installation {
+    /// Why the request for the status failed, if it did.
+    pub(super) error: Option<String>,
     pub(super) agent: Silence,
     /// Whether the doctor runs as an ordinary user.
     pub(super) is_unprivileged: bool,

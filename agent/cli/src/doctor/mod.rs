@@ -1,64 +1,89 @@
-//! `weft doctor`: examines this host and its paths to the other nodes, and prints a remedy for each
-//! finding.
+//! `weft doctor`: tests this host and its paths to the other nodes, adds the reports of the other nodes, and prints a
+//! remedy for each finding.
 //!
-//! - [`read`] collects [`Facts`] from the agent and the host.
-//! - [`checks`] turns them into findings and does nothing else.
+//! - [`read`] collects facts from the agent and the host.
+//! - [`checks`] and [`installation_checks`] turn them into findings and do nothing else.
 //! - [`HostReport`] contains both for `weft bootstrap` and `weft upgrade`, which examine hosts over `ssh`.
 
-mod checks;
 mod installation;
-mod neighbours;
+mod installation_checks;
 mod next_start;
 mod read;
 mod report;
-mod saved;
 mod survey;
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::time::Duration;
 
+use tokio::time::{Instant, sleep};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_api::types::{Diagnosis, Network, Node, Service, Status};
+use weft_api::types::{Cause, Finding, Status, Unexamined};
 use weft_base::terminal;
-use weft_host::conntrack::ConntrackUsage;
-use weft_host::finding::Finding;
+use weft_host::checks::{self, Facts};
 use weft_host::ports::DATA_PATH_PORT;
-use weft_overlay::host::HostFacts;
 
-use self::installation::Installation;
-use self::neighbours::FullTable;
-use self::saved::SavedTables;
 use crate::args::Format;
 
-pub(crate) use self::checks::SYNCHRONISE;
 pub(crate) use self::report::{HostReport, report};
 pub(crate) use self::survey::{PortSurvey, Survey};
 
-/// Input of all checks.
-#[derive(Clone, Debug)]
-struct Facts {
-    /// The agent's status, or the error of the request.
-    status: Result<Status, String>,
-    /// Results of the agent's tests.
-    diagnosis: Diagnosis,
-    nodes: Vec<Node>,
-    networks: Vec<Network>,
-    services: Vec<Service>,
-    host: HostFacts,
-    /// Copies of weft's nftables tables in files that are loaded at boot.
-    saved: Vec<SavedTables>,
-    /// Neighbour tables of the kernel that were full.
-    neighbours: Vec<FullTable>,
-    conntrack: Option<ConntrackUsage>,
-    /// Facts that matter before the agent starts.
-    installation: Installation,
-    /// Seconds since the Unix epoch.
-    now_s: u64,
-}
+/// Time in which a network that is being programmed, or an agent that restarts, may still begin to work.
+const SETTLING: Duration = Duration::from_secs(3);
+const SETTLING_POLL: Duration = Duration::from_millis(200);
+const BRIEF: [Cause; 4] = [
+    Cause::AgentUnreachable,
+    Cause::NoKeys,
+    Cause::NoQuorum,
+    Cause::NotProgrammed,
+];
 
 /// Runs all checks. The most severe findings come first.
-pub(crate) async fn findings(client: &Client) -> Vec<Finding> {
-    checks::examine(&read::facts(client, Some(DATA_PATH_PORT)).await)
+async fn examine(client: &Client) -> (Vec<Finding>, Vec<Unexamined>) {
+    let (mut facts, installation) = read::facts(client, Some(DATA_PATH_PORT)).await;
+    let deadline = Instant::now() + SETTLING;
+    while is_unsettled(&facts) && Instant::now() < deadline {
+        discard_unanswered_tests(&mut facts);
+        sleep(SETTLING_POLL).await;
+        read::refresh(client, &mut facts).await;
+    }
+    let mut findings = checks::list(&facts, checks::own(&facts));
+    findings.extend(installation_checks::examine(&installation));
+    findings.sort();
+    (findings, facts.status.unwrap_or_default().unexamined)
+}
+
+/// A node without an agent fails the tunnel test, which must not be reported after that agent has returned.
+fn discard_unanswered_tests(facts: &mut Facts) {
+    let Some(status) = &facts.status else {
+        return;
+    };
+    for silent in facts
+        .nodes
+        .iter()
+        .filter(|node| checks::is_silent(node, status))
+    {
+        facts
+            .diagnosis
+            .tunnels
+            .retain(|test| test.works || test.node != silent.id);
+    }
+}
+
+/// Whether there is a problem that changes and restarts cause for a moment, and that the agent does not list yet.
+fn is_unsettled(facts: &Facts) -> bool {
+    let is_listed = |cause| {
+        let mut listed = facts
+            .status
+            .iter()
+            .flat_map(|status: &Status| &status.findings);
+        listed.any(|finding| finding.cause == cause)
+    };
+    let mut causes = checks::local(facts)
+        .into_iter()
+        .map(|finding| finding.cause);
+    causes.any(|cause| BRIEF.contains(&cause) && !is_listed(cause))
 }
 
 /// Prints the findings.
@@ -67,28 +92,44 @@ pub(crate) async fn run(
     format: Format,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let findings = findings(client).await;
+    let (findings, unexamined) = examine(client).await;
     match format {
         Format::Json => {
             let text = serde_json::to_string_pretty(&findings)
                 .map_err(|error| CliError::failed(error.to_string()))?;
             writeln!(out, "{text}")?;
         }
-        Format::Table => page(&findings, out)?,
+        Format::Table => {
+            if findings.is_empty() {
+                writeln!(out, "No problems found.")?;
+            }
+            print(&findings, "", out)?;
+            print_unexamined(&unexamined, out)?;
+        }
     }
     Ok(())
 }
 
-fn page(findings: &[Finding], out: &mut dyn Write) -> io::Result<()> {
-    if findings.is_empty() {
-        return writeln!(out, "No problems found.");
-    }
+/// Prints each finding with its node and its remedy.
+pub(crate) fn print(findings: &[Finding], indent: &str, out: &mut dyn Write) -> io::Result<()> {
     for finding in findings {
-        let place = finding.node.as_ref();
+        let place = finding.node.as_ref().or(finding.nodes.first());
         let place = place.map_or_else(String::new, |node| format!("{node}: "));
-        let message = terminal::line(&finding.message);
-        writeln!(out, "{}: {place}{message}", finding.severity)?;
-        writeln!(out, "  remedy: {}", terminal::line(&finding.remedy))?;
+        let line = format!("{}: {place}{}", finding.severity, finding.message);
+        writeln!(out, "{indent}{}", terminal::line(&line))?;
+        writeln!(out, "{indent}  remedy: {}", terminal::line(&finding.remedy))?;
     }
     Ok(())
+}
+
+/// Names the nodes that a list does not cover, by reason.
+pub(crate) fn print_unexamined(nodes: &[Unexamined], out: &mut dyn Write) -> io::Result<()> {
+    let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for Unexamined { node, reason } in nodes {
+        names.entry(reason).or_default().push(node);
+    }
+    names.into_iter().try_for_each(|(reason, names)| {
+        let line = format!("Not examined: {} ({reason}).", names.join(", "));
+        writeln!(out, "{}", terminal::line(&line))
+    })
 }

@@ -33,8 +33,7 @@ pub(super) fn read(config: &Config, overrides: Overrides, status: Option<&Status
         _ if is_hidden => None,
         Ok(None) if is_member => Some(format!("{} lacks this node's identity", dir.display())),
         Ok(_) => None,
-        // The remedy of a stopped agent follows.
-        Err(error) => error.to_string().split("; ").next().map(str::to_owned),
+        Err(error) => Some(error.reason()),
     };
     NextStart {
         config: config_error(overrides, status.is_none() && !DataDir(dir).is_member()),

@@ -1,42 +1,49 @@
 //! Collects the facts. Unreadable ones are omitted, so that one failure does not hide other problems.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::time::timeout;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
+use weft_api::types::{Diagnosis, Network};
+use weft_host::checks::{AddressRange, Facts, FileFacts};
 use weft_host::config::Config;
-use weft_host::conntrack::ConntrackUsage;
 use weft_overlay::host;
 
 use super::installation::{self, Installation, Silence};
-use super::{Facts, neighbours, next_start, saved};
+use super::next_start;
 use crate::install::{layout, settings};
 
 /// Timeout of each request to the agent.
 const LIMIT: Duration = Duration::from_secs(4);
 
 /// `port` is the data-path port to examine on a host outside a cluster.
-pub(super) async fn facts(client: &Client, port: Option<u16>) -> Facts {
+pub(super) async fn facts(client: &Client, port: Option<u16>) -> (Facts, Installation) {
     let (status, diagnosis, nodes, networks, services, host) = tokio::join!(
         timeout(LIMIT, client.status()),
-        optional(client.diagnosis()),
+        timeout(LIMIT, client.diagnosis()),
         optional(client.nodes()),
         optional(client.networks()),
         optional(client.services()),
         host::facts(),
     );
-    let (host, mut diagnosis) = (host.unwrap_or_default(), diagnosis);
-    // The tests take a moment, in which a problem of a starting network may have ended.
-    let status = match status {
-        Ok(Ok(_)) => timeout(LIMIT, client.status()).await,
-        failed => failed,
-    };
+    let host = host.unwrap_or_default();
     let timed_out = status.is_err();
     let status = status.map_or_else(
         |_| Err(format!("the agent did not respond within {LIMIT:?}")),
         |status| status.map_err(|error| error.to_string()),
     );
+    // Without fresh tests, the agent's own list must still be shown.
+    let mut diagnosis = diagnosis
+        .ok()
+        .and_then(Result::ok)
+        .unwrap_or_else(|| Diagnosis {
+            reports: status
+                .iter()
+                .flat_map(|status| status.findings.clone())
+                .collect(),
+            ..Diagnosis::default()
+        });
     let overrides = settings::overrides(status.as_ref().ok().map(|status| status.pid));
     let mut installation = Installation::default();
     if let Ok(config) = Config::salvage(overrides.clone()) {
@@ -51,20 +58,40 @@ pub(super) async fn facts(client: &Client, port: Option<u16>) -> Facts {
             installation.next_start = next_start::read(&config, overrides, status.as_ref().ok());
         }
     }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    Facts {
-        status,
+    installation.error = status.as_ref().err().cloned();
+    let mut facts = Facts {
+        status: status.ok(),
         diagnosis,
         nodes,
-        networks,
-        services,
+        ranges: networks.iter().filter_map(range).collect(),
+        port_warnings: services.into_iter().flat_map(|it| it.warnings).collect(),
         host,
-        saved: saved::find(),
-        neighbours: neighbours::full(),
-        conntrack: ConntrackUsage::read(),
-        installation,
-        now_s: now.map_or(0, |now| now.as_secs()),
+        files: FileFacts::read(),
+        ..Facts::now()
+    };
+    // The tests take a moment, in which a network may have started or a node gone down.
+    if facts.status.is_some() {
+        refresh(client, &mut facts).await;
     }
+    (facts, installation)
+}
+
+/// Reads the status and the nodes again.
+pub(super) async fn refresh(client: &Client, facts: &mut Facts) {
+    let both = async { tokio::try_join!(client.status(), client.nodes()) };
+    if let Ok(Ok((status, nodes))) = timeout(LIMIT, both).await {
+        (facts.status, facts.nodes) = (Some(status), nodes);
+    }
+}
+
+fn range(network: &Network) -> Option<AddressRange> {
+    let subnets = network.subnets.iter().map(|subnet| subnet.cidr);
+    AddressRange::of(
+        &network.name,
+        &network.driver,
+        network.allow_overlap,
+        subnets,
+    )
 }
 
 async fn optional<T: Default>(answer: impl Future<Output = Result<T, CliError>>) -> T {

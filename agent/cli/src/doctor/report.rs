@@ -8,15 +8,16 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
+use weft_api::types::{Finding, Severity};
 use weft_api::types::{Node, Role, Status};
+use weft_host::checks::{self, Facts};
 use weft_host::config::Config;
 use weft_host::facts::now_ms;
-use weft_host::finding::{Finding, Severity};
 use weft_host::ports::DATA_PATH_PORT;
 use weft_overlay::host::is_own_link;
 
-use super::installation::Silence;
-use super::{Facts, checks, read};
+use super::installation::{Installation, Silence};
+use super::{installation_checks, read};
 use crate::install::{self, Installed, Program, layout, settings};
 
 /// A host, in relation to the program that is to be installed. Release 0.2.0 reads the fields up to `findings`.
@@ -40,7 +41,7 @@ pub(crate) struct HostReport {
     pub(crate) status: Option<Status>,
     /// Nodes of its cluster.
     pub(crate) nodes: Vec<Node>,
-    /// Findings of `weft doctor`, except that a host outside a cluster has no agent.
+    /// Findings of `weft doctor` without other nodes' reports. A host outside a cluster needs no agent.
     pub(crate) findings: Vec<Finding>,
     /// Why the program cannot be installed.
     pub(crate) obstacles: Vec<Finding>,
@@ -60,8 +61,8 @@ pub(crate) struct HostReport {
 impl HostReport {
     /// Examines this host. `port` is the data-path port to examine if it is in no cluster.
     pub(crate) async fn read(config: &Config, program: &Program, port: Option<u16>) -> Self {
-        let facts = read::facts(&Client::new(&config.socket), port).await;
-        let status = facts.status.as_ref().ok();
+        let (facts, installation) = read::facts(&Client::new(&config.socket), port).await;
+        let status = facts.status.as_ref();
         let agent = status.map(|status| status.pid);
         let installed = Installed::read(config, agent);
         let tested = facts.diagnosis.tunnels.first().map(|tunnel| tunnel.port);
@@ -82,7 +83,7 @@ impl HostReport {
                 .collect(),
             status: status.cloned(),
             nodes: facts.nodes.clone(),
-            findings: findings(&facts, installed.is_member),
+            findings: findings(&facts, &installation, installed.is_member),
             obstacles: install::obstacles(program, config),
             installed,
             interfaces: usable
@@ -113,15 +114,17 @@ impl HostReport {
     }
 }
 
-fn findings(facts: &Facts, is_member: bool) -> Vec<Finding> {
-    let mut findings = checks::examine(facts);
-    if facts.status.is_ok() || facts.installation.agent != Silence::Stopped {
+fn findings(facts: &Facts, installation: &Installation, is_member: bool) -> Vec<Finding> {
+    let mut findings = checks::local(facts);
+    findings.extend(installation_checks::examine(installation));
+    findings.sort();
+    if facts.status.is_some() || installation.agent != Silence::Stopped {
         return findings;
     }
     findings.retain(|finding| finding.check != "agent");
     // As an error, this also keeps `weft bootstrap` of 0.2.0 from taking the host for a new one.
     findings.extend(is_member.then(|| {
-        let remedy = if facts.installation.has_unit {
+        let remedy = if installation.has_unit {
             "run 'systemctl enable --now weft' on this host"
         } else {
             "copy weft to this host and run './weft install'; the host then returns to its cluster"

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
+use weft_api::types::{Finding, Severity};
 use weft_docker::Swarm;
 use weft_encrypt::datapath::ESP_PORT;
 use weft_encrypt::host::TAP;
 use weft_host::config::Config;
 use weft_host::facts::MESH_IF;
-use weft_host::finding::{Finding, Severity};
 use weft_host::ports::CONTROL_PORT;
 use weft_netns::Family;
 use weft_overlay::gateway::layout::HOST_END;

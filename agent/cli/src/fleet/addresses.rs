@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_api::types::{Finding, Severity};
 use weft_host::facts::is_public;
-use weft_host::finding::{Finding, Severity};
 
 use super::plan::Candidate;
 use super::request::Request;
@@ -38,7 +38,7 @@ pub(super) fn select(
     let anchor = match (own, &hosts[..]) {
         (Some(node), _) => Some(node.addr.ip()),
         (None, [first, others @ ..]) if hosts.iter().all(|one| one.host.is_new()) => {
-            Some(first_address(first, others, request).map_err(|problem| vec![problem])?)
+            Some(first_address(first, others, request).map_err(|problem| vec![*problem])?)
         }
         _ => None,
     };
@@ -193,7 +193,7 @@ fn first_address(
     first: &Unique<'_>,
     others: &[Unique<'_>],
     request: &Request,
-) -> Result<IpAddr, Finding> {
+) -> Result<IpAddr, Box<Finding>> {
     let rank = |net: &IpNet| {
         let ways = others.iter().map(|other| other.towards(net.addr()).0);
         let way = ways.min().unwrap_or(Way::SameNetwork);
@@ -221,11 +221,14 @@ fn first_address(
     let command = request.command(|args| {
         args.advertise_addr = best.first().map(|net| first.option(net, others));
     });
-    Err(first.host.problem(
-        "address",
-        message,
-        format!("select one, for example: {command}"),
-    ))
+    Err(first
+        .host
+        .problem(
+            "address",
+            message,
+            format!("select one, for example: {command}"),
+        )
+        .into())
 }
 
 /// Returns the command that creates the cluster in another network than that of `selected`, if there is one.

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 
 use futures_util::future::join_all;
 use weft_api::exit::CliError;
+use weft_api::types::Finding;
 use weft_api::types::Node;
 use weft_base::terminal;
-use weft_host::finding::Finding;
 
 use super::enrol::{Task, enrol};
 use super::host::{Host, HostState};
@@ -156,7 +156,7 @@ async fn make_plan<'a>(
         return Err(problems);
     };
     if request.args.migrate {
-        plan::follow_swarm(&mut actions, &surveys, request).map_err(|problem| vec![problem])?;
+        plan::follow_swarm(&mut actions, &surveys, request).map_err(|problem| vec![*problem])?;
     }
     let public = addresses::warning(&candidates, &addresses);
     let first = addresses.first().copied().flatten();

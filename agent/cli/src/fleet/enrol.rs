@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use futures_util::future::join_all;
-use weft_api::types::{InitRequest, JoinRequest, Role, Token};
-use weft_host::finding::Finding;
+use weft_api::types::Finding;
+use weft_api::types::{Advice, Cause, InitRequest, JoinRequest, Role, Token};
 use weft_host::ports::CONTROL_PORT;
 
 use super::host::{Host, HostState};
@@ -162,7 +162,9 @@ async fn join(task: &Task<'_>, token: &Token, network: &ClusterSettings) -> Opti
         advertise_addr: task.advertise_addr(),
         ..JoinRequest::default()
     };
-    let Err(reason) = task.host.perform::<()>(&Step::Join(request)).await else {
+    let answer = task.host.perform(&Step::Join(request)).await;
+    let failure = answer.unwrap_or_else(|reason| Some(Advice::new(Cause::Other, reason, "")));
+    let Some(Advice { cause, reason, .. }) = failure else {
         task.host.state.replace(HostState::New);
         task.host.progress("joined");
         return None;
@@ -177,7 +179,7 @@ async fn join(task: &Task<'_>, token: &Token, network: &ClusterSettings) -> Opti
         tunnels.unwrap_or_default(),
         other.unwrap_or_default()
     );
-    let remedy = if reason.contains("no manager responded") {
+    let remedy = if cause == Cause::ManagersUnreachable {
         &unreachable
     } else {
         REPEAT

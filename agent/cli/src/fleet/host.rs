@@ -8,12 +8,13 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
+use weft_api::types::{Advice, Finding, Severity};
 use weft_base::terminal;
 use weft_host::facts::now_ms;
-use weft_host::finding::{Finding, Severity};
 
 use super::problems::problem;
 use super::ssh::LOCALHOST;
+use super::step::Explained;
 use super::step::Step;
 use super::transport::{Connection, Transport};
 use super::verify::{self, Expected};
@@ -156,19 +157,22 @@ impl<'a> Host<'a> {
     /// Installs the package and starts its agent, which `protocol` limits.
     pub(super) async fn install(&self, protocol: Option<u16>) -> Result<(), String> {
         self.state.replace(HostState::Changing);
-        let warnings: Vec<String> = self.perform(&self.installation(protocol)).await?;
+        let warnings: Vec<Explained> = self.perform(&self.installation(protocol)).await?;
         self.warnings
             .borrow_mut()
-            .extend(warnings.iter().map(|line| {
-                let (message, remedy) = line.split_once("; ").unwrap_or((line, "none"));
-                Finding::new(Severity::Warning, "install", message, remedy).of(&self.name)
+            .extend(warnings.into_iter().map(Advice::from).map(|it| {
+                Finding::new(Severity::Warning, "install", it.reason, it.remedy).of(&self.name)
             }));
         Ok(())
     }
 
     fn installation(&self, protocol: Option<u16>) -> Step {
         let replaces = self.before.installed.program.clone();
-        Step::Install { replaces, protocol }
+        Step::Install {
+            replaces,
+            protocol,
+            explains: true,
+        }
     }
 
     /// Undoes the changes, and determines the host's state from a new examination.

@@ -35,8 +35,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use weft_api::exit::CliError;
+use weft_api::types::Finding;
 use weft_base::terminal;
-use weft_host::finding::Finding;
 
 use self::host::{Host, HostState};
 use self::transport::Transport;

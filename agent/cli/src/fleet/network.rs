@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
-use weft_host::finding::{Finding, Severity};
+use weft_api::types::{Finding, Severity};
 use weft_host::ports::{DATA_PATH_PORT, OTHER_PORTS};
 use weft_model::state::overlap;
 use weft_raft::control::DEFAULT_POOL;

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use weft_api::types::{Node, Role, Status};
-use weft_host::finding::{Finding, Severity};
+use weft_api::types::{Finding, Severity};
+use weft_api::types::{Node, Problem, Role, Status};
 
 use super::request::Request;
-use crate::doctor::{HostReport, SYNCHRONISE, Survey};
+use crate::doctor::{HostReport, Survey};
 
 /// Clock difference at which a host is refused. Smaller ones are findings of `weft doctor`.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
@@ -84,7 +84,7 @@ pub(super) fn plan(
     let member = informant(hosts);
     let nodes = member.map_or(&[][..], |member| &member.report.nodes);
     let managers = managers(hosts, nodes, request).unwrap_or_else(|problem| {
-        problems.push(problem);
+        problems.push(*problem);
         0
     });
     if !problems.is_empty() {
@@ -125,7 +125,7 @@ pub(super) fn follow_swarm(
     actions: &mut [Action],
     surveys: &[(&Candidate<'_>, Survey)],
     request: &Request,
-) -> Result<(), Finding> {
+) -> Result<(), Box<Finding>> {
     let new = actions
         .iter_mut()
         .filter(|action| matches!(action, Action::Create | Action::Join(_)));
@@ -134,7 +134,9 @@ pub(super) fn follow_swarm(
         match action {
             Action::Create if !manages => {
                 let message = "--migrate: the first host is no manager of Docker Swarm".to_owned();
-                return Err(host.problem("swarm", message, "name one of Swarm's managers first"));
+                return Err(host
+                    .problem("swarm", message, "name one of Swarm's managers first")
+                    .into());
             }
             Action::Join(role) if request.args.managers.is_none() => {
                 *role = if manages { Role::Manager } else { Role::Worker };
@@ -160,7 +162,11 @@ fn count_managers(nodes: &[Node]) -> usize {
     managers.count()
 }
 
-fn managers(hosts: &[Candidate<'_>], nodes: &[Node], request: &Request) -> Result<usize, Finding> {
+fn managers(
+    hosts: &[Candidate<'_>],
+    nodes: &[Node],
+    request: &Request,
+) -> Result<usize, Box<Finding>> {
     let new = hosts
         .iter()
         .filter(|host| host.report.node().is_none())
@@ -186,7 +192,7 @@ fn managers(hosts: &[Candidate<'_>], nodes: &[Node], request: &Request) -> Resul
     } else {
         return Ok(wanted);
     };
-    Err(Finding::new(Severity::Error, "managers", message, remedy))
+    Err(Finding::new(Severity::Error, "managers", message, remedy).into())
 }
 
 /// Errors that `weft doctor` finds on a host outside a cluster, and packages that it does not accept.
@@ -227,7 +233,7 @@ fn clocks(hosts: &[Candidate<'_>]) -> Vec<Finding> {
         let seconds = ahead.unsigned_abs() / 1000;
         let message = format!("the clock is {seconds} s {place} those of other hosts");
         (ahead.unsigned_abs() >= CLOCK_TOLERANCE_MS)
-            .then(|| host.problem("clock", message, SYNCHRONISE))
+            .then(|| host.problem("clock", message, Problem::SYNCHRONISE))
     });
     wrong.collect()
 }

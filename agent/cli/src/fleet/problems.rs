@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use weft_api::exit::CliError;
+use weft_api::types::{Finding, Severity};
 use weft_base::terminal;
-use weft_host::finding::{Finding, Severity};
 
 /// Longer host names move the other column of their row.
 const HOST_MAX: usize = 24;

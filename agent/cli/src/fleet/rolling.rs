@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use weft_api::types::{Finding, Severity};
 use weft_api::types::{Node, Status};
-use weft_host::finding::{Finding, Severity};
 
 use super::plan::missing_managers;
 use super::problems::problem;

@@ -13,11 +13,13 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use weft_api::client::{Client, block_on};
 use weft_api::exit::CliError;
-use weft_api::types::{KeyChange, LeaveRequest, NodeUpdateRequest, Role, Status, UnlockRequest};
+use weft_api::types::{
+    Advice, JoinRequest, KeyChange, LeaveRequest, NodeUpdateRequest, Role, Status, UnlockRequest,
+};
 use weft_host::config::Config;
 use weft_raft::control::DataDir;
 
-use super::step::{Answer, LINE_MAX, READY, SILENCE, Step};
+use super::step::{Answer, Explained, LINE_MAX, READY, SILENCE, Step};
 use super::{RETRY, VERIFY};
 use crate::args::MigrateArgs;
 use crate::doctor::{HostReport, Survey};
@@ -43,6 +45,7 @@ pub(crate) fn serve(mark: &str, dir: &Path, ssh: &str) -> Result<ExitCode, CliEr
         change: None,
         stage: Stage::Unverified,
         unlock_key: None,
+        explains: false,
     };
     // The predecessor of a lost connection may still be undoing its changes.
     drop(InstallLock::acquire()?);
@@ -113,6 +116,8 @@ struct Server {
     ssh_address: Option<IpAddr>,
     change: Option<(Change, InstallLock)>,
     stage: Stage,
+    /// Whether the command reads causes and separate remedies.
+    explains: bool,
     /// The key that this manager needs after a restart. It never leaves the host.
     unlock_key: Option<String>,
 }
@@ -137,8 +142,14 @@ impl Server {
             Step::Survey { address, ports } => {
                 return json(&Survey::read(&self.config, address, &ports).await);
             }
-            Step::Install { replaces, protocol } => {
-                return json(&self.install(replaces, protocol).await?);
+            Step::Install {
+                replaces,
+                protocol,
+                explains,
+            } => {
+                self.explains = explains;
+                let warnings = self.install(replaces, protocol).await?.into_iter();
+                return json(&Vec::from_iter(warnings.map(|it| self.explained(it))));
             }
             Step::Token(role) => return json(&self.client.token(role, false).await?),
             Step::Migrate => {
@@ -172,10 +183,7 @@ impl Server {
                 self.client.init(&request).await?;
                 self.stage = Stage::Created;
             }
-            Step::Join(request) => {
-                self.client.join(&request).await?;
-                self.stage = Stage::Complete;
-            }
+            Step::Join(request) => return self.join(&request).await,
             Step::Promote(node) => {
                 let request = NodeUpdateRequest {
                     role: Some(Role::Manager),
@@ -187,6 +195,25 @@ impl Server {
             Step::Keep => self.stage = Stage::Complete,
             Step::Revert { program } => self.revert(program.as_deref()).await?,
         }
+        Ok(Value::Null)
+    }
+
+    fn explained(&self, advice: Advice) -> Explained {
+        if self.explains {
+            Explained::Advice(advice)
+        } else {
+            Explained::Message(advice.to_string())
+        }
+    }
+
+    async fn join(&mut self, request: &JoinRequest) -> Result<Value, CliError> {
+        match self.client.join(request).await {
+            Err(CliError::Api(error)) if self.explains => {
+                return json(&Advice::new(error.cause, error.message, ""));
+            }
+            joined => joined?,
+        };
+        self.stage = Stage::Complete;
         Ok(Value::Null)
     }
 
@@ -203,7 +230,7 @@ impl Server {
         &mut self,
         replaces: Option<String>,
         protocol: Option<u16>,
-    ) -> Result<Vec<String>, CliError> {
+    ) -> Result<Vec<Advice>, CliError> {
         let lock = InstallLock::acquire()?;
         let status = self.status().await;
         if self.program(status.as_ref()) != replaces {

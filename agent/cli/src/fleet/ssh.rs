@@ -12,7 +12,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use tokio::process::Command;
 use tokio::sync::Semaphore;
 use weft_api::exit::CliError;
-use weft_host::finding::Finding;
+use weft_api::types::Finding;
 
 use super::package::Package;
 use super::problems::problem;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use weft_api::types::{InitRequest, JoinRequest, Role};
+use weft_api::types::{Advice, Cause, InitRequest, JoinRequest, Role};
 use weft_migrate::TaskContainers;
 
 /// First answer of the program.
@@ -22,6 +22,24 @@ pub(super) const LINE_MAX: usize = 16 << 20;
 
 /// A step's value, or why it has failed.
 pub(super) type Answer = Result<Value, String>;
+
+/// A warning or a failure.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Explained {
+    Advice(Advice),
+    /// The form of releases up to 0.3.0.
+    Message(String),
+}
+
+impl From<Explained> for Advice {
+    fn from(explained: Explained) -> Self {
+        match explained {
+            Explained::Advice(advice) => advice,
+            Explained::Message(message) => Self::of_message(Cause::Other, &message, None),
+        }
+    }
+}
 
 /// A request to a host. If the connection ends after `Install`, the host reverts it, unless `Init`, `Join` or `Keep`
 /// has succeeded.
@@ -40,6 +58,9 @@ pub(super) enum Step {
         replaces: Option<String>,
         /// Limits the agent to this protocol until `Activate`.
         protocol: Option<u16>,
+        /// Asks for [`Explained::Advice`] in the warnings, and in the value of a `Join` that fails.
+        #[serde(default)]
+        explains: bool,
     },
     Init(InitRequest),
     /// Returns a [`Token`](weft_api::types::Token).

@@ -1,7 +1,7 @@
 //! The way to the hosts, which tests replace.
 
 use futures_util::future::LocalBoxFuture;
-use weft_host::finding::Finding;
+use weft_api::types::Finding;
 
 use super::step::{Answer, Step};
 

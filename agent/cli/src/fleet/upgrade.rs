@@ -6,8 +6,8 @@ use std::io::{self, Write};
 use tokio::time::{Instant, sleep};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
+use weft_api::types::Finding;
 use weft_api::types::{Node, NodeStatus};
-use weft_host::finding::Finding;
 
 use super::host::{Host, HostState};
 use super::package::Package;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use weft_api::types::NodeStatus;
-use weft_host::finding::{Finding, Severity};
+use weft_api::types::{Finding, Severity};
 
 use crate::doctor::HostReport;
 

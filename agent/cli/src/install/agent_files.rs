@@ -11,8 +11,8 @@ use weft_dataplane::DataplanePaths;
 use weft_encrypt::kernel::LEDGER_FILE;
 use weft_host::config::Config;
 use weft_host::files::{
-    APPLIED_REVISION, EVENT_HISTORY, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS, SEGMENTS,
-    TASKS, VIEW_FILE,
+    APPLIED_REVISION, AVOIDED_NODES, EVENT_HISTORY, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS,
+    SEGMENTS, TASKS, VIEW_FILE,
 };
 use weft_model::TaskId;
 use weft_raft::control::DataDir;
@@ -37,6 +37,7 @@ pub(crate) fn remove_run_files(config: &Config) -> io::Result<()> {
     remove_task_files(config)?;
     let names = [
         APPLIED_REVISION,
+        AVOIDED_NODES,
         DirLock::FILE,
         GATEWAY_HUB,
         VIEW_FILE,

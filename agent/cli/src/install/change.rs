@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use weft_api::exit::CliError;
+use weft_api::types::{Advice, Cause};
 use weft_host::config::{Config, DEFAULT_FILE};
 use weft_raft::control::DataDir;
 
@@ -37,10 +38,15 @@ pub(crate) struct Change {
     /// What was done, one line each.
     pub(super) done: Vec<String>,
     /// What the operator should know, one line each.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Advice>,
 }
 
 impl Change {
+    fn warn(&mut self, reason: String, remedy: &str) {
+        self.warnings
+            .push(Advice::new(Cause::Other, reason, remedy));
+    }
+
     /// Reads the state to return to. Changes nothing.
     pub(crate) fn begin(config: &Config) -> Result<Self, CliError> {
         let before = Service::read()?;
@@ -113,9 +119,10 @@ impl Change {
                 self.done.push(format!("Wrote {MODULES}"));
             }
             Ok(false) => {}
-            Err(error) => self
-                .warnings
-                .push(format!("{error}; encrypted networks may be slower")),
+            Err(error) => self.warn(
+                format!("{error}, so encrypted networks may be slower"),
+                "remove the cause, and install again",
+            ),
         }
         let sudoers = fs::read_to_string("/etc/sudoers").unwrap_or_default();
         let link = Path::new(SUDO_LINK);
@@ -172,10 +179,10 @@ impl Change {
                         .change(&previous(path), weft_base::files::remove)?;
                 }
                 if is_upgrade && found == UnitKind::Edited {
-                    self.warnings.push(format!(
-                        "{UNIT} has your changes and stays; with 'systemctl edit weft' instead, you also get \
-                         the units of new versions"
-                    ));
+                    self.warn(
+                        format!("{UNIT} has your changes and stays"),
+                        "with 'systemctl edit weft' instead, you also get the units of new versions",
+                    );
                 }
                 return Ok(());
             }
@@ -184,11 +191,14 @@ impl Change {
             UnitKind::Unfit => {
                 self.journal.change(&previous(path), keep)?;
                 self.journal.change(&unit::aside(path), keep)?;
-                self.warnings.push(format!(
-                    "this version does not work with your edited {UNIT}, which is now {}; put your changes \
-                     into 'systemctl edit weft'",
-                    unit::aside(path).display()
-                ));
+                let aside = unit::aside(path);
+                self.warn(
+                    format!(
+                        "this version does not work with your edited {UNIT}, which is now {}",
+                        aside.display()
+                    ),
+                    "put your changes into 'systemctl edit weft'",
+                );
             }
         }
         self.write(UNIT, &unit::text(program))?;

@@ -90,7 +90,7 @@ pub(crate) fn install(args: InstallArgs) -> Result<ExitCode, CliError> {
         };
         return Err(CliError::failed(format!("{error}; {outcome}")));
     }
-    change.warnings.iter().for_each(|line| warn(line));
+    change.warnings.iter().for_each(|it| warn(&it.to_string()));
     let mut lines = change.done.clone();
     change.commit()?;
     if lines.is_empty() {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, access};
+use weft_api::types::{Finding, Severity};
 use weft_host::config::{Config, DEFAULT_FILE, Overrides};
-use weft_host::finding::{Finding, Severity};
 
 use super::layout::{self, OPT_PROGRAM, PACKAGED_PROGRAM, PROGRAM, UNIT, nearest};
 use super::unit::{self, UnitKind};

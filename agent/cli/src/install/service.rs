@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use weft_api::exit::CliError;
+use weft_api::types::{Advice, Cause};
 
 use super::{files, program};
 
@@ -70,11 +71,14 @@ pub(super) fn stop() -> Result<(), CliError> {
 }
 
 /// Starts or restarts the agent, and returns once it is ready. The result is a warning.
-pub(super) fn restart() -> Result<Option<String>, CliError> {
+pub(super) fn restart() -> Result<Option<Advice>, CliError> {
     let warning = (!is_online()).then(|| {
-        format!(
-            "this host has not reached {ONLINE}, which delays the agent's start after a reboot; run \
-             'systemctl list-jobs' to see what it waits for"
+        Advice::new(
+            Cause::Other,
+            format!(
+                "this host has not reached {ONLINE}, which delays the agent's start after a reboot"
+            ),
+            "run 'systemctl list-jobs' to see what it waits for",
         )
     });
     let mut arguments = vec!["restart", NAME];

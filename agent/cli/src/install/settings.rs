@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use weft_api::exit::CliError;
+use weft_api::types::{Finding, Severity};
 use weft_host::config::{Config, ConfigError, DEFAULT_FILE, Overrides};
-use weft_host::finding::{Finding, Severity};
 
 use super::layout::{self, DROP_INS};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_api::types::{FlowReport, FlowsRequest, Protocol};
+use weft_api::types::{Flow, FlowReport, FlowsRequest, Protocol};
 use weft_base::{duration, terminal};
 
 use super::read::{json, json_line, print_note};
@@ -60,6 +60,20 @@ pub(super) async fn run(
     ))
 }
 
+fn failures(flow: &Flow) -> String {
+    let unanswered = if flow.port == 0 {
+        "to no container"
+    } else {
+        "unanswered"
+    };
+    let counts = [(flow.unanswered, unanswered), (flow.refused, "refused")];
+    let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+    let texts = counts.map(|(count, kind)| format!("{count} {kind}"));
+    texts
+        .reduce(|first, second| format!("{first}, {second}"))
+        .unwrap_or_else(|| "-".to_owned())
+}
+
 fn page(report: &FlowReport, out: &mut dyn Write) -> io::Result<()> {
     let time = |seconds: u64| {
         if seconds < 120 {
@@ -86,6 +100,7 @@ fn page(report: &FlowReport, out: &mut dyn Write) -> io::Result<()> {
         "PORT",
         "NETWORK",
         "CONNECTIONS",
+        "FAILED",
         "SENT",
         "RETURNED",
         "LAST",
@@ -94,13 +109,18 @@ fn page(report: &FlowReport, out: &mut dyn Write) -> io::Result<()> {
         table.row(vec![
             flow.from.name.clone(),
             flow.to.name.clone(),
-            format!("{}/{}", flow.port, flow.protocol),
+            if flow.port == 0 {
+                "-".to_owned()
+            } else {
+                format!("{}/{}", flow.port, flow.protocol)
+            },
             flow.network.as_deref().unwrap_or("-").to_owned(),
             if flow.protocol == Protocol::Tcp {
                 flow.connections.to_string()
             } else {
                 "-".to_owned()
             },
+            failures(flow),
             size(flow.sent_bytes),
             size(flow.returned_bytes),
             if flow.idle_s < 3 {

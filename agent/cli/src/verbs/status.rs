@@ -3,12 +3,14 @@ use std::io::{self, Write};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{
-    ApiError, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, FastPathStatus, Status,
+    ApiError, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, FastPathStatus, Role,
+    Status,
 };
 use weft_base::terminal;
 
 use super::read;
 use crate::args::{Format, ReadArgs};
+use crate::doctor;
 use crate::table::Table;
 
 pub(super) async fn status(
@@ -98,7 +100,22 @@ fn page(status: &Status, out: &mut dyn Write) -> io::Result<()> {
             .iter()
             .filter(|(_, count)| **count > 0)
             .map(|(name, count)| format!("{name}: {count}")),
-    )
+    )?;
+    findings(status, out)
+}
+
+fn findings(status: &Status, out: &mut dyn Write) -> io::Result<()> {
+    // The first line already shows that a node is in no cluster.
+    if !status.findings.is_empty() && status.cluster.is_some() {
+        writeln!(out, "\nProblems of the cluster:")?;
+        doctor::print(&status.findings, "  ", out)?;
+    }
+    // A worker examines no other node, as 'weft doctor' explains.
+    if !status.unexamined.is_empty() && status.role == Some(Role::Manager) {
+        writeln!(out)?;
+        doctor::print_unexamined(&status.unexamined, out)?;
+    }
+    Ok(())
 }
 
 fn own(status: &Status, out: &mut dyn Write) -> io::Result<()> {

@@ -1,60 +1,22 @@
 //! `weft ui` and `weft lab ui`.
 
 use std::io::Write;
-use std::sync::Arc;
 
-use futures_util::FutureExt;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_host::finding::{Finding, Severity};
 use weft_lab::Host;
-use weft_ui::{Examine, Page};
+use weft_ui::Page;
 
 use super::read::json_line;
 use crate::args::{Format, UiArgs};
 
-pub(super) async fn run(
-    client: &Client,
-    args: UiArgs,
-    out: &mut dyn Write,
-) -> Result<(), CliError> {
-    let own = client.clone();
-    let examine = move || {
-        let client = own.clone();
-        async move { crate::doctor::findings(&client).await }.boxed()
-    };
-    serve(client.clone(), Arc::new(examine), args, out).await
-}
-
 /// Serves from outside the lab, where the browser is.
 pub(super) async fn of_lab(host: Host, args: UiArgs, out: &mut dyn Write) -> Result<(), CliError> {
-    let client = Client::new(host.agent_socket());
-    let examine = move || {
-        let mut doctor = tokio::process::Command::from(host.command("weft"));
-        let output = doctor.args(["doctor", "--format", "json"]).output();
-        let ended = || {
-            vec![Finding::new(
-                Severity::Error,
-                "lab",
-                "the lab does not respond",
-                "see 'weft lab status'",
-            )]
-        };
-        output
-            .map(move |output| {
-                output
-                    .ok()
-                    .and_then(|it| serde_json::from_slice(&it.stdout).ok())
-                    .unwrap_or_else(ended)
-            })
-            .boxed()
-    };
-    serve(client, Arc::new(examine), args, out).await
+    run(&Client::new(host.agent_socket()), args, out).await
 }
 
-async fn serve(
-    client: Client,
-    examine: Examine,
+pub(super) async fn run(
+    client: &Client,
     args: UiArgs,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
@@ -82,6 +44,6 @@ async fn serve(
         }
     }
     out.flush()?;
-    page.serve(client, examine).await;
+    page.serve(client.clone()).await;
     Ok(())
 }

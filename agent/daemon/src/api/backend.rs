@@ -15,20 +15,16 @@ use weft_api::types::{
 use weft_api::{ApiBackend, ApiFuture, WaitFor, lookup};
 use weft_model::BackupFile;
 use weft_model::command::Command;
-use weft_overlay::guard::Guard;
 use weft_raft::identity::UnlockKeyError;
 use weft_translate::EndpointIndex;
 
-use super::daemon::{ASK_LEADER, Daemon, PROPOSE_TIMEOUT};
+use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::{
-    attach, diagnosis, endpoint_update, idle_services, member, nodes, services, source_filter,
-    status, underlay, wait,
+    attach, diagnosis, endpoint_update, idle_services, member, nodes, services, status, underlay,
+    wait,
 };
 use crate::events;
 use crate::events::replay::replay;
-use crate::node::kernel_state::GuardDrops;
-use crate::node::reconcile::GUARD_TABLE;
-use crate::task_report;
 
 /// Time for the other managers to rebuild this one; below the timeout of a request.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(45);
@@ -39,51 +35,7 @@ impl ApiBackend for Daemon {
     }
 
     fn status(&self) -> ApiFuture<'_, Status> {
-        Box::pin(async {
-            let control = self.control.status();
-            let mut kernel = (**self.kernel.borrow()).clone();
-            if let Some(drops) = guard_drops().await {
-                kernel.guard_drops = drops;
-            }
-            let leads = control
-                .leader
-                .is_some_and(|id| Some(id) == control.member.map(|m| m.node));
-            // Only the leader has these reports, and it answers itself without delay.
-            let applied = match leads {
-                true => self.control.applied(ASK_LEADER).await.unwrap_or_default(),
-                false => wait::AppliedMap::new(),
-            };
-            let dataplane = self.dataplane.borrow().clone();
-            let encryption = self.encryption.borrow().clone();
-            let names = self.names.borrow().clone();
-            let known = status::LocalState {
-                docker: &self.docker.borrow().clone(),
-                control: &control,
-                kernel: &kernel,
-                features: &self.features,
-                dataplane: &dataplane,
-                encryption: &encryption,
-                names: &names,
-                fast_path: &self.fast_path,
-                applied: &applied,
-            };
-            let mut status = self.control.with_view(|view| status::status(&known, view));
-            let forged = source_filter::forged(self).await;
-            let forged = ("forged_source".to_owned(), source_filter::total(&forged));
-            status.drops.extend([forged]);
-            let tasks = self.task_reader.read(&self.control);
-            status.tasks = tasks.and_then(|tasks| {
-                let of_swarm = self.task_reader.of_swarm(&self.control);
-                task_report::status(tasks, of_swarm)
-            });
-            status.hung_engines = task_report::hung_engines(&self.control);
-            let of_underlay = underlay::problems(self, &status).await;
-            status.problems.extend(of_underlay);
-            status
-                .warnings
-                .extend(weft_host::conntrack::conntrack_warning());
-            Ok(status)
-        })
+        Box::pin(async { Ok(self.full_status().await) })
     }
 
     fn diagnosis(&self) -> ApiFuture<'_, Diagnosis> {
@@ -173,17 +125,7 @@ impl ApiBackend for Daemon {
     }
 
     fn nodes(&self) -> ApiFuture<'_, Vec<Node>> {
-        Box::pin(async {
-            let leader = self.control.status().leader;
-            self.member_view(|view, this| {
-                let rows = view.nodes.values();
-                let mut nodes: Vec<Node> = rows
-                    .map(|row| Node::from_row(row, leader, Some(this)))
-                    .collect();
-                nodes.sort_by(|a, b| a.name.cmp(&b.name));
-                Ok(nodes)
-            })
-        })
+        Box::pin(async { self.list_nodes() })
     }
 
     fn node(&self, node: String) -> ApiFuture<'_, Node> {
@@ -359,13 +301,6 @@ impl ApiBackend for Daemon {
             }))
         })
     }
-}
-
-/// Reads the current number of dropped frames that came from no member.
-async fn guard_drops() -> Option<GuardDrops> {
-    let read = || Guard::open(GUARD_TABLE).and_then(|mut guard| guard.report());
-    let report = tokio::task::spawn_blocking(read).await.ok()?.ok()??;
-    Some(report.into())
 }
 
 /// Runs `work` to completion even if the client disconnects, so that no change remains incomplete.

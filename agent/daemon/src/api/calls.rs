@@ -64,6 +64,12 @@ impl NodeHandler for Callees {
 impl Callees {
     async fn answer(&self, caller: NodeId, topic: Topic, body: Vec<u8>) -> anyhow::Result<Vec<u8>> {
         let daemon = &self.daemon;
+        let address = |view: &View| Some(view.nodes.get(&caller)?.data_path_addr);
+        let test = |encrypted| {
+            daemon
+                .tunnels
+                .answer(encrypted, daemon.control.with_view(address)?)
+        };
         Ok(match topic {
             Topic::OwnNumbers => encode(&daemon.own_numbers(Some(decode(&body)?)).await)?,
             Topic::ServiceNumbers => {
@@ -83,11 +89,10 @@ impl Callees {
             Topic::Assignments | Topic::TaskLogs | Topic::Observe => {
                 anyhow::bail!("topic {topic:?} has no call; open a stream")
             }
-            Topic::TestTunnel => {
-                let address = |view: &View| Some(view.nodes.get(&caller)?.data_path_addr);
-                let peer = daemon.control.with_view(address);
-                encode(&peer.and_then(|peer| daemon.tunnels.answer(peer)))?
-            }
+            Topic::TestTunnel => encode(&test(false).map(|(arrives, _)| arrives))?,
+            Topic::TestPath => encode(&test(decode(&body)?))?,
+            Topic::OwnFindings => daemon.own_report().await?,
+            Topic::ReportFindings => daemon.take_report(caller, &body).map(|()| Vec::new())?,
         })
     }
 }

@@ -22,6 +22,7 @@ use weft_runtimes::runtime::records::Records;
 use weft_swarm::Departure;
 use weft_translate::dns::ExpectedEndpoints;
 
+use super::findings::Findings;
 use super::former::FormerAddresses;
 use super::numbers::GATHERINGS;
 use crate::events::EventBroadcaster;
@@ -75,6 +76,7 @@ pub(crate) struct Daemon {
     pub(super) records: Records,
     /// Tests the paths to other nodes.
     pub(crate) tunnels: Tunnels,
+    pub(super) findings: Findings,
     /// Tests the encrypted tunnels.
     pub(super) esp_tester: Arc<EspTester>,
     /// Sockets of the data-plane processes.
@@ -104,6 +106,8 @@ pub(crate) struct DaemonParts {
     pub(crate) docker_sockets: DockerSockets,
     /// State of encrypted networks on this node.
     pub(crate) encryption: watch::Receiver<Arc<EncryptionReport>>,
+    /// Tests the paths to other nodes.
+    pub(crate) tunnels: Tunnels,
     /// Tests the encrypted tunnels.
     pub(crate) esp_tester: Arc<EspTester>,
     /// State of name resolution inside containers.
@@ -142,7 +146,8 @@ impl Daemon {
             probes: parts.probes,
             former: FormerAddresses::open(&config.data_dir),
             records: Records::of(&config.socket),
-            tunnels: Tunnels::default(),
+            tunnels: parts.tunnels,
+            findings: Findings::default(),
             esp_tester: parts.esp_tester,
             dataplane_paths: DataplanePaths::new(&config.run_dir),
             data_dir: config.data_dir.clone(),

@@ -1,15 +1,18 @@
-//! Collects the data for `weft doctor`.
+//! Collects the data for `weft doctor` and for the agent's own examinations.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use weft_api::types::{Diagnosis, EspReport, MissingRoute, Protocol};
+use weft_api::types::{
+    Diagnosis, EspReport, MissingRoute, PathReport, Protocol, TunnelReport, Warning,
+};
 use weft_dataplane::client::DataplaneClient;
 use weft_encrypt::datapath::ESP_PORT;
 use weft_host::facts::disk;
 use weft_overlay::host;
 
 use super::daemon::Daemon;
+use super::status::lost_addresses;
 use super::underlay;
 use crate::node::encryption::esp_test;
 use crate::node::host_ports::HostPorts;
@@ -18,37 +21,129 @@ use crate::node::port_obstacles;
 /// Time limit for an answer of the data-plane process, which normally takes a millisecond.
 const STALLED_AFTER: Duration = Duration::from_millis(2500);
 
+/// Runs all tests now.
 pub(super) async fn diagnose(daemon: &Daemon) -> Diagnosis {
     let tunnels = daemon.tunnels.reports(&daemon.control);
     let firewall = async {
         let member = daemon.control.membership()?;
         port_obstacles::firewall_now(&daemon.control, member.node).await
     };
-    let process = daemon.dataplane_paths.current();
-    let (tunnels, firewall, esp, esp_port_user, stalled_dataplane, missing_routes, small_mtus) = tokio::join!(
+    let (known, tunnels, firewall, esp, missing_routes, small_mtus, reports) = tokio::join!(
+        cheap(daemon),
         tunnels,
         firewall,
         esp(daemon),
-        esp_port_user(daemon),
-        DataplaneClient::stalled(&process, STALLED_AFTER),
         missing_routes(daemon),
         underlay::small_mtus(daemon),
+        daemon.fetched_reports(),
     );
     let (tunnels, tunnels_error) = match tunnels {
-        Ok(tunnels) => (tunnels, None),
+        Ok(tunnels) => (tunnels, known.tunnels_error),
         Err(why) => (Vec::new(), Some(why)),
     };
+    let firewall = firewall.unwrap_or_default();
     Diagnosis {
         tunnels,
         tunnels_error,
-        firewall: firewall.unwrap_or_default(),
-        disk: disk(&daemon.data_dir),
+        firewall: firewall.iter().map(ToString::to_string).collect(),
+        obstacles: firewall
+            .iter()
+            .map(|it| Warning::advised(None, it))
+            .collect(),
         esp,
-        esp_port_user,
-        stalled_dataplane,
         missing_routes,
         small_mtus,
+        reports,
+        ..known
     }
+}
+
+/// Returns the results of the continuous tests, and looks for the causes of failures. It sends no packets.
+pub(super) async fn routine(daemon: &Daemon) -> Diagnosis {
+    let mut known = cheap(daemon).await;
+    let has_down_nodes = daemon
+        .control
+        .with_view(|view| view.nodes.keys().any(|node| view.is_down(*node)));
+    if has_down_nodes || !known.paths.is_empty() || daemon.control.status().leader.is_none() {
+        known.missing_routes = missing_routes(daemon).await;
+    }
+    let port = data_path_port(daemon);
+    for (node, report) in daemon
+        .tunnels
+        .monitored(false)
+        .iter()
+        .chain(daemon.tunnels.monitored(true).iter())
+    {
+        known.tunnels.push(TunnelReport {
+            node: node.to_string(),
+            port,
+            // Faults are in `paths`.
+            works: true,
+            arrives: None,
+            returns: None,
+            clock_ahead_ms: report.clock_ahead_ms,
+            round_trips: None,
+        });
+    }
+    known
+}
+
+async fn cheap(daemon: &Daemon) -> Diagnosis {
+    let process = daemon.dataplane_paths.current();
+    let (esp_port_user, stalled_dataplane) = tokio::join!(
+        esp_port_user(daemon),
+        DataplaneClient::stalled(&process, STALLED_AFTER)
+    );
+    let mut warnings: Vec<_> = daemon.docker.borrow().networks_in_swarm().collect();
+    let own = daemon.member_view(|view, this| Ok(view.nodes.get(&this).cloned()));
+    warnings.extend(own.iter().flatten().flat_map(|own| lost_addresses(own)));
+    Diagnosis {
+        tunnels_error: daemon
+            .tunnels
+            .error(false)
+            .or_else(|| daemon.tunnels.error(true)),
+        disk: disk(&daemon.data_dir),
+        esp_port_user,
+        stalled_dataplane,
+        warnings: warnings
+            .iter()
+            .map(|it| Warning::advised(None, it))
+            .collect(),
+        paths: [false, true]
+            .into_iter()
+            .flat_map(|encrypted| faulty_paths(daemon, encrypted))
+            .collect(),
+        ..Diagnosis::default()
+    }
+}
+
+fn faulty_paths(daemon: &Daemon, encrypted: bool) -> Vec<PathReport> {
+    let port = if encrypted {
+        ESP_PORT
+    } else {
+        data_path_port(daemon)
+    };
+    let reports = daemon.tunnels.monitored(encrypted);
+    // The status names the nodes without keys.
+    let tested = reports
+        .iter()
+        .filter(|(node, _)| !encrypted || daemon.tunnels.has_keys(**node));
+    let faulty = tested.filter_map(|(node, report)| {
+        Some(PathReport {
+            node: node.to_string(),
+            encrypted,
+            port,
+            fault: report.fault?,
+            avoided: report.is_avoided,
+        })
+    });
+    faulty.collect()
+}
+
+fn data_path_port(daemon: &Daemon) -> u16 {
+    daemon
+        .control
+        .with_view(|view| view.cluster.as_ref().map_or(0, |row| row.data_path_port))
 }
 
 async fn esp(daemon: &Daemon) -> Vec<EspReport> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, MutexGuard};
-use weft_api::types::{ApiError, ErrorCode, Port};
+use weft_api::types::{Advice, ApiError, ErrorCode, Port};
 use weft_model::command::EndpointSpec;
 use weft_model::protocol::ENDPOINT_PORTS;
 use weft_model::state::check_host_ports;
@@ -104,9 +104,10 @@ fn check_host(ports: &[HostPort], are_reserved: bool) -> Result<(), ApiError> {
     let mut displaced = HostPorts::read().displaced_by(ports).into_iter();
     match displaced.find(|listener| !RUNTIMES.contains(&listener.program.as_str())) {
         None => Ok(()),
-        Some(listener) => Err(ApiError::new(
-            ErrorCode::Conflict,
-            format!("{listener} on this host; choose another host port, or stop that program"),
-        )),
+        Some(listener) => {
+            let remedy = "choose another host port, or stop that program";
+            let advice = Advice::new(listener.cause(), format!("{listener} on this host"), remedy);
+            Err(ApiError::advised(ErrorCode::Conflict, advice))
+        }
     }
 }

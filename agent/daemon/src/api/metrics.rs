@@ -1,6 +1,7 @@
 //! Contents of the metrics page. Names and labels are stable, because dashboards depend on them.
 
 mod encryption;
+mod findings;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -44,12 +45,14 @@ pub(crate) async fn page(daemon: Daemon) -> String {
     build(&mut page);
     if let Ok(status) = status {
         problems(&mut page, &status);
+        findings::page(&mut page, &status);
     }
     let extent = daemon.control.extent();
     daemon.control.with_view(|view| {
         cluster(&mut page, &control, view);
         states(&mut page, view, &extent);
         backends(&mut page, view, &numbers);
+        findings::tunnels(&mut page, &daemon.tunnels, view);
         let local = control.member.map(|member| member.node);
         source_filter::page(&mut page, &forged, (view, local));
     });

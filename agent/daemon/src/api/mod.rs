@@ -11,6 +11,7 @@ mod endpoint_spec;
 mod endpoint_update;
 mod endpoints;
 pub(super) mod fast_path;
+pub(crate) mod findings;
 mod former;
 mod host_ports;
 pub(crate) mod idle_services;

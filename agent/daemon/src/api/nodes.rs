@@ -123,3 +123,18 @@ fn describe(daemon: &Daemon, wanted: &str) -> Result<Node, ApiError> {
     let row = find(daemon, wanted)?;
     Ok(Node::from_row(&row, leader, daemon.this().ok()))
 }
+
+impl Daemon {
+    /// Returns all nodes, by name.
+    pub(super) fn list_nodes(&self) -> Result<Vec<Node>, ApiError> {
+        let leader = self.control.status().leader;
+        self.member_view(|view, this| {
+            let rows = view.nodes.values();
+            let mut nodes: Vec<Node> = rows
+                .map(|row| Node::from_row(row, leader, Some(this)))
+                .collect();
+            nodes.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(nodes)
+        })
+    }
+}

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_api::types::{
-    ApiError, DRAIN_TIMEOUT_MS, ErrorCode, Port, PublishRequest, Service, ServiceAnswer,
-    ServiceCreateRequest, ServiceUpdateRequest, Warning, host_wide,
+    Advice, ApiError, Cause, DRAIN_TIMEOUT_MS, ErrorCode, Port, PublishRequest, Service,
+    ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, Warning, host_wide,
 };
 use weft_api::{WaitFor, lookup};
 use weft_model::command::{Command, Object, RefusalKind, ServiceSpec};
@@ -114,13 +114,12 @@ pub(crate) fn with_endpoint(
             .any(|row| row.name.eq_ignore_ascii_case(&name))
     };
     if daemon.control.with_view(is_taken) {
-        return Err(ApiError::new(
-            ErrorCode::Conflict,
-            format!(
-                "service `{name}` already exists; add ports with 'weft service update {name} \
-                 --publish-add ..', and join it without --publish"
-            ),
-        ));
+        let reason = format!("service `{name}` already exists");
+        let remedy = format!(
+            "add ports with 'weft service update {name} --publish-add ..', and join it without --publish"
+        );
+        let advice = Advice::new(Cause::NameTaken, reason, remedy);
+        return Err(ApiError::advised(ErrorCode::Conflict, advice));
     }
     on.extend(networks(daemon, &request.networks)?);
     Ok(ServiceSpec {
@@ -285,15 +284,15 @@ pub(super) async fn new_warnings(
     let this = daemon.this()?;
     let (name, own) = daemon.control.with_view(|view| {
         let node = view.nodes.get(&this);
-        let own = node.map(|node| host_wide(node)).unwrap_or_default();
+        let own = Vec::from_iter(node.into_iter().flat_map(|node| host_wide(node)));
         (node.map(|node| node.name.clone()), own)
     });
     // An existing listener keeps the port unless the port is forced.
     let here = before.host.warnings(&new, |port| !port.force);
-    let here = here.into_iter().chain(own).map(|message| Warning {
-        node: name.clone(),
-        message,
-    });
+    let here = here
+        .iter()
+        .map(|advice| Warning::advised(name.clone(), advice));
+    let here = here.chain(own);
     let told = describe(daemon, row, &NumbersOf::new()).await?.warnings;
     let told = told.into_iter().filter(|warning| warning.node != name);
     let told = told.filter(|warning| !before.warnings.contains(warning));

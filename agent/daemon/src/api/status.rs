@@ -1,5 +1,6 @@
 //! Builds the local API's responses from the agent's internal state.
 
+mod gather;
 mod problems;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,8 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use weft_api::plugin::DockerReport;
 use weft_api::types::{
-    ApiError, Ca, CaHolder, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, Feature,
-    Managers, Peer, ProtectedPeer, ProtectionState, Status, host_wide,
+    Advice, ApiError, Ca, CaHolder, Cause, Certificate, DataplaneStatus, DnsStatus,
+    EncryptionStatus, Feature, Managers, Peer, ProtectedPeer, ProtectionState, Status, host_wide,
 };
 use weft_dataplane::dns::DnsCounts;
 use weft_dataplane::wire::RelaySnapshot;
@@ -84,22 +85,30 @@ pub(super) fn status(known: &LocalState<'_>, view: &View) -> Status {
         dns: dns_status(names),
         tasks: None,
         fast_path: super::fast_path::status(known.fast_path, view),
+        findings: Vec::new(),
+        unexamined: Vec::new(),
     }
 }
 
 fn warnings(node: &Node, view: &View) -> Vec<String> {
-    let mut warnings = host_wide(node);
+    let mut warnings: Vec<_> = host_wide(node).map(|warning| warning.message).collect();
     warnings.extend(weft_translate::hidden_from(view, node));
+    warnings.extend(lost_addresses(node).map(|advice| advice.to_string()));
+    warnings
+}
+
+/// Describes the advertised addresses that a host no longer has.
+pub(super) fn lost_addresses(node: &Node) -> impl Iterator<Item = Advice> {
     let own = BTreeSet::from([node.addr.ip(), node.data_path_addr]);
     let lost = own.into_iter().filter(|ip| !node.addresses.contains(ip));
-    warnings.extend(lost.filter_map(|ip| {
+    lost.filter_map(|ip| {
         let interface = node.interfaces.get(&ip)?;
-        Some(format!(
-            "this host advertises {ip}, but {interface} no longer has this address: give {interface} an \
-             address, or choose another with 'weft node update self --advertise-addr IP|IFACE'"
+        Some(Advice::new(
+            Cause::AddressLost,
+            format!("this host advertises {ip}, but {interface} no longer has this address"),
+            format!("give {interface} an address, or choose another with 'weft node update self --advertise-addr IP|IFACE'"),
         ))
-    }));
-    warnings
+    })
 }
 
 fn encryption_status(report: &EncryptionReport, view: &View) -> Option<EncryptionStatus> {
@@ -222,6 +231,7 @@ fn dns_status(report: &NamesReport) -> Option<DnsStatus> {
             upstreams: Vec::new(),
             error: Some(error),
             queries: BTreeMap::new(),
+            recent_failures: 0,
         });
     };
     let counted = dns_queries(&state.counts);
@@ -231,6 +241,7 @@ fn dns_status(report: &NamesReport) -> Option<DnsStatus> {
         upstreams: state.upstreams.clone(),
         error: state.upstream_error.clone(),
         queries: counted.map(|(what, count)| (what.to_owned(), count)).into(),
+        recent_failures: report.recent_failures,
     })
 }
 

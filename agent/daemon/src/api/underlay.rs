@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use weft_api::types::{ApiError, ErrorCode, JoinRequest, Joined, Problem, SmallMtu, Status};
+use weft_api::types::{
+    Advice, ApiError, Cause, ErrorCode, JoinRequest, Joined, Problem, SmallMtu, Status,
+};
 use weft_model::{NodeStatus, View};
 use weft_overlay::host;
 
@@ -20,10 +22,8 @@ pub(super) async fn problems(daemon: &Daemon, status: &Status) -> Vec<Problem> {
             found = daemon.control.with_view(|view| reported(view, &silent));
         }
     }
-    let mtus = found.iter().map(|small| Problem {
-        object: Problem::MTU.to_owned(),
-        message: line(small),
-    });
+    let problem = |it: &SmallMtu| Problem::with_remedy(Problem::MTU, &it.message(), &it.remedy());
+    let mtus = found.iter().map(problem);
     mtus.chain(translated_peers(status).await).collect()
 }
 
@@ -45,20 +45,23 @@ pub(super) async fn join(daemon: Daemon, request: JoinRequest) -> Result<Joined,
     if daemon.control.membership().is_none()
         && let Some(small) = small_mtu::of_all_interfaces(&remotes).await
     {
-        return Err(ApiError::failed(line(&small)));
+        return Err(ApiError::advised(ErrorCode::Failed, advice(&small)));
     }
     let error = match member::join(daemon, request).await {
         Err(error) if error.code == ErrorCode::Failed => error,
         outcome => return outcome,
     };
     match small_mtu::measured(None, &remotes).await.first() {
-        Some(small) => Err(ApiError::failed(format!("{} ({error})", line(small)))),
+        Some(small) => Err(ApiError {
+            cause: Cause::SmallMtu,
+            ..ApiError::failed(format!("{} ({error})", advice(small)))
+        }),
         None => Err(error),
     }
 }
 
-fn line(small: &SmallMtu) -> String {
-    format!("{}; {}", small.message(), small.remedy())
+fn advice(small: &SmallMtu) -> Advice {
+    Advice::new(Cause::SmallMtu, small.message(), small.remedy())
 }
 
 /// Returns this node's control address, and those of the nodes that do not respond. `None` if nothing points to a
@@ -100,13 +103,14 @@ async fn translated_peers(status: &Status) -> Vec<Problem> {
     }
     let unrouted = host::unrouted(&addresses).await.unwrap_or_default();
     let peers = peers.filter(|peer| unrouted.contains_key(&peer.vtep));
-    let problems = peers.map(|peer| Problem {
-        object: Problem::ROUTE.to_owned(),
-        message: format!(
+    let problems = peers.map(|peer| {
+        let reason = format!(
             "encrypted networks have no traffic with {}, which is behind NAT: this host has no route to its own \
-             address {}; add a route to that address through any gateway, or a default route",
+             address {}",
             peer.name, peer.vtep
-        ),
+        );
+        let remedy = "add a route to that address through any gateway, or a default route";
+        Problem::with_remedy(Problem::ROUTE, &reason, remedy)
     });
     problems.collect()
 }

@@ -56,10 +56,12 @@ impl EventBroadcaster {
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                     recorder.compare();
                     due = (!recorder.unchecked.is_empty()).then(|| Instant::now() + INTERVAL);
+                    due = due.or(recorder.tasks.next_check());
                     continue;
                 }
             }
-            due.get_or_insert_with(|| Instant::now() + INTERVAL);
+            let soon = Instant::now() + INTERVAL;
+            due = Some(due.map_or(soon, |due: Instant| due.min(soon)));
         }
     }
 }

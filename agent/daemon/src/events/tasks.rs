@@ -1,18 +1,26 @@
-//! Events about tasks. These are no part of the view, so a manager compares successive reports.
+//! Events about tasks and deployments. These are no part of the view, so a manager compares successive reports.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use weft_api::types::{Event, EventAction, EventObject, EventType, Task};
 use weft_model::{Revision, ServiceId};
-use weft_observe::events::fields::task_changes;
+use weft_observe::events::fields::{field_change, task_changes};
 use weft_raft::control::ControlPlane;
+use weft_tasks::deployment;
+use weft_tasks::version::Version;
 
 use super::warnings::warning;
 use crate::task_report::{TaskReader, TaskReport};
 
 /// Interval between comparisons, each of which reads all tasks.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between comparisons while there is a warning, because a crash loop ends without any change.
+const RECHECK: Duration = Duration::from_secs(5);
+
+type Specs = BTreeMap<ServiceId, Arc<Version>>;
 
 /// The tasks as listeners know them.
 #[derive(Default)]
@@ -20,27 +28,74 @@ pub(super) struct TaskEvents {
     reader: TaskReader,
     /// `None` until this node is a manager with its own copy. The first report is no news.
     known: Option<TaskReport>,
+    versions: Specs,
     read_at: Option<Revision>,
+    next_check: Option<Instant>,
 }
 
 impl TaskEvents {
     /// Returns the changes since the last call, as events of `revision`.
     pub(super) fn poll(&mut self, control: &ControlPlane, revision: Revision) -> Vec<Event> {
         let newest = control.workloads().map(|all| all.revision);
-        if std::mem::replace(&mut self.read_at, newest) == newest {
+        let is_due = self.next_check.is_some_and(|at| Instant::now() >= at);
+        if std::mem::replace(&mut self.read_at, newest) == newest && !is_due {
             return Vec::new();
         }
+        self.next_check = None;
         let Some(now) = self.reader.read(control) else {
             self.read_at = None;
             return Vec::new();
         };
-        let events = self
-            .known
-            .as_ref()
-            .map(|before| differences(before, &now, revision));
-        self.known = Some(now);
+        // A version that is newer than the report appears at the next call.
+        let mut versions = self.versions.clone();
+        versions.extend(self.reader.versions(control));
+        versions.retain(|id, _| now.contains_key(id));
+        let events = self.known.as_ref().map(|before| {
+            let mut events = deployments((before, &self.versions), (&now, &versions), revision);
+            events.extend(differences(before, &now, revision));
+            events
+        });
+        self.next_check = (!warnings(&now).is_empty()).then(|| Instant::now() + RECHECK);
+        (self.known, self.versions) = (Some(now), versions);
         events.unwrap_or_default()
     }
+
+    /// Returns when to call [`Self::poll`] even if nothing changes.
+    pub(super) fn next_check(&self) -> Option<Instant> {
+        self.next_check
+    }
+}
+
+/// Returns an event for each workload with another spec, or with another state of its update.
+fn deployments(
+    before: (&TaskReport, &Specs),
+    now: (&TaskReport, &Specs),
+    revision: Revision,
+) -> Vec<Event> {
+    let events = now.0.iter().filter_map(|(id, (name, workload))| {
+        let (old, new) = (before.1.get(id), now.1.get(id)?);
+        let mut changes = Vec::new();
+        if !old.is_some_and(|old| Arc::ptr_eq(old, new)) {
+            changes = deployment::changes(old.map(AsRef::as_ref), new);
+        }
+        let reason = (!changes.is_empty()).then(|| "it was deployed".to_owned());
+        let update = before.0.get(id).and_then(|(_, old)| old.update.clone());
+        changes.extend(
+            (update != workload.update)
+                .then(|| ("update".to_owned(), update, workload.update.clone())),
+        );
+        let changes = changes
+            .iter()
+            .map(|(field, old, new)| field_change(field, old.as_ref(), new.as_ref()));
+        let changes: Vec<_> = changes.collect();
+        (!changes.is_empty()).then(|| Event {
+            name: Some(name.clone()),
+            changes,
+            reason,
+            ..Event::new(revision, EventType::Service, EventAction::Changed, id)
+        })
+    });
+    events.collect()
 }
 
 fn differences(before: &TaskReport, now: &TaskReport, revision: Revision) -> Vec<Event> {
@@ -60,7 +115,7 @@ fn differences(before: &TaskReport, now: &TaskReport, revision: Revision) -> Vec
             task,
             task_changes(None, Some(task)),
         )),
-        Some(old) => (old != task).then(|| {
+        Some(old) => (progress(old) != progress(task)).then(|| {
             event(
                 EventAction::Changed,
                 task,
@@ -89,6 +144,11 @@ fn differences(before: &TaskReport, now: &TaskReport, revision: Revision) -> Vec
         }));
     }
     events
+}
+
+/// Returns the fields whose changes are events. The image of a former task is forgotten with its spec.
+fn progress(task: &Task) -> (&String, &String, &Option<String>, &Option<String>) {
+    (&task.state, &task.desired, &task.node, &task.reason)
 }
 
 fn tasks(report: &TaskReport) -> impl Iterator<Item = &Task> {

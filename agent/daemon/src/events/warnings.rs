@@ -56,10 +56,10 @@ pub(super) fn warning(
         name: name.cloned(),
         node: node.cloned(),
         reason: Some(message.to_owned()),
-        object: Some(EventObject::Warning(Warning {
-            node: node.cloned(),
-            message: message.to_owned(),
-        })),
+        object: Some(EventObject::Warning(Warning::new(
+            node.cloned(),
+            message.to_owned(),
+        ))),
         ..event
     }
 }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use weft_api::types::{Port, Protocol, SourceMode};
+use weft_api::types::{Advice, Cause, Port, Protocol, SourceMode};
 use weft_netns::{Sysctls, listeners};
 
 pub(crate) use report::{keep_reporting, report};
@@ -112,21 +112,22 @@ impl HostPorts {
 
     /// Returns one warning for each kind of conflict with these service ports. `is_left` returns whether this
     /// host leaves a port to the listening program.
-    pub(crate) fn warnings(&self, ports: &[Port], is_left: impl Fn(&Port) -> bool) -> Vec<String> {
+    pub(crate) fn warnings(&self, ports: &[Port], is_left: impl Fn(&Port) -> bool) -> Vec<Advice> {
         let taken = |left| {
             let taken = ports.iter().filter(|port| self.is_taken(port));
             named(taken.filter(|port| is_left(port) == left))
         };
+        let advice = |reason, remedy| Advice::new(Cause::PublishedPort, reason, remedy);
         let kept = taken(true).map(|ports| {
-            format!(
-                "a program on this host already listens on {ports}, so the service is unreachable there; \
-                 stop the program, publish another port, or use --force to take the port"
+            advice(
+                format!("a program on this host already listens on {ports}, so the service is unreachable there"),
+                "stop the program, publish another port, or use --force to take the port",
             )
         });
         let lost = taken(false).map(|ports| {
-            format!(
-                "a program on this host listens on {ports}, but its clients reach the service instead; \
-                 stop the program or publish another port"
+            advice(
+                format!("a program on this host listens on {ports}, but its clients reach the service instead"),
+                "stop the program or publish another port",
             )
         });
         let handed_out = named(
@@ -136,11 +137,10 @@ impl HostPorts {
         );
         let range = self.ephemeral.clone().unwrap_or(0..=0);
         let handed_out = handed_out.map(|ports| {
-            format!(
-                "this host's ephemeral port range {}-{} includes published {ports}; publish a port outside \
-                 the range, or add it to net.ipv4.ip_local_reserved_ports on every host",
-                range.start(),
-                range.end()
+            let (first, last) = (range.start(), range.end());
+            advice(
+                format!("this host's ephemeral port range {first}-{last} includes published {ports}"),
+                "publish a port outside the range, or add it to net.ipv4.ip_local_reserved_ports on every host",
             )
         });
         kept.into_iter().chain(lost).chain(handed_out).collect()

@@ -9,6 +9,7 @@ pub(super) mod host_info;
 pub(super) mod host_ports;
 pub(super) mod kernel_state;
 pub(super) mod liveness;
+mod name_servers;
 pub(super) mod names;
 pub(super) mod pmtu;
 pub(super) mod port_obstacles;

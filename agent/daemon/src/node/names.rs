@@ -24,6 +24,7 @@ use weft_translate::dns::{ContainerDns, ExpectedEndpoints, container_key};
 use weft_translate::services::{LocalNode, ServiceIndex, container_of};
 
 use super::dataplane::{Dataplane, DataplaneReport, ProcessNeed};
+use super::name_servers::RecentFailures;
 
 /// Lists the host's DNS servers, to which external names are forwarded.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -43,6 +44,8 @@ pub(crate) struct NamesReport {
     pub(crate) state: Option<DnsState>,
     /// Why the desired state is not applied, if it is not.
     pub(crate) error: Option<String>,
+    /// External queries that failed since most of them were last answered.
+    pub(crate) recent_failures: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -86,6 +89,7 @@ impl Names {
             numbers: 0,
             next_check: Instant::now(),
             pause: RETRY.first,
+            failures: RecentFailures::default(),
         };
         Self {
             wanted,
@@ -239,6 +243,7 @@ struct DnsConfigTask {
     numbers: u64,
     next_check: Instant,
     pause: Duration,
+    failures: RecentFailures,
 }
 
 impl DnsConfigTask {
@@ -300,7 +305,10 @@ impl DnsConfigTask {
             self.pause = RETRY.first;
         }
         self.log_failure(error.as_ref());
+        let counts = state.as_ref().map(|state| &state.counts);
         let report = Arc::new(NamesReport {
+            recent_failures: counts
+                .map_or(0, |counts| self.failures.update(counts, Instant::now())),
             number,
             state,
             error,

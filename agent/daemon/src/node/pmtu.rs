@@ -1,6 +1,9 @@
 //! Path MTU discovery to the nodes that share networks with this one. If a path carries less than the devices
 //! at both ends, the node's row records it. The MTU of the shared networks then follows, so that large
 //! packets are not silently lost.
+//!
+//! Each path has two searches: with echo requests on the underlay, which also notice routers that would fragment, and
+//! through a tunnel, which needs no ICMP between the hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,6 +19,9 @@ use weft_model::command::{Command, NodeChange};
 use weft_model::{Change, EndpointIndex, Node, NodeId, View, WatchItem};
 use weft_overlay::host::{EchoSocket, PathSearch, SearchTurns, mtus_to};
 use weft_raft::control::ControlPlane;
+use weft_translate::{tested_peers, tunnel_mtu};
+
+use super::tunnels::Tunnels;
 
 /// Minimum interval between searches for relevant nodes.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -29,20 +35,20 @@ const RETRY: Duration = Duration::from_secs(30);
 pub(super) const BASE4: u32 = 576;
 
 /// Maintains the path MTUs in this node's row until `stop`.
-pub(crate) async fn keep(control: ControlPlane, stop: CancellationToken) {
+pub(crate) async fn keep(control: ControlPlane, tunnels: Tunnels, stop: CancellationToken) {
     tokio::select! {
-        () = run_task(control) => {}
+        () = run_task(control, tunnels) => {}
         () = stop.cancelled() => {}
     }
 }
 
-async fn run_task(control: ControlPlane) {
+async fn run_task(control: ControlPlane, tunnels: Tunnels) {
     let mut subscription = control.subscribe();
     let Some(cookie) = cookie() else {
         warn!("cannot probe path MTUs: the system's random number generator failed");
         return;
     };
-    let mut prober = PathMtuTask::new(control, cookie);
+    let mut prober = PathMtuTask::new(control, tunnels, cookie);
     let mut look = Instant::now();
     let mut last_check = look;
     loop {
@@ -64,6 +70,7 @@ async fn run_task(control: ControlPlane) {
             look = tick::next(CHECK_INTERVAL);
         }
         prober.ask();
+        prober.ask_tunnels();
         prober.publish();
     }
 }
@@ -85,6 +92,7 @@ fn concerns(item: &WatchItem) -> bool {
 
 struct PathMtuTask {
     control: ControlPlane,
+    tunnels: Tunnels,
     started: Instant,
     cookie: u64,
     socket: Option<(IpAddr, EchoSocket)>,
@@ -92,6 +100,7 @@ struct PathMtuTask {
     retry: Instant,
     paths: BTreeMap<NodeId, PeerPath>,
     turns: SearchTurns,
+    tunnel_turns: SearchTurns,
     /// The update of the cluster state in progress, and its start.
     pending_update: Option<(BTreeMap<NodeId, u32>, Instant)>,
 }
@@ -103,27 +112,43 @@ struct PeerPath {
     /// MTU that the kernel derives from routes and ICMP errors; `None` if there is no route.
     route: Option<u32>,
     search: PathSearch,
+    /// `None` if the node shares no tested tunnel with this one.
+    tunnel: Option<TunnelSearch>,
+}
+
+struct TunnelSearch {
+    encrypted: bool,
+    top: u32,
+    search: PathSearch,
+    /// The result of an earlier search, which applies until this one has its own.
+    former: Option<u32>,
 }
 
 impl PeerPath {
     /// Returns the path MTU if it is lower than the devices allow.
     fn narrow(&self) -> Option<u32> {
-        let known = [self.route, self.search.found()];
+        let tunnel = self
+            .tunnel
+            .as_ref()
+            .and_then(|it| it.search.found().or(it.former));
+        let known = [self.route, self.search.found(), tunnel];
         let carried = known.into_iter().flatten().min()?;
         (carried < self.devices).then_some(carried)
     }
 }
 
 impl PathMtuTask {
-    fn new(control: ControlPlane, cookie: u64) -> Self {
+    fn new(control: ControlPlane, tunnels: Tunnels, cookie: u64) -> Self {
         Self {
             control,
+            tunnels,
             started: Instant::now(),
             cookie,
             socket: None,
             retry: Instant::now(),
             paths: BTreeMap::new(),
             turns: SearchTurns::default(),
+            tunnel_turns: SearchTurns::default(),
             pending_update: None,
         }
     }
@@ -131,9 +156,18 @@ impl PathMtuTask {
     /// When the next probe is due.
     fn next(&self) -> Instant {
         let searches = self.paths.values().map(|path| &path.search);
-        match (self.turns.next(searches), &self.socket) {
-            (Some(next), Some(_)) => self.started + next,
-            _ => Instant::now() + CHECK_INTERVAL,
+        let echo = self.socket.as_ref().and_then(|_| self.turns.next(searches));
+        let searches = self
+            .paths
+            .values()
+            .filter_map(|path| Some(&path.tunnel.as_ref()?.search));
+        match echo
+            .into_iter()
+            .chain(self.tunnel_turns.next(searches))
+            .min()
+        {
+            Some(next) => self.started + next,
+            None => Instant::now() + CHECK_INTERVAL,
         }
     }
 
@@ -172,6 +206,7 @@ impl PathMtuTask {
         };
         self.paths
             .retain(|node, _| peers.iter().any(|peer| peer.id == *node));
+        let tested = self.with_row(tested_tunnels).unwrap_or_default();
         let ends = peers.iter().map(|peer| peer.data_path_addr).collect();
         let routes = mtus_to(&ends).await.unwrap_or_else(|error| {
             debug!(%error, "cannot look up the routes to other nodes");
@@ -187,6 +222,7 @@ impl PathMtuTask {
                 devices,
                 route,
                 search: PathSearch::new(base(end).min(top), top),
+                tunnel: None,
             };
             let path = self.paths.entry(peer.id).or_insert_with(new);
             if path.end != end {
@@ -195,6 +231,15 @@ impl PathMtuTask {
             path.devices = devices;
             path.route = route;
             path.search.set_top(top);
+            let kind = tested.get(&peer.id).map(|encrypted| (*encrypted, top));
+            if path.tunnel.as_ref().map(|it| (it.encrypted, it.top)) != kind {
+                path.tunnel = kind.map(|(encrypted, top)| TunnelSearch {
+                    encrypted,
+                    top,
+                    search: PathSearch::in_turn(base(end).min(top), top),
+                    former: here.paths.get(&peer.id).copied(),
+                });
+            }
         }
         self.open(here.data_path_addr);
     }
@@ -239,6 +284,37 @@ impl PathMtuTask {
         let searches = searches.map(|path| (path.end, &mut path.search));
         for (end, size) in self.turns.poll(now, searches) {
             socket.ask(end, size);
+        }
+    }
+
+    /// Reads the replies from the tunnels, and sends the probes that are due. A probe's number is its size on the
+    /// underlay.
+    fn ask_tunnels(&mut self) {
+        let now = self.started.elapsed();
+        for reply in self.tunnels.sized_replies() {
+            let paths = self
+                .paths
+                .values_mut()
+                .filter(|path| path.end == reply.peer);
+            for tunnel in paths.filter_map(|path| path.tunnel.as_mut()) {
+                tunnel.search.answered(now, reply.sequence.into());
+            }
+        }
+        let Some(here) = self.with_row(|_, _, here| here.clone()) else {
+            return;
+        };
+        let searches = self.paths.iter_mut().filter_map(|(node, path)| {
+            let tunnel = path.tunnel.as_mut()?;
+            Some(((*node, path.end, tunnel.encrypted), &mut tunnel.search))
+        });
+        for ((node, end, encrypted), size) in self.tunnel_turns.poll(now, searches) {
+            if let (Ok(number), true) = (
+                u16::try_from(size),
+                !encrypted || self.tunnels.has_keys(node),
+            ) {
+                self.tunnels
+                    .send_sized(encrypted, end, number, tunnel_mtu(encrypted, &here, size));
+            }
         }
     }
 
@@ -291,6 +367,16 @@ fn peers(view: &View, index: &EndpointIndex, here: &Node) -> Vec<Arc<Node>> {
             && node.data_path_addr.is_ipv4() == here.data_path_addr.is_ipv4()
     };
     view.nodes.values().filter(is_peer).cloned().collect()
+}
+
+/// Returns the nodes with a tested tunnel, and whether their path is searched through the encrypted one.
+fn tested_tunnels(view: &View, index: &EndpointIndex, here: &Arc<Node>) -> BTreeMap<NodeId, bool> {
+    // The plain tunnel comes last and prevails, because its sizes are exact.
+    let kinds = [true, false].into_iter().flat_map(|encrypted| {
+        let peers = tested_peers(view, index, here.id, encrypted).into_iter();
+        peers.map(move |(node, _)| (node.id, encrypted))
+    });
+    kinds.collect()
 }
 
 /// Smallest MTU that every path supports: 1280 bytes for IPv6 (RFC 8200 section 5).

@@ -15,10 +15,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 use weft_api::lookup;
-use weft_api::types::{Port, Protocol};
+use weft_api::types::{Advice, Port, Protocol};
 use weft_model::command::Command;
+use weft_model::protocol::CAUSES;
 use weft_model::{
-    Change, Driver, Node, NodeId, Notice, PublishMode, Service, ServiceId, View, WatchItem, limits,
+    Change, Driver, Node, NodeId, Notice, PublishMode, Service, View, WatchItem, limits,
 };
 use weft_overlay::host;
 use weft_raft::control::ControlPlane;
@@ -122,7 +123,7 @@ struct PortObstacleTask {
     /// [`Progress::changes`] at the last check of the firewall.
     firewall_changes: u64,
     /// Last result, because a check of the firewall takes longer than one of the ports.
-    firewall: Vec<String>,
+    firewall: Vec<Advice>,
     next_firewall_check: Instant,
     backends: BackendChecks,
 }
@@ -189,6 +190,9 @@ impl PortObstacleTask {
             let mut notices = notices(view, row, (&ports, &self.left), &self.firewall);
             let room = limits::NODE_NOTICES - notices.len();
             notices.extend(self.backends.notices(&row.notices).take(room));
+            if !view.is_at(CAUSES) {
+                notices.iter_mut().for_each(|it| it.explanation = None);
+            }
             (notices != row.notices).then_some(notices)
         });
         if let Some(notices) = told {
@@ -224,8 +228,8 @@ impl PortObstacleTask {
     }
 }
 
-/// Describes weft's packets that the packet filters of this host (node `id`) drop, one line each.
-pub(crate) async fn firewall_now(control: &ControlPlane, id: NodeId) -> Option<Vec<String>> {
+/// Describes weft's packets that the packet filters of this host (node `id`) drop.
+pub(crate) async fn firewall_now(control: &ControlPlane, id: NodeId) -> Option<Vec<Advice>> {
     let (row, tunnels, inner, routed) = control.with_view(|view| {
         let row: Arc<Node> = view.nodes.get(&id)?.clone();
         let cluster = view.cluster.as_ref()?;
@@ -251,17 +255,15 @@ fn notices(
     view: &View,
     row: &Node,
     (host, left): (&HostPorts, &BTreeSet<(Protocol, u16)>),
-    firewall: &[String],
+    firewall: &[Advice],
 ) -> Vec<Notice> {
-    let notice = |service: Option<ServiceId>, message: String| Notice {
-        service,
-        message: shortened(message),
-    };
-    let host_wide = firewall.iter().map(|line| notice(None, line.clone()));
+    let host_wide = firewall.iter().map(|line| Notice::new(None, line));
     let of_services = view.services.values().flat_map(|service| {
         let is_left = |port: &Port| left.contains(&(port.protocol, port.published));
         let lines = host.warnings(&served(view, row, service), is_left);
-        lines.into_iter().map(|line| notice(Some(service.id), line))
+        lines
+            .into_iter()
+            .map(|line| Notice::new(Some(service.id), &line))
     });
     host_wide
         .chain(of_services)
@@ -281,15 +283,6 @@ fn served(view: &View, row: &Node, service: &Service) -> Vec<Port> {
         }
     }
     ports.iter().map(Port::from).collect()
-}
-
-fn shortened(mut message: String) -> String {
-    let mut end = limits::NOTICE_BYTES.min(message.len());
-    while !message.is_char_boundary(end) {
-        end -= 1;
-    }
-    message.truncate(end);
-    message
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ mod schedule;
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -28,6 +29,7 @@ use weft_overlay::gateway::Forwarding;
 use weft_overlay::host::{HostError, HostMonitor};
 use weft_raft::control::{ControlPlane, ViewCheck};
 use weft_raft::watch::Subscription;
+use weft_translate::services::Avoided;
 use weft_translate::{Dirty, EndpointIndex};
 
 use self::desired::Desired;
@@ -66,6 +68,7 @@ pub(crate) struct Reconciler {
     encryption: EncryptionPlane,
     networks: NetworkPlane,
     services: ServicePlane,
+    avoided: watch::Receiver<Avoided>,
     names: Names,
     /// Prevents the host from routing between its other networks.
     forwarding: Forwarding,
@@ -83,6 +86,7 @@ impl Reconciler {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let loads = self.services.on_loads();
         let mut ports = self.encryption.encryptor.port_opened();
+        self.follow_avoided();
         loop {
             let wakeup = [
                 self.plugins.next_removal,
@@ -115,6 +119,7 @@ impl Reconciler {
                 () = self.monitors.drift.next(&self.desired.view) => {}
                 () = loads.notified() => self.services.loads_changed(),
                 () = self.names.changed() => {}
+                Ok(()) = self.avoided.changed() => self.follow_avoided(),
                 () = self.services.catch_up(&self.desired.view, here) => {}
                 // The sender is dropped only when the agent stops.
                 Ok(()) = ports.changed() => self.networks.recheck_encrypted(&mut self.desired),
@@ -133,6 +138,11 @@ impl Reconciler {
             }
             self.reconcile_once(check).await;
         }
+    }
+
+    fn follow_avoided(&mut self) {
+        self.services
+            .avoid(self.avoided.borrow_and_update().clone());
     }
 
     fn take(&mut self, item: WatchItem) {

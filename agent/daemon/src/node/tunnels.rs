@@ -1,231 +1,323 @@
-//! Tests the tunnels to other nodes.
+//! Tests the tunnels to other nodes, continuously and on request.
+//!
+//! Plain and encrypted tunnels each have a [`device`] that belongs to no network, and whose kernel answers probes. A
+//! [`monitor`] sends the probes, [`health`] judges them, and [`one_way`] asks the other agent before a verdict. The
+//! reconciler follows the [`avoided`] nodes.
 
+mod avoided;
+mod device;
+mod health;
+mod monitor;
 mod one_way;
+mod test_network;
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::net::UdpSocket;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
-use weft_api::types::{TestPackets, TunnelReport};
-use weft_model::{Change, NodeId, View, WatchItem};
-use weft_overlay::Vtep;
-use weft_overlay::reach::{self, TEST_VNI, TunnelTest};
+use weft_api::types::{PathFault, TestPackets, TunnelReport};
+use weft_base::mutex::lock;
+use weft_encrypt::datapath::DeviceForm;
+use weft_model::{Change, NodeId, WatchItem};
+use weft_overlay::reach::{self, ProbeReply, TEST_VNI, TunnelTest};
 use weft_raft::control::ControlPlane;
+use weft_translate::services::Avoided;
 
-use self::one_way::{Arrivals, Directions};
+use self::avoided::AvoidedNodes;
+use self::device::{ExpectedTunnel, TestDevice};
+use self::monitor::Monitor;
+use self::one_way::{Arrivals, PathAnswer, PeerAnswer};
+pub(crate) use self::test_network::TestNetwork;
+use super::encryption::{EncryptionReport, Protection};
 
-/// Interval between reconciliations of the test device without any change.
+/// Interval between reconciliations of a test device without any change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Retry interval while the kernel rejects the device, until it has removed that of a killed agent.
 const RETRY: Duration = Duration::from_secs(1);
 /// How long a test waits for the device after the agent's start or join.
 const START: Duration = Duration::from_secs(2);
-/// First protocol version whose nodes respond to tunnel tests.
-const ANSWERS_FROM: u16 = 9;
 
-/// Device for testing tunnels between nodes. Clones share it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Tunnels {
-    state: Arc<Mutex<TunnelTestState>>,
-    arrivals: Arrivals,
+/// Result of the continuous tests of one tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MonitorReport {
+    pub(crate) fault: Option<PathFault>,
+    /// Whether new connections avoid the node's backends.
+    pub(crate) is_avoided: bool,
+    /// Milliseconds by which the node's clock is ahead, if known.
+    pub(crate) clock_ahead_ms: Option<i64>,
 }
 
+/// Results for the tested nodes that are up.
+pub(crate) type MonitorReports = Arc<BTreeMap<NodeId, MonitorReport>>;
+
+/// Handle to the tests. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct Tunnels(Arc<TunnelTests>);
+
+#[derive(Debug)]
+struct TunnelTests {
+    /// The plain one, then the encrypted one.
+    kinds: [Tunnel; 2],
+    encryption: watch::Receiver<Arc<EncryptionReport>>,
+    network: TestNetwork,
+    avoided: AvoidedNodes,
+    verdicts: Notify,
+}
+
+/// One kind of tunnel.
 #[derive(Debug, Default)]
-struct TunnelTestState {
-    test: Option<TunnelTest>,
-    /// Number of devices created so far.
-    opened: u64,
-    error: Option<String>,
-}
-
-/// Desired state of the device.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct ExpectedTunnel {
-    vtep: Vtep,
-    peers: BTreeMap<IpAddr, NodeId>,
-}
-
-impl ExpectedTunnel {
-    /// `None` if there is no peer to test a tunnel with.
-    fn of(view: &View, this: NodeId) -> Option<Self> {
-        let (cluster, own) = (view.cluster.as_ref()?, view.nodes.get(&this)?);
-        let local = own.data_path_addr;
-        let peers = view.nodes.values().filter(|node| {
-            let same_family = node.data_path_addr.is_ipv4() == local.is_ipv4();
-            // During an upgrade this node may be limited to an older protocol. Its peers then ignore its tests.
-            node.id != this && same_family && node.protocol.min(own.protocol) >= ANSWERS_FROM
-        });
-        let peers: BTreeMap<_, _> = peers.map(|node| (node.data_path_addr, node.id)).collect();
-        let mut vnis = view.networks.values().filter_map(|network| network.vni);
-        let taken = vnis.any(|vni| vni.get() == TEST_VNI);
-        let vtep = Vtep {
-            local,
-            port: cluster.data_path_port,
-        };
-        (!taken && !peers.is_empty()).then_some(Self { vtep, peers })
-    }
+struct Tunnel {
+    encrypted: bool,
+    device: TestDevice,
+    arrivals: Arrivals,
+    reports: Mutex<MonitorReports>,
 }
 
 impl Tunnels {
-    /// Reconciles the device with the cluster's state until `stop`.
+    pub(crate) fn new(run_dir: &Path, encryption: watch::Receiver<Arc<EncryptionReport>>) -> Self {
+        Self(Arc::new(TunnelTests {
+            kinds: [false, true].map(|encrypted| Tunnel {
+                encrypted,
+                ..Tunnel::default()
+            }),
+            encryption,
+            network: TestNetwork::default(),
+            avoided: AvoidedNodes::open(run_dir),
+            verdicts: Notify::new(),
+        }))
+    }
+
+    /// Returns the network that the data path of encrypted networks must carry.
+    pub(super) fn network(&self) -> TestNetwork {
+        self.0.network.clone()
+    }
+
+    /// Follows the nodes that new connections avoid.
+    pub(super) fn avoided(&self) -> watch::Receiver<Avoided> {
+        self.0.avoided.subscribe()
+    }
+
+    /// Returns the results of the continuous tests.
+    pub(crate) fn monitored(&self, encrypted: bool) -> MonitorReports {
+        lock(&self.kind(encrypted).reports).clone()
+    }
+
+    /// Waits until a fault begins or ends. Only one task may call it.
+    pub(crate) async fn verdict_changed(&self) {
+        self.0.verdicts.notified().await;
+    }
+
+    /// Returns why a kind of tunnel cannot be tested, if so.
+    pub(crate) fn error(&self, encrypted: bool) -> Option<String> {
+        self.kind(encrypted).device.error()
+    }
+
+    /// Sends test packets to a node for its own test.
+    pub(crate) fn answer(&self, encrypted: bool, peer: IpAddr) -> PathAnswer {
+        self.kind(encrypted).answer(peer)
+    }
+
+    /// Sends a probe of this size inside the tunnel, for the search of path MTUs.
+    pub(super) fn send_sized(&self, encrypted: bool, peer: IpAddr, sequence: u16, size: u32) {
+        if let Some(sockets) = self.kind(encrypted).device.sockets() {
+            sockets.sizes.send(peer, sequence, Some(size));
+        }
+    }
+
+    /// Returns the replies to [`Self::send_sized`] that have arrived.
+    pub(super) fn sized_replies(&self) -> Vec<ProbeReply> {
+        let sockets = self.0.kinds.iter().filter_map(|kind| kind.device.sockets());
+        sockets
+            .flat_map(|sockets| sockets.sizes.replies())
+            .collect()
+    }
+
+    /// Whether encrypted packets to a node can leave this host.
+    pub(crate) fn has_keys(&self, node: NodeId) -> bool {
+        let report = self.0.encryption.borrow();
+        let peer = report.peers.get(&node);
+        report.trouble().is_none()
+            && peer.is_some_and(|peer| peer.protection == Protection::Protected)
+    }
+
+    fn kind(&self, encrypted: bool) -> &Tunnel {
+        &self.0.kinds[usize::from(encrypted)]
+    }
+
+    fn publish(&self, encrypted: bool, reports: MonitorReports) {
+        let verdicts = |reports: &MonitorReports| -> Vec<_> {
+            let all = reports.iter();
+            all.filter_map(|(node, it)| Some((*node, discriminant(&it.fault?), it.is_avoided)))
+                .collect()
+        };
+        let now = verdicts(&reports);
+        let before = std::mem::replace(&mut *lock(&self.kind(encrypted).reports), reports);
+        if verdicts(&before) != now {
+            self.0.verdicts.notify_one();
+        }
+    }
+
+    /// Keeps the devices and tests the tunnels until `stop`.
     pub(crate) async fn keep(self, control: ControlPlane, stop: CancellationToken) {
-        let mut subscription = control.subscribe();
+        let monitor = |encrypted| Monitor::new(self.clone(), control.clone(), encrypted).run();
+        let monitors = async { tokio::join!(monitor(false), monitor(true)) };
+        tokio::join!(
+            self.keep_device(false, &control, &stop),
+            self.keep_device(true, &control, &stop),
+            stop.run_until_cancelled(monitors),
+        );
+    }
+
+    /// Reconciles a device with the cluster's state, and listens on it.
+    async fn keep_device(&self, encrypted: bool, control: &ControlPlane, stop: &CancellationToken) {
+        let (tunnel, mut subscription) = (self.kind(encrypted), control.subscribe());
+        let mut encryption = self.0.encryption.clone();
+        let mut data_path = None;
         let mut look = Instant::now();
-        // Receives the test packets of other nodes at the device with this number.
-        let mut listener: Option<(u64, UdpSocket)> = None;
+        // Receives the test packets of other nodes at the device that began at this time.
+        let mut listener: Option<(Instant, UdpSocket)> = None;
         loop {
             let socket = listener.as_ref().map(|(_, socket)| socket);
             tokio::select! {
-                () = stop.cancelled() => {
-                    // Remove the device now: the next agent may start before this process has ended.
-                    lock(&self.state).test = None;
-                    return;
-                }
+                // Remove the device now: the next agent may start before this process has ended.
+                () = stop.cancelled() => return tunnel.device.keep(None),
                 item = subscription.next() => match item {
                     Some(item) if concerns(&item) => {}
                     Some(_) => continue,
                     None => return,
                 },
-                heard = self.arrivals.listen(socket) => {
-                    if heard.is_err() {
-                        listener = None;
+                Ok(()) = encryption.changed(), if encrypted => {
+                    let now = data_path_of(&encryption.borrow());
+                    if std::mem::replace(&mut data_path, now) == now {
+                        continue;
                     }
+                }
+                heard = tunnel.arrivals.listen(socket) => {
+                    listener.take_if(|_| heard.is_err());
                     continue;
                 }
                 () = sleep_until(look) => {}
             }
-            let wanted = wanted(&control);
-            let state = self.state.clone();
-            let work = move || lock(&state).keep(wanted.as_ref());
+            let (wanted, this) = (self.wanted(encrypted, control), self.clone());
             // Fails only after a panic in the task.
-            let _ = tokio::task::spawn_blocking(work).await;
-            let state = lock(&self.state);
-            look = match state.error {
+            let _ = tokio::task::spawn_blocking(move || {
+                this.kind(encrypted).device.keep(wanted.as_ref())
+            })
+            .await;
+            look = match tunnel.device.error() {
                 Some(_) => Instant::now() + RETRY,
                 None => weft_base::tick::next(CHECK_INTERVAL),
             };
-            listener = listener.filter(|(number, _)| *number == state.opened);
-            if let (None, Some(test)) = (&listener, &state.test) {
-                listener = test.socket().ok().map(|socket| (state.opened, socket));
+            let since = tunnel.device.sockets().map(|sockets| sockets.since);
+            if listener.as_ref().map(|(since, _)| *since) != since {
+                listener = since.zip(tunnel.device.socket(TunnelTest::listener));
             }
-            let peers = state.test.as_ref().map(TunnelTest::peers);
-            self.arrivals
-                .retain(|peer| peers.is_some_and(|peers| peers.contains(peer)));
+            tunnel
+                .arrivals
+                .retain(|peer| tunnel.device.answers_since(*peer).is_some());
         }
     }
 
-    /// Sends test packets to a node for its own test. Returns whether its packets arrive; `None` if unknown.
-    pub(crate) fn answer(&self, peer: IpAddr) -> Option<bool> {
-        let socket = lock(&self.state).test.as_ref()?.socket().ok()?;
-        reach::send(&socket, peer);
-        Some(self.arrivals.has_recent(peer, Instant::now()))
+    fn wanted(&self, encrypted: bool, control: &ControlPlane) -> Option<ExpectedTunnel> {
+        let this = control.membership()?.node;
+        let mut wanted = control.with_view(|view| ExpectedTunnel::of(view, this))?;
+        if encrypted {
+            wanted.vtep.port =
+                control.with_view(|view| Some(view.cluster.as_ref()?.inner_port()))?;
+            let (form, _) = data_path_of(&self.0.encryption.borrow())?;
+            if form == Some(DeviceForm::Port) {
+                wanted.port = Some(self.0.network.netns()?);
+            }
+        }
+        Some(wanted)
     }
 
-    /// Tests the tunnels to all nodes concurrently.
+    /// Tests the plain tunnels to all nodes concurrently.
     pub(crate) async fn reports(
         &self,
         control: &ControlPlane,
     ) -> Result<Vec<TunnelReport>, String> {
-        let Some(wanted) = wanted(control) else {
+        let (tunnel, Some(wanted)) = (self.kind(false), self.wanted(false, control)) else {
             return Ok(Vec::new());
         };
         let deadline = Instant::now() + START;
-        while lock(&self.state).test.is_none() && Instant::now() < deadline {
+        while tunnel.device.sockets().is_none() && Instant::now() < deadline {
             sleep(START / 20).await;
         }
-        let (socket, peers) = {
-            let state = lock(&self.state);
-            let Some(test) = &state.test else {
-                let error = state.error.clone();
-                return Err(error.unwrap_or_else(|| "the agent has just started".to_owned()));
-            };
-            let socket = test.socket().map_err(|error| error.to_string())?;
-            (socket, test.peers().clone())
+        let Some(socket) = tunnel.device.socket(TunnelTest::socket) else {
+            return Err(tunnel
+                .device
+                .error()
+                .unwrap_or_else(|| "the agent has just started".to_owned()));
         };
-        let answers = &reach::ask(&socket, &peers).await;
-        let tested = { wanted.peers.iter() }.filter(|(peer, _)| peers.contains(peer));
-        let reports = tested.map(|(peer, node)| async move {
-            let replies = answers.get(peer);
-            let works = replies.is_some();
-            let directions = if works {
-                Directions::default()
-            } else {
-                self.arrivals.test(control, (*node, *peer)).await
+        let mut tested = wanted.peers;
+        tested.retain(|peer, _| tunnel.device.answers_since(*peer).is_some());
+        let started = Instant::now();
+        let answers = &reach::ask(&socket, &tested.keys().copied().collect()).await;
+        let reports = tested.into_iter().map(|(peer, node)| async move {
+            let replies = answers.get(&peer);
+            let answer = match replies {
+                Some(_) => None,
+                None => Some(tunnel.ask_any(control, node, peer).await),
             };
-            TunnelReport {
+            let (arrives, returns) = match answer {
+                // Its agent has started during the test, or is starting.
+                Some(
+                    PeerAnswer::Testing {
+                        arrives: true,
+                        returns: true,
+                        ..
+                    }
+                    | PeerAnswer::Unready,
+                ) => return None,
+                Some(PeerAnswer::Testing { uptime, .. }) if uptime < started.elapsed() => {
+                    return None;
+                }
+                Some(PeerAnswer::Testing {
+                    arrives, returns, ..
+                }) => (Some(arrives), Some(returns)),
+                Some(PeerAnswer::Silent) | None => (None, None),
+            };
+            Some(TunnelReport {
                 node: node.to_string(),
                 port: wanted.vtep.port,
-                works,
-                arrives: directions.arrives,
-                returns: directions.returns,
+                works: replies.is_some(),
+                arrives,
+                returns,
                 clock_ahead_ms: replies.and_then(|replies| replies.clock_ahead_ms),
                 round_trips: replies.map(|replies| TestPackets {
                     sent: replies.requests as u64,
                     lost: replies.lost as u64,
                 }),
-            }
-        });
-        Ok(join_all(reports).await)
-    }
-}
-
-impl TunnelTestState {
-    fn keep(&mut self, wanted: Option<&ExpectedTunnel>) {
-        let fits = |test: &TunnelTest| {
-            wanted.is_some_and(|wanted| {
-                test.vtep() == wanted.vtep
-                    && test
-                        .peers()
-                        .iter()
-                        .all(|peer| wanted.peers.contains_key(peer))
             })
-        };
-        self.test = self.test.take().filter(fits);
-        let Some(wanted) = wanted else {
-            self.error = None;
-            return;
-        };
-        let result = self.reach(wanted).err();
-        if let Some(error) = result.as_ref().filter(|_| self.error != result) {
-            debug!(error, "cannot test tunnels");
-        }
-        self.error = result;
-    }
-
-    fn reach(&mut self, wanted: &ExpectedTunnel) -> Result<(), String> {
-        let mut test = match self.test.take() {
-            Some(test) => test,
-            None => {
-                self.opened += 1;
-                TunnelTest::open(wanted.vtep)?
-            }
-        };
-        for peer in wanted.peers.keys() {
-            if !test.peers().contains(peer) {
-                test.add(*peer)?;
-            }
-        }
-        self.test = Some(test);
-        Ok(())
+        });
+        Ok(join_all(reports).await.into_iter().flatten().collect())
     }
 }
 
-fn lock(state: &Mutex<TunnelTestState>) -> std::sync::MutexGuard<'_, TunnelTestState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+/// Returns the form of the data path, and a number that changes with its port for tests. `None` without peers, or
+/// while packets to the inner port could leave in clear.
+fn data_path_of(report: &EncryptionReport) -> Option<(Option<DeviceForm>, Option<u64>)> {
+    let port = report
+        .ports
+        .get(&TEST_VNI)
+        .filter(|port| port.error.is_none());
+    let form = report.path?.form();
+    let is_ready = report.is_closed()
+        && !report.peers.is_empty()
+        && (port.is_some() || form != Some(DeviceForm::Port));
+    is_ready.then_some((form, port.map(|port| port.opened)))
 }
 
-fn wanted(control: &ControlPlane) -> Option<ExpectedTunnel> {
-    let member = control.membership()?;
-    control.with_view(|view| ExpectedTunnel::of(view, member.node))
-}
-
-/// Whether an item may affect the device.
+/// Whether an item may affect a device.
 fn concerns(item: &WatchItem) -> bool {
     let WatchItem::Changes { changes, .. } = item else {
         return true;

@@ -146,16 +146,21 @@ fn compare(old: Option<Fields>, new: Option<Fields>) -> Vec<FieldChange> {
 }
 
 fn difference(field: &str, old: Option<&String>, new: Option<&String>) -> Option<FieldChange> {
+    (old != new).then(|| field_change(field, old, new))
+}
+
+/// Describes a change, with values of limited length.
+pub fn field_change(field: &str, old: Option<&String>, new: Option<&String>) -> FieldChange {
     let short = |text: &String| {
         text.char_indices()
             .nth(VALUE_MAX)
             .map_or_else(|| text.clone(), |(end, _)| format!("{}…", &text[..end]))
     };
-    (old != new).then(|| FieldChange {
+    FieldChange {
         field: field.to_owned(),
         old: old.map(short),
         new: new.map(short),
-    })
+    }
 }
 
 fn list(items: impl IntoIterator<Item: ToString>) -> String {

@@ -69,10 +69,10 @@ impl FlowCounters {
                 else {
                     continue;
                 };
-                let value = if tally == Tally::Opened {
-                    counter.packets
-                } else {
+                let value = if tally.is_bytes() {
                     counter.bytes
+                } else {
+                    counter.packets
                 };
                 let last = readings.entry(element.key).or_insert((0, now));
                 if value > last.0 {

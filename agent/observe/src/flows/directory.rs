@@ -26,6 +26,9 @@ pub(super) struct Directory {
     /// Endpoints by their sandbox, gateway interfaces by [`Place::Gateway`], and nodes by [`Place::Host`].
     parties: BTreeMap<(Place, IpAddr), (Arc<Party>, Instant)>,
     networks: BTreeMap<NetworkId, String>,
+    /// Addresses on networks that have an owner, and when each former address lost its owner.
+    owned: BTreeSet<(NetworkId, IpAddr)>,
+    released: BTreeMap<(NetworkId, IpAddr), Instant>,
     /// Containers of this node by the inode of their namespace.
     local: BTreeMap<u64, LocalContainer>,
     searched: Option<Instant>,
@@ -91,12 +94,44 @@ impl Directory {
             .map(|row| (row.id, row.name.clone()))
             .collect();
         self.parties.retain(|_, (_, seen)| now - *seen < LINGER);
+        let networks = index
+            .networks_of(this)
+            .filter_map(|id| view.networks.get(&id));
+        let owned = networks.flat_map(|network| {
+            let gateways = network.subnets.iter().map(|subnet| subnet.gateway);
+            let addresses = index.endpoints(network.id).flat_map(Endpoint::addresses);
+            addresses.chain(gateways).map(|ip| (network.id, ip))
+        });
+        let before = std::mem::replace(&mut self.owned, owned.collect());
+        self.released.retain(|_, since| now - *since < SETTLING);
+        self.released
+            .extend(before.difference(&self.owned).map(|key| (*key, now)));
+    }
+
+    /// Whether a container has sought an address that no container has had for some seconds.
+    pub(super) fn is_vacant(&self, place: Place, key: FlowKey, now: Instant) -> bool {
+        let Place::Sandbox(network) = place else {
+            return false;
+        };
+        let is_recent = self
+            .released
+            .get(&(network, key.server))
+            .is_some_and(|since| now - *since < SETTLING);
+        // Containers also seek their own and link-local addresses.
+        let is_link_local = matches!(key.server, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        let is_owned = |ip| self.owned.contains(&(network, ip));
+        is_owned(key.client) && !is_owned(key.server) && !is_recent && !is_link_local
     }
 
     /// Adds the endpoints of one container.
     pub(super) fn add(&mut self, view: &View, rows: &[&Endpoint], now: Instant) -> Arc<Party> {
         let party = Arc::new(party(view, rows));
         for row in rows {
+            // It may have come and gone between two updates.
+            if !view.endpoints.contains_key(&row.id) {
+                self.released
+                    .extend(row.addresses().map(|ip| ((row.network, ip), now)));
+            }
             self.parties.extend(
                 row.addresses()
                     .map(|ip| ((Place::Sandbox(row.network), ip), (party.clone(), now))),

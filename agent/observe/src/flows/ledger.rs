@@ -15,7 +15,9 @@ use super::{FLOWS_MAX, FlowQuery, INTERVAL};
 
 pub(super) const RETENTION: Duration = Duration::from_secs(3600);
 const BUCKET: Duration = Duration::from_secs(60);
-/// Flows of one node; each takes up to 3 kB.
+/// Share of failed attempts from which a flow counts as failing.
+const FAILING_PERCENT: u64 = 5;
+/// Flows of one node; each takes up to 4 kB.
 pub(super) const ROWS_MAX: usize = 20_000;
 
 /// A flow, with the server's node if that is another one.
@@ -78,11 +80,37 @@ impl FlowId {
 
 struct Totals {
     /// Start of each minute with traffic, and its amounts by [`Tally`].
-    minutes: VecDeque<(Instant, [u64; 3])>,
+    minutes: VecDeque<(Instant, [u64; Tally::ALL.len()])>,
     last: Instant,
     /// Bytes since the last update of the rate.
     recent: u64,
     rate: u64,
+    failures: Failures,
+}
+
+/// Notices when a share of the attempts fails.
+#[derive(Default)]
+struct Failures {
+    opened: u64,
+    accepted: u64,
+    /// At the last update: all attempts, the attempts in its interval, and the unaccepted attempts.
+    last: (u64, u64, u64),
+    /// Attempts that were not accepted at two updates in a row, and so are not merely in progress.
+    settled: u64,
+    at: Option<Instant>,
+}
+
+impl Failures {
+    fn update(&mut self, now: Instant) {
+        let (opened, attempts, missing_before) = self.last;
+        let missing = self.opened.saturating_sub(self.accepted);
+        let new = missing.min(missing_before).saturating_sub(self.settled);
+        if new > 0 && new * 100 >= attempts * FAILING_PERCENT {
+            self.at = Some(now);
+        }
+        self.settled += new;
+        self.last = (self.opened, self.opened - opened, missing);
+    }
 }
 
 #[derive(Default)]
@@ -104,14 +132,18 @@ impl Ledger {
             last: now,
             recent: 0,
             rate: 0,
+            failures: Failures::default(),
         });
         let current = row.minutes.pop_back_if(|(start, _)| now - *start < BUCKET);
-        let (start, mut amounts) = current.unwrap_or((now, [0; 3]));
+        let (start, mut amounts) = current.unwrap_or((now, [0; _]));
         amounts[tally as usize] += amount;
         row.minutes.push_back((start, amounts));
         row.last = now;
-        if tally != Tally::Opened {
-            row.recent += amount;
+        match tally {
+            Tally::Opened => row.failures.opened += amount,
+            Tally::Accepted => row.failures.accepted += amount,
+            Tally::Sent | Tally::Returned => row.recent += amount,
+            Tally::Refused | Tally::Sought => {}
         }
     }
 
@@ -121,6 +153,7 @@ impl Ledger {
         self.rows.retain(|id, row| {
             if elapsed >= INTERVAL {
                 row.rate = (std::mem::take(&mut row.recent) as f64 / elapsed.as_secs_f64()) as u64;
+                row.failures.update(now);
             }
             while row
                 .minutes
@@ -157,21 +190,32 @@ impl Ledger {
                 .minutes
                 .iter()
                 .filter(|(start, _)| now - *start < since + BUCKET);
-            let [connections, sent_bytes, returned_bytes] = Tally::ALL.map(|tally| {
-                minutes
-                    .clone()
-                    .map(|(_, amounts)| amounts[tally as usize])
-                    .sum()
-            });
+            let [opened, accepted, refused, _, sent_bytes, returned_bytes]: [u64; _] = Tally::ALL
+                .map(|tally| {
+                    minutes
+                        .clone()
+                        .map(|(_, amounts)| amounts[tally as usize])
+                        .sum()
+                });
             // Broadcasts have no server, so the client's node counts them.
             let counted_by = id.to.node.or(id.from.node);
+            let unanswered = opened.saturating_sub(accepted + refused);
+            // The client's node reports these, because it also sees the attempts that never arrive.
+            let elsewhere = if id.from.node.is_some_and(|node| Some(node) != this) {
+                unanswered
+            } else {
+                0
+            };
             let flow = Flow {
                 from: id.from.shown(request.by_endpoint),
                 to: id.to.shown(request.by_endpoint),
                 network: id.network.as_ref().map(|(_, name)| name.clone()),
                 protocol: id.protocol,
                 port: id.port,
-                connections,
+                connections: opened - elsewhere,
+                unanswered: unanswered - elsewhere,
+                refused,
+                failed_s: row.failures.at.map(|at| (now - at).as_secs()),
                 sent_bytes,
                 returned_bytes,
                 bytes_per_s: row.rate,
@@ -182,7 +226,19 @@ impl Ledger {
     }
 }
 
-/// Sums flows with equal ends, and keeps the largest. Returns a warning about the others.
+/// Reduces a flow that its server's node counts too to the attempts without an answer; `None` if there are none.
+pub(super) fn only_unanswered(flow: &Flow) -> Option<Flow> {
+    (flow.unanswered > 0).then(|| Flow {
+        connections: flow.unanswered,
+        refused: 0,
+        sent_bytes: 0,
+        returned_bytes: 0,
+        bytes_per_s: 0,
+        ..flow.clone()
+    })
+}
+
+/// Sums flows with equal ends, and keeps the failing and the largest ones. Returns a warning about the rest.
 pub(super) fn merge(flows: impl Iterator<Item = SharedFlow>) -> (Vec<SharedFlow>, Option<String>) {
     let mut sums = BTreeMap::new();
     for (node, flow) in flows {
@@ -196,6 +252,9 @@ pub(super) fn merge(flows: impl Iterator<Item = SharedFlow>) -> (Vec<SharedFlow>
         );
         let add = |(_, sum): &mut SharedFlow| {
             sum.connections = sum.connections.saturating_add(flow.connections);
+            sum.unanswered = sum.unanswered.saturating_add(flow.unanswered);
+            sum.refused = sum.refused.saturating_add(flow.refused);
+            sum.failed_s = sum.failed_s.into_iter().chain(flow.failed_s).min();
             sum.sent_bytes = sum.sent_bytes.saturating_add(flow.sent_bytes);
             sum.returned_bytes = sum.returned_bytes.saturating_add(flow.returned_bytes);
             sum.bytes_per_s = sum.bytes_per_s.saturating_add(flow.bytes_per_s);
@@ -204,7 +263,10 @@ pub(super) fn merge(flows: impl Iterator<Item = SharedFlow>) -> (Vec<SharedFlow>
         sums.entry(key).and_modify(add).or_insert((node, flow));
     }
     let mut flows: Vec<_> = sums.into_values().collect();
-    flows.sort_by_key(|(_, flow)| Reverse(flow.sent_bytes.saturating_add(flow.returned_bytes)));
+    flows.sort_by_key(|(_, flow)| {
+        let bytes = flow.sent_bytes.saturating_add(flow.returned_bytes);
+        Reverse((flow.unanswered > 0 || flow.refused > 0, bytes))
+    });
     let omitted = flows.len().saturating_sub(FLOWS_MAX);
     flows.truncate(FLOWS_MAX);
     let warning = || {
@@ -253,6 +315,35 @@ mod tests {
         }
         ledger.advance(|_| true, now + RETENTION + BUCKET);
         assert!(ledger.rows.is_empty());
+    }
+
+    #[test]
+    fn share_of_failed_attempts_marks_a_flow() {
+        let (mut ledger, mut now) = (Ledger::default(), Instant::now());
+        let mut interval = |opened, accepted, refused| {
+            now += INTERVAL;
+            for (tally, amount) in [
+                (Tally::Opened, opened),
+                (Tally::Accepted, accepted),
+                (Tally::Refused, refused),
+            ] {
+                ledger.add(id(80), tally, amount, now);
+            }
+            ledger.advance(|_| true, now);
+            let (_, flow) = ledger
+                .select(&FlowQuery::default(), None, now)
+                .next()
+                .unwrap();
+            (flow.unanswered, flow.refused, flow.failed_s)
+        };
+        assert_eq!(interval(0, 0, 0), (0, 0, None));
+        // One attempt is in progress, and later one of a hundred fails.
+        assert_eq!(interval(2, 1, 0), (1, 0, None));
+        assert_eq!(interval(0, 1, 0), (0, 0, None));
+        assert_eq!(interval(100, 99, 0), (1, 0, None));
+        assert_eq!(interval(100, 50, 20), (31, 20, None));
+        assert_eq!(interval(100, 100, 0), (31, 20, Some(0)));
+        assert_eq!(interval(100, 100, 0), (31, 20, Some(2)));
     }
 
     #[test]

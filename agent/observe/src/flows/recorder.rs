@@ -17,7 +17,7 @@ use weft_overlay::fast::FastPathPause;
 use super::counters::FlowCounters;
 use super::directory::Directory;
 use super::ledger::{self, Ledger, RETENTION, ROWS_MAX, SharedFlow};
-use super::rules::SET_SIZE;
+use super::rules::{SET_SIZE, Tally};
 use super::{FlowQuery, INTERVAL};
 use crate::Observer;
 use crate::place::Place;
@@ -229,7 +229,13 @@ impl Recorder {
         );
         let is_recorded = |id: &NetworkId| wanted.contains(id);
         for (place, found) in news {
-            for (key, tally, amount) in found {
+            for (key, mut tally, amount) in found {
+                if tally == Tally::Sought {
+                    if !self.directory.is_vacant(place, key, now) {
+                        continue;
+                    }
+                    tally = Tally::Opened;
+                }
                 if let Some(id) = self
                     .directory
                     .identify(place, key)

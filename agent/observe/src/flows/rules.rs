@@ -17,7 +17,7 @@ use weft_netns::nft::{
 use weft_netns::{Family, from_octets, octets};
 use weft_overlay::names::{DOCKER_GATEWAY, FLOWS_TABLE, HOST_END};
 
-use crate::headers::{ACK, FLAGS, SYN};
+use crate::headers::{ACK, FLAGS, RST, SEQUENCE, SYN};
 use crate::place::Place;
 
 const R: Register = Register::R1;
@@ -31,13 +31,35 @@ const EPHEMERAL: u16 = 32_768;
 /// A set with counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tally {
+    /// Attempts to connect, and their answers.
     Opened,
+    Accepted,
+    Refused,
+    /// Requests for a MAC address. Their key has no protocol and no port.
+    Sought,
     Sent,
     Returned,
 }
 
 impl Tally {
-    pub(super) const ALL: [Self; 3] = [Self::Opened, Self::Sent, Self::Returned];
+    /// In the order of reading, so that an answer that arrives meanwhile is not missed.
+    pub(super) const ALL: [Self; 6] = [
+        Self::Opened,
+        Self::Accepted,
+        Self::Refused,
+        Self::Sought,
+        Self::Sent,
+        Self::Returned,
+    ];
+
+    /// Whether it counts bytes instead of packets.
+    pub(super) fn is_bytes(self) -> bool {
+        matches!(self, Self::Sent | Self::Returned)
+    }
+
+    fn is_reply(self) -> bool {
+        matches!(self, Self::Accepted | Self::Refused | Self::Returned)
+    }
 
     pub(super) fn set(self, family: Family) -> String {
         format!("{self:?}-{family}").to_lowercase()
@@ -74,8 +96,11 @@ impl FlowKey {
 pub(super) fn content(place: Place, servers: &[SocketAddr]) -> TableContent {
     let mut content = TableContent::default();
     let hooks: &[_] = if place.is_bridge() {
-        // After all filters.
-        &[("bridged", Hook::FORWARD, 1000)]
+        // After all filters. The bridge answers requests for known addresses without forwarding them.
+        &[
+            ("bridged", Hook::FORWARD, 1000),
+            ("entering", Hook::PREROUTING, 1000),
+        ]
     } else {
         // Both see the addresses that the container sees.
         &[
@@ -97,11 +122,21 @@ pub(super) fn content(place: Place, servers: &[SocketAddr]) -> TableContent {
         if place.is_bridge() {
             layout.servers(servers);
             layout.bridge();
+            layout.resolution();
         } else {
             layout.host();
         }
     }
     content
+}
+
+/// Matches a TCP segment that has exactly these of the flags SYN, RST and ACK.
+fn has_flags(flags: u8) -> [Expr; 3] {
+    [
+        R.payload(PayloadBase::TRANSPORT, FLAGS, 1),
+        R.masked(&[SYN | RST | ACK]),
+        R.is(&[flags]),
+    ]
 }
 
 /// Builds the part of one IP version.
@@ -156,11 +191,7 @@ impl FlowRules<'_> {
         let (family, servers) = (self.family, self.name("servers"));
         let [orient, request, reply] = ["orient", "request", "reply"].map(|name| self.chain(name));
         self.dispatch("bridged", &[], &orient);
-        let syn = [
-            R.payload(PayloadBase::TRANSPORT, FLAGS, 1),
-            R.masked(&[SYN | ACK]),
-            R.is(&[SYN]),
-        ];
+        let syn = has_flags(SYN);
         self.rule(
             &orient,
             &[
@@ -170,6 +201,7 @@ impl FlowRules<'_> {
                 &[Expr::goto(&request)],
             ],
         );
+        self.answers(&orient, true);
         let directions = [(Tally::Sent, &request), (Tally::Returned, &reply)];
         for (tally, _) in directions {
             // The lookup counts.
@@ -228,6 +260,7 @@ impl FlowRules<'_> {
                     &self.count(Tally::Opened, leaves),
                 ],
             );
+            self.answers(&chain, !leaves);
             for (direction, tally, has_client) in [
                 (CtDirection::ORIGINAL, Tally::Sent, leaves),
                 (CtDirection::REPLY, Tally::Returned, !leaves),
@@ -240,6 +273,66 @@ impl FlowRules<'_> {
                 self.rule(&chain, &[&direction, &[Expr::Counter(Counter::default())]]);
             }
         }
+    }
+
+    /// Counts the answers to attempts. A reset that answers a SYN has sequence number 0 (RFC 9293 section 3.10.7.1).
+    fn answers(&mut self, chain: &str, has_client: bool) {
+        let is_first = [
+            R.payload(PayloadBase::TRANSPORT, SEQUENCE, 4),
+            R.is(&[0; 4]),
+        ];
+        self.rule(
+            chain,
+            &[
+                &is_tcp(),
+                &has_flags(SYN | ACK),
+                &self.count(Tally::Accepted, has_client),
+            ],
+        );
+        self.rule(
+            chain,
+            &[
+                &is_tcp(),
+                &has_flags(RST | ACK),
+                &is_first,
+                &self.count(Tally::Refused, has_client),
+            ],
+        );
+    }
+
+    /// Counts ARP requests (RFC 826) and neighbour solicitations (RFC 4861 section 4.3). An attempt to reach an
+    /// address that no container has sends no other packet.
+    fn resolution(&mut self) {
+        let (family, slots) = (self.family, self.family.address_len() / 4);
+        let (target, rest) = (Register::slot(slots), Register::slot(2 * slots));
+        let request = match family {
+            Family::V4 => vec![
+                R.meta(MetaKey::PROTOCOL),
+                R.is(&etherparse::EtherType::ARP.0.to_be_bytes()),
+                R.payload(PayloadBase::NETWORK, 6, 2),
+                R.is(&[0, 1]),
+                R.payload(PayloadBase::NETWORK, 14, 4),
+                target.payload(PayloadBase::NETWORK, 24, 4),
+            ],
+            Family::V6 => [
+                &self.place.has_family(family)[..],
+                &[
+                    R.meta(MetaKey::L4PROTO),
+                    R.is(&[etherparse::IpNumber::IPV6_ICMP.0]),
+                    R.payload(PayloadBase::TRANSPORT, 0, 1),
+                    R.is(&[etherparse::icmpv6::TYPE_NEIGHBOR_SOLICITATION]),
+                    R.source_address(family),
+                    target.payload(PayloadBase::TRANSPORT, 8, 16),
+                ],
+            ]
+            .concat(),
+        };
+        let count = Expr::Insert {
+            set: Tally::Sought.set(family),
+            register: R,
+            timeout_ms: None,
+        };
+        self.rule("entering", &[&request, &[rest.constant([0; 8]), count]]);
     }
 
     fn dispatch(&mut self, from: &str, condition: &[Expr], to: &str) {
@@ -271,9 +364,10 @@ impl FlowRules<'_> {
 
     fn key(&self, tally: Tally, has_client: bool) -> Vec<Expr> {
         let len = self.family.address_len();
-        let mut exprs = vec![match tally {
-            Tally::Returned => R.destination_address(self.family),
-            Tally::Opened | Tally::Sent => R.source_address(self.family),
+        let mut exprs = vec![if tally.is_reply() {
+            R.destination_address(self.family)
+        } else {
+            R.source_address(self.family)
         }];
         exprs.extend((!has_client).then(|| R.masked(&vec![0; len as usize])));
         exprs.extend(self.server(tally, len / 4));
@@ -285,17 +379,18 @@ impl FlowRules<'_> {
         let after = slot + self.family.address_len() / 4;
         let [address, protocol, port] = [slot, after, after + 1].map(Register::slot);
         let protocol = protocol.meta(MetaKey::L4PROTO);
-        match tally {
-            Tally::Returned => [
+        if tally.is_reply() {
+            [
                 address.source_address(self.family),
                 protocol,
                 port.source_port(),
-            ],
-            Tally::Opened | Tally::Sent => [
+            ]
+        } else {
+            [
                 address.destination_address(self.family),
                 protocol,
                 port.destination_port(),
-            ],
+            ]
         }
     }
 

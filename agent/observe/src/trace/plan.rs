@@ -2,20 +2,20 @@
 
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
+mod named;
 mod routed;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use weft_api::types::{ApiError, TraceOutcome, TraceRequest, TraceVerdict};
+use weft_api::types::{ApiError, Trace, TraceOutcome, TraceRequest, TraceVerdict};
 use weft_model::{
-    BackendState, Endpoint, Network, NetworkId, Node, NodeId, Protocol, Service, SourceMode, View,
-    has_address,
+    Endpoint, Network, NetworkId, Node, NodeId, Protocol, SourceMode, View, has_address,
 };
 
 use super::origin::{Origin, permitted, source};
-use super::resolve::{Destination, Resolved};
+use super::resolve::Destination;
 use super::rules::{ProbeSpec, Selector};
 use crate::place::Place;
 use crate::{Scope, containers};
@@ -27,6 +27,20 @@ pub(super) enum Stop {
     Verdict(Box<TraceVerdict>),
     /// The caller must resolve this name.
     External(String),
+}
+
+impl Stop {
+    /// Returns the result of a trace that sends no probe.
+    pub(super) fn into_result(self) -> Result<Trace, ApiError> {
+        match self {
+            Self::Refused(error) => Err(error),
+            Self::Verdict(verdict) => Ok(Trace {
+                verdict: *verdict,
+                ..Trace::default()
+            }),
+            Self::External(name) => Err(ApiError::failed(format!("cannot resolve {name}"))),
+        }
+    }
 }
 
 impl From<ApiError> for Stop {
@@ -48,6 +62,8 @@ pub(super) struct TracePlan {
     pub(super) places: BTreeMap<NodeId, Vec<Place>>,
     /// Endpoints of the source and of the possible servers.
     pub(super) endpoints: Vec<Arc<Endpoint>>,
+    /// The backends of all meanings of the destination's name.
+    pub(super) backends: Vec<Arc<Endpoint>>,
     /// Whether a network on the path is encrypted.
     encrypted: bool,
     /// Target port and source mode of a published port.
@@ -73,6 +89,7 @@ impl TracePlan {
             explanation: Vec::new(),
             places: BTreeMap::new(),
             endpoints: own.clone(),
+            backends: Vec::new(),
             encrypted: false,
             published: None,
         };
@@ -86,9 +103,12 @@ impl TracePlan {
             .filter_map(|row| view.networks.get(&row.network))
             .collect();
         networks.sort_by(|a, b| a.search_order(b));
-        if let Some(found) = networks.iter().find_map(|network| to.on(view, network)) {
-            plan.add_network(view, node, found.network.id);
+        let mut meanings = networks.iter().flat_map(|network| to.on(view, network));
+        if let Some(found) = meanings.next() {
+            let network = found.network.id;
+            plan.add_network(view, node, network);
             plan.add_resolved(scope, &to, found, request.ipv6)?;
+            plan.add_meanings(&to, network, meanings);
             return Ok(plan);
         }
         let host = view
@@ -213,7 +233,7 @@ impl TracePlan {
             .values()
             .filter(|it| to.address().is_none() || !it.driver.is_shared());
         let others: Vec<_> = isolated
-            .filter(|network| to.on(view, network).is_some())
+            .filter(|network| !to.on(view, network).is_empty())
             .collect();
         let Some(first) = others.first() else {
             return Ok(());
@@ -278,94 +298,6 @@ impl TracePlan {
         }
         self.target.set_ip(ip);
         Ok(())
-    }
-
-    fn add_resolved(
-        &mut self,
-        scope: &Scope,
-        to: &Destination<'_>,
-        found: Resolved<'_>,
-        ipv6: bool,
-    ) -> Result<(), Stop> {
-        let Resolved {
-            network,
-            service,
-            mut vips,
-            mut endpoints,
-        } = found;
-        let (meaning, detail) = match service {
-            Some(service) => (
-                format!("service {}", service.name),
-                self.keep_ready(&scope.view, service, &mut endpoints)?,
-            ),
-            None => (
-                format!("container {}", endpoints[0].display_name()),
-                format!("on {}", scope.name(endpoints[0].node)),
-            ),
-        };
-        if vips.is_empty() {
-            endpoints.truncate(1);
-            vips.extend(endpoints[0].addresses());
-        }
-        self.set_target(to, &vips, ipv6)?;
-        let kind = if network.settings.encrypted {
-            "encrypted network"
-        } else {
-            "network"
-        };
-        let (name, ip) = (&network.name, self.target.ip());
-        self.explanation.push(format!(
-            "{} is {meaning} on {kind} {name}: {ip}, {detail}.",
-            to.name
-        ));
-        if network.driver.is_local()
-            && let Origin::Inside(node, _) = self.origin
-            && endpoints.iter().all(|row| row.node != node)
-        {
-            let cause = format!(
-                "network {name} has driver {}, which does not connect hosts",
-                network.driver.name()
-            );
-            return Err(self.stop(
-                TraceOutcome::NoCommonNetwork,
-                &cause,
-                "use an overlay network".to_owned(),
-            ));
-        }
-        for row in endpoints {
-            self.add_server(&scope.view, row, Some(network.id));
-        }
-        Ok(())
-    }
-
-    /// Keeps the backends that may get a connection, those on ready nodes first. Returns a summary.
-    fn keep_ready(
-        &self,
-        view: &View,
-        service: &Service,
-        rows: &mut Vec<&Arc<Endpoint>>,
-    ) -> Result<String, Stop> {
-        let state = |row: &&Arc<Endpoint>| match row.weight {
-            0 => "of weight 0".to_owned(),
-            _ => row.backend.to_string(),
-        };
-        let (total, states) = (rows.len(), rows.iter().map(state).collect::<BTreeSet<_>>());
-        rows.retain(|row| row.backend == BackendState::Ready && row.weight > 0);
-        rows.sort_by_key(|row| view.is_down(row.node));
-        if rows.is_empty() {
-            let name = &service.name;
-            let detail = match total {
-                0 => "it has no container".to_owned(),
-                _ => format!("its containers are {}", Vec::from_iter(states).join(" or ")),
-            };
-            let cause = format!("service {name} has no ready backend; {detail}");
-            let remedy = format!(
-                "start or repair a container; 'weft events --since 1h {name}' shows reasons"
-            );
-            return Err(self.stop(TraceOutcome::NoBackend, &cause, remedy));
-        }
-        let ready = rows.iter().filter(|row| !view.is_down(row.node)).count();
-        Ok(format!("{ready} of {total} backends ready"))
     }
 
     fn add_server(&mut self, view: &View, row: &Arc<Endpoint>, network: Option<NetworkId>) {

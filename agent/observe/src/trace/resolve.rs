@@ -54,8 +54,8 @@ impl<'a> Destination<'a> {
         self.name.parse().ok().map(|ip: IpAddr| ip.to_canonical())
     }
 
-    /// Returns the meaning of the name or address on one network.
-    pub(super) fn on<'v>(&self, view: &'v View, network: &'v Network) -> Option<Resolved<'v>> {
+    /// Returns the meanings of the name or address on one network: services, then other containers.
+    pub(super) fn on<'v>(&self, view: &'v View, network: &'v Network) -> Vec<Resolved<'v>> {
         let address = self.address();
         let short = self
             .name
@@ -63,39 +63,50 @@ impl<'a> Destination<'a> {
             .filter(|(_, suffix)| suffix.eq_ignore_ascii_case(&network.name));
         let forms = [self.name, short.map_or(self.name, |(name, _)| name)];
         let is_meant = |name: &str| forms.iter().any(|form| form.eq_ignore_ascii_case(name));
-        let service = view.services.values().find_map(|service| {
+        let is_here = |row: &&Arc<Endpoint>| row.network == network.id;
+        let services = view.services.values().filter_map(|service| {
             let on = service
                 .networks
                 .iter()
                 .find(|on| on.network == network.id)?;
             let names = || aliases_in(&service.labels, network.id).chain([service.name.as_str()]);
-            if names().any(is_meant) || on.vips().any(|vip| Some(vip) == address) {
-                return Some((service, on.vips().collect()));
-            }
-            names()
-                .any(|name| is_meant(&format!("tasks.{name}")))
-                .then(|| (service, Vec::new()))
-        });
-        let is_here = |row: &&Arc<Endpoint>| row.network == network.id;
-        if let Some((service, vips)) = service {
-            let endpoints = lookup::members(view, service.id).filter(is_here).collect();
-            return Some(Resolved {
+            let vips = if names().any(is_meant) || on.vips().any(|vip| Some(vip) == address) {
+                on.vips().collect()
+            } else if names().any(|name| is_meant(&format!("tasks.{name}"))) {
+                Vec::new()
+            } else {
+                return None;
+            };
+            Some(Resolved {
                 network,
                 service: Some(service),
                 vips,
-                endpoints,
-            });
-        }
-        let row = view.endpoints.values().filter(is_here).filter(|row| {
-            containers::names(row).any(is_meant) || row.addresses().any(|own| Some(own) == address)
+                endpoints: lookup::members(view, service.id).filter(is_here).collect(),
+            })
         });
-        let row = row.min_by_key(|row| view.is_down(row.node))?;
-        Some(Resolved {
+        let mut found: Vec<Resolved<'v>> = services.collect();
+        found.sort_by_key(|it| {
+            it.service
+                .map(|service| (!is_meant(&service.name), &service.name))
+        });
+        let is_member = |row: &Endpoint| {
+            found
+                .iter()
+                .any(|it| it.service.map(|service| service.id) == row.service)
+        };
+        let rows = view.endpoints.values().filter(is_here).filter(|row| {
+            let is_named = containers::names(row).any(is_meant);
+            (is_named || row.addresses().any(|own| Some(own) == address)) && !is_member(row)
+        });
+        let mut rows: Vec<_> = rows.collect();
+        rows.sort_by_key(|row| view.is_down(row.node));
+        found.extend(rows.into_iter().map(|row| Resolved {
             network,
             service: None,
             vips: Vec::new(),
             endpoints: vec![row],
-        })
+        }));
+        found
     }
 }
 
@@ -106,6 +117,16 @@ pub(super) struct Resolved<'a> {
     /// Empty if clients connect to an endpoint's own address.
     pub(super) vips: Vec<IpAddr>,
     pub(super) endpoints: Vec<&'a Arc<Endpoint>>,
+}
+
+impl Resolved<'_> {
+    /// Returns `service NAME` or `container NAME`.
+    pub(super) fn meaning(&self) -> String {
+        match self.service {
+            Some(service) => format!("service {}", service.name),
+            None => format!("container {}", self.endpoints[0].display_name()),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_api::types::{ApiError, AttachRequest, EndpointsQuery, ErrorCode, RuntimeContainer};
+use weft_api::types::{
+    ApiError, AttachRequest, Cause, EndpointsQuery, ErrorCode, RuntimeContainer,
+};
 use weft_model::{CONTAINER, HostPort, LABEL_HOST_PORTS, Labels, POD_NAMESPACE, Protocol};
 use weft_plugins::{Container, ContainerInterface, Link, MAX_INPUT, PortRange};
 
@@ -72,7 +74,7 @@ pub(crate) fn is_temporary(error: &CliError) -> bool {
     match error {
         CliError::Api(error) => {
             matches!(error.code, ErrorCode::NoLeader | ErrorCode::TimedOut)
-                || *error == ApiError::busy()
+                || error.cause == Cause::Busy
         }
         other => matches!(other, CliError::Unreachable { .. }),
     }

@@ -3,8 +3,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use weft_model::{
-    Attachment, Availability, BackendState, Change, Endpoint, EndpointId, NetworkId, Node, NodeId,
-    NodeStatus, Scheduler, Service, ServiceId, View,
+    Attachment, Availability, BackendState, Change, Endpoint, EndpointId, Network, NetworkId, Node,
+    NodeId, NodeStatus, Scheduler, Service, ServiceId, View,
 };
 use weft_netns::NamespaceIdentity;
 
@@ -12,6 +12,9 @@ use weft_netns::NamespaceIdentity;
 pub type Vip = (NetworkId, IpAddr);
 /// A container: its node and network namespace. After a reboot, another container may have the same identity.
 pub type ContainerKey = (NodeId, NamespaceIdentity);
+
+/// Nodes that this one cannot reach, each with whether that concerns encrypted or plain networks.
+pub type Avoided = BTreeSet<(NodeId, bool)>;
 
 /// Index of services, endpoints and containers by their relations. A change costs time only for the rows that it
 /// affects. Updated with the changes of a [`View`].
@@ -26,6 +29,7 @@ pub struct ServiceIndex {
     vips: BTreeMap<Vip, ServiceId>,
     vips_of: BTreeMap<ServiceId, BTreeSet<Vip>>,
     by_load: BTreeSet<ServiceId>,
+    avoided: Avoided,
 }
 
 /// Parts of the services' configuration that a change may affect.
@@ -123,11 +127,38 @@ impl ServiceIndex {
                     dirty.vips.extend(self.vips_of(service.id));
                 }
                 Change::ServiceGone(id) => self.remove_service(*id, &mut dirty),
+                // Its tunnel may have changed, and with it the avoided backends.
+                Change::Network(row) if !self.avoided.is_empty() => {
+                    dirty.vips.extend(self.vips_on(row.id))
+                }
                 // The virtual IP addresses are in the rows of the services.
                 Change::Cluster(_) | Change::Network(_) | Change::NetworkGone(_) => {}
             }
         }
         dirty
+    }
+
+    /// Replaces the avoided nodes, and returns the affected services.
+    pub fn avoid(&mut self, nodes: Avoided) -> ServicesDirty {
+        let mut dirty = ServicesDirty::default();
+        for (node, _) in self.avoided.symmetric_difference(&nodes) {
+            self.dirty_members_on(*node, &mut dirty);
+        }
+        self.avoided = nodes;
+        dirty
+    }
+
+    /// Returns the avoided nodes.
+    pub fn avoided(&self) -> &Avoided {
+        &self.avoided
+    }
+
+    /// Whether a node is down, or this one cannot reach it through a network.
+    pub(super) fn is_away(&self, view: &View, node: NodeId, network: Option<&Network>) -> bool {
+        let is_cut = |it: &Network| {
+            it.driver.has_tunnels() && self.avoided.contains(&(node, it.settings.encrypted))
+        };
+        view.is_down(node) || network.is_some_and(is_cut)
     }
 
     /// Returns the service with a virtual IP address.

@@ -9,16 +9,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_lb::spec::{self as lb, Address, Backend, MaglevSize, ServiceKey, ServicePorts, Spec};
-use weft_model::{
-    Availability, Endpoint, EndpointId, NetworkId, NodeId, NodeStatus, Scheduler, Service, View,
-};
+use weft_model::{Availability, Endpoint, EndpointId, NetworkId, NodeId, Scheduler, Service, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
 
 use super::netns;
 use index::address_behind;
 
-pub use index::{ContainerKey, ServiceIndex, ServicesDirty, Vip, container_of};
+pub use index::{Avoided, ContainerKey, ServiceIndex, ServicesDirty, Vip, container_of};
 
 /// Identity of this node and its current boot.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +45,7 @@ pub struct LocalContainer {
 /// Backend addresses of virtual IP addresses.
 pub type VipBackends = BTreeMap<ServiceKey, BTreeSet<IpAddr>>;
 
-/// Backends on nodes that are down, each with whether it receives new flows because its service has no other.
+/// Backends on nodes that are down or avoided, each with whether it receives new flows because its service has no other.
 pub type DownBackends = BTreeMap<(ServiceKey, Backend), bool>;
 
 /// Returns the container with this namespace; `None` if it has no endpoint of the current boot.
@@ -142,13 +140,28 @@ pub fn backend(address: IpAddr) -> Backend {
     }
 }
 
-/// Returns the backends on nodes that are down, by network, each with whether it receives new flows.
+/// Returns the backends on nodes that are down or avoided, by network, each with whether it receives new flows.
 pub fn on_down_nodes(view: &View, index: &ServiceIndex) -> BTreeMap<NetworkId, DownBackends> {
     let mut found: BTreeMap<NetworkId, DownBackends> = BTreeMap::new();
     let mut balanced = BTreeMap::new();
-    let down = view.nodes.values();
-    for node in down.filter(|node| node.status == NodeStatus::Down) {
-        for row in index.members_on(node.id) {
+    let is_avoided = |node| {
+        [false, true]
+            .iter()
+            .any(|kind| index.avoided().contains(&(node, *kind)))
+    };
+    for &node in view
+        .nodes
+        .keys()
+        .filter(|node| view.is_down(**node) || is_avoided(**node))
+    {
+        let is_away = |row: &&Endpoint| {
+            index.is_away(
+                view,
+                node,
+                view.networks.get(&row.network).map(AsRef::as_ref),
+            )
+        };
+        for row in index.members_on(node).filter(is_away) {
             for vip in index.vips_of_member(row) {
                 let Some(address) = address_behind(vip, row) else {
                     continue;
@@ -192,7 +205,9 @@ fn service_at(view: &View, index: &ServiceIndex, vip: Vip) -> Option<lb::Virtual
         .filter_map(|id| view.endpoints.get(&id));
     let members = members.map(AsRef::as_ref);
     let members = members.filter(|row| row.network == network);
-    let backends: BTreeMap<Backend, u16> = { weights(view, members).into_iter() }
+    let via = view.networks.get(&network).map(AsRef::as_ref);
+    let is_away = |node| index.is_away(view, node, via);
+    let backends: BTreeMap<Backend, u16> = { weights(view, members, is_away).into_iter() }
         .filter_map(|(row, weight)| Some((backend(address_behind(vip, row)?), weight)))
         .collect();
     Some(lb::VirtualService {
@@ -214,17 +229,17 @@ fn idle(service: &Service) -> Option<Duration> {
     Some(Duration::from_secs(service.idle_timeout_s?.into()))
 }
 
-/// Returns the available members of a service with their weights. Members on nodes that are down are the last
-/// resort: only their agent may be away, and an address that does not respond is no worse than none.
+/// Returns the available members of a service with their weights. Members on nodes that are away are the last
+/// resort: only their agent may have stopped, and an address that does not respond is no worse than none.
 pub(super) fn weights<'a>(
     view: &View,
     members: impl Iterator<Item = &'a Endpoint>,
+    is_away: impl Fn(NodeId) -> bool,
 ) -> Vec<(&'a Endpoint, u16)> {
     let available = members.filter_map(|row| Some((row, weight(view, row)?)));
     let mut available: Vec<_> = available.collect();
-    let is_served =
-        { available.iter() }.any(|(row, weight)| *weight > 0 && !view.is_down(row.node));
-    available.retain(|(row, weight)| !view.is_down(row.node) || (!is_served && *weight > 0));
+    let is_served = { available.iter() }.any(|(row, weight)| *weight > 0 && !is_away(row.node));
+    available.retain(|(row, weight)| !is_away(row.node) || (!is_served && *weight > 0));
     available
 }
 

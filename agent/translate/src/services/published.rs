@@ -51,7 +51,7 @@ pub struct Published {
     pub rules: IngressSpec,
     /// Ports relayed by the data-plane process.
     pub relay: RelaySpec,
-    /// Nodes that are down and have members of a service, as the backends that they would be if they were up.
+    /// Nodes that are down or avoided and have members of a service, as the backends that they would be if they were up.
     pub down: DownBackends,
     /// Keys of `balance` that yield to programs of this host.
     pub yielding: BTreeSet<ServiceKey>,
@@ -260,12 +260,13 @@ pub fn published(
     let mut relay = RelaySpec::new();
     let mut yielding = BTreeSet::new();
     let mut down = DownBackends::new();
+    let ingress = ingress_network(view);
     // A retired service may share its ports with a new one, and only adds its draining backends.
     let (retired, current): (Vec<_>, Vec<_>) =
         view.services.values().partition(|row| row.is_retired());
     for service in current.into_iter().chain(retired) {
         let gateway = host_addresses(gateway4, SUBNET6);
-        let backends = Backends::of(view, index, local, service, gateway, legs);
+        let backends = Backends::of((view, index), ingress, local, service, gateway, legs);
         for port in service.ports.iter().filter(|port| backends.is_needed(port)) {
             let Some(published) = NonZeroU16::new(port.published) else {
                 continue;

@@ -109,6 +109,23 @@ fn ready_backends_get_traffic_by_weight() {
 }
 
 #[test]
+fn unreachable_nodes_are_the_last_resort() {
+    let rows = [client(2, 1, 1), member(3, 1, 2, 1), member(4, 1, 3, 1)];
+    let mut known = IndexedView::of(&[service(1, &[1])], &rows);
+    let node = |number, encrypted| (NodeId::new([number; 10]), encrypted);
+    for (avoided, backends) in [
+        (vec![node(2, false)], &[(4, 1)][..]),
+        (vec![node(2, false), node(3, false)], &[(3, 1), (4, 1)]),
+        (vec![node(2, true), node(3, false)], &[(3, 1)]),
+        (vec![], &[(3, 1), (4, 1)]),
+    ] {
+        let touched = known.index.avoid(avoided.into_iter().collect());
+        assert_eq!(touched, dirty(&[vip(1, 1)], &[]));
+        assert_eq!(known.backends(2, vip(1, 1)), backends);
+    }
+}
+
+#[test]
 fn down_nodes_are_the_last_resort() {
     let with = |backend, number, node| Endpoint {
         backend,

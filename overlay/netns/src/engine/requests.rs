@@ -92,7 +92,7 @@ pub(super) fn deletion(message: LinkMessage) -> RtnlRequest {
 
 /// Builds the requests for the settings of a link that netlink can change, except [`Setting::Up`]. `bridge` is the
 /// index of the bridge that the settings name.
-pub(super) fn configure(
+pub fn configure(
     index: u32,
     settings: &BTreeSet<Setting>,
     bridge: Option<u32>,

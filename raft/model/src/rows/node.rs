@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{CaDigest, Labels, NodeId, Protocol, PublishedPort, Revision, ServiceId, SwarmNames};
+use crate::cause::{Advice, Cause, Explanation};
 use crate::codec::since;
+use crate::limits::NOTICE_BYTES;
 
 /// Host in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,6 +166,34 @@ pub struct Notice {
     pub service: Option<ServiceId>,
     /// Problem and remedy, in one line.
     pub message: String,
+    /// `None` until the cluster has reached [`CAUSES`](crate::protocol::CAUSES).
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub explanation: Option<Explanation>,
+}
+
+impl Notice {
+    /// Creates a notice within the limit of its length.
+    pub fn new(service: Option<ServiceId>, advice: &Advice) -> Self {
+        let mut message = advice.to_string();
+        let mut explanation = advice.explanation();
+        for text in [&mut message, &mut explanation.remedy] {
+            text.truncate(text.floor_char_boundary(NOTICE_BYTES));
+        }
+        Self {
+            service,
+            message,
+            explanation: Some(explanation),
+        }
+    }
+
+    /// Returns the message and the separate remedy.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
+        let remedy = self.explanation.iter().map(|it| it.remedy.as_str());
+        remedy.chain([self.message.as_str()])
+    }
 }
 
 /// Role of a node.
@@ -202,6 +232,16 @@ pub enum NodeStatus {
     Ready,
     /// No heartbeat arrived within the detection time.
     Down,
+}
+
+impl Listener {
+    /// Returns the cause of a conflict with this program.
+    pub fn cause(&self) -> Cause {
+        match self.program.as_str() {
+            "dockerd" | "docker-proxy" => Cause::PortInUseByDocker,
+            _ => Cause::PortInUse,
+        }
+    }
 }
 
 impl fmt::Display for Listener {

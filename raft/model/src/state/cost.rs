@@ -10,7 +10,7 @@ use crate::command::{Object, Outcome};
 use crate::limits;
 use crate::rows::{
     Change, Cluster, Endpoint, EndpointKind, Labels, Listener, Network, Node, NodeId, Notice,
-    Probe, PublishedPort, Revision, Service, Subnet,
+    Probe, PublishedPort, Revision, Service, ServiceId, Subnet,
 };
 
 // Overhead of a row: map entry, reference counts and the allocator's rounding.
@@ -68,7 +68,8 @@ pub(super) fn of_node(node: &Node) -> usize {
         + node
             .notices
             .iter()
-            .map(|notice| size_of::<Notice>() + notice.message.len())
+            .flat_map(Notice::texts)
+            .map(|text| size_of::<(Option<ServiceId>, String)>() + text.len())
             .sum::<usize>()
         + { node.listeners.iter() }
             .map(|listener| size_of::<Listener>() + listener.program.len())

@@ -3,7 +3,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use super::index::NetworkIndex;
-use super::refuse::{Quoted, conflict, exhausted, invalid, not_found};
+use super::refuse::{Quoted, conflict, exhausted, invalid, name_taken, not_found};
 use super::subnet::overlap;
 use super::{Change, CommandDecision, Object, Revision, State, address, check, cost};
 use crate::command::{EndpointSpec, Refusal};
@@ -150,8 +150,8 @@ impl State {
     ) -> Result<(), Refusal> {
         match self.endpoint(members.names.get(name)) {
             None => Ok(()),
-            Some(holder) => Err(conflict(format_args!(
-                "endpoint name `{name}` is already taken on network {} (by {}); choose another",
+            Some(holder) => Err(name_taken(format_args!(
+                "endpoint name `{name}` is already taken on network {} (by {})",
                 network.name,
                 self.describe(holder)
             ))),

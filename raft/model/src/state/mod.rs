@@ -53,7 +53,7 @@ use crate::codec::since;
 use crate::command::workload::Workloads;
 use crate::command::{Command, CommandResult, Object, Outcome, Proposal, Refusal, Secrets};
 use crate::limits;
-use crate::protocol::DEPLOYMENTS;
+use crate::protocol::{CAUSES, DEPLOYMENTS};
 use crate::rows::{Change, Cluster, NetworkId, Node, NodeId, Revision, View};
 use index::{Floors, StateIndex};
 use pool::AddressPool;
@@ -165,7 +165,11 @@ impl State {
                 self.add_dates(proposal.time_ms, &mut decision);
                 self.commit(index, proposal.time_ms, decision)
             }
-            Err(refusal) => (Err(refusal), Vec::new()),
+            Err(mut refusal) => {
+                // Earlier releases cannot decode it.
+                refusal.explanation.take_if(|_| !self.is_at(CAUSES));
+                (Err(refusal), Vec::new())
+            }
         };
         self.advance(index);
         self.requests.record(proposal.request, outcome.clone());

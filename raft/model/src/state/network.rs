@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use super::index::Floors;
 use super::ingress::{self, INGRESS};
-use super::refuse::{conflict, exhausted, in_use, invalid, not_found};
+use super::refuse::{conflict, exhausted, in_use, invalid, name_taken, not_found};
 use super::{
     Change, Cluster, CommandDecision, NetworkId, Object, Revision, State, check, cost, route,
     subnet,
@@ -91,8 +91,8 @@ impl State {
             )));
         }
         if let Some(holder) = self.index.network_names.get(&spec.name) {
-            return Err(conflict(format_args!(
-                "network name `{}` is already taken (network {holder}); choose another",
+            return Err(name_taken(format_args!(
+                "network name `{}` is already taken (network {holder})",
                 spec.name
             )));
         }

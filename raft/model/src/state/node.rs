@@ -415,12 +415,12 @@ fn check_notices(notices: &[Notice]) -> Result<(), Refusal> {
             limits::NODE_NOTICES,
         ));
     }
-    let long = |notice: &&Notice| notice.message.len() > limits::NOTICE_BYTES;
-    match notices.iter().find(long) {
+    let mut lengths = notices.iter().flat_map(Notice::texts).map(str::len);
+    match lengths.find(|length| *length > limits::NOTICE_BYTES) {
         None => Ok(()),
-        Some(notice) => Err(check::too_many(
+        Some(length) => Err(check::too_many(
             "bytes in a notice",
-            notice.message.len(),
+            length,
             limits::NOTICE_BYTES,
         )),
     }

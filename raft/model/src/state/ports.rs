@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::host_ports::taken;
-use super::refuse::{conflict, exhausted, invalid};
+use super::refuse::{conflict, conflict_by, exhausted, invalid};
 use super::{State, check};
 use crate::command::Refusal;
 use crate::limits;
@@ -178,10 +178,11 @@ impl State {
             .filter(|_| !port.force)
         {
             None => Ok(()),
-            Some((node, listener)) => Err(conflict(format_args!(
-                "{listener} on {}; publish another port, or take over the port with --force",
-                node.name
-            ))),
+            Some((node, listener)) => Err(conflict_by(
+                listener.cause(),
+                format_args!("{listener} on {}", node.name),
+                "publish another port, or take over the port with --force",
+            )),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::cause::{Advice, Cause};
 use crate::command::{Refusal, RefusalKind};
 
 pub(super) fn invalid(message: impl fmt::Display) -> Refusal {
@@ -14,6 +15,19 @@ pub(super) fn not_found(message: impl fmt::Display) -> Refusal {
 
 pub(super) fn conflict(message: impl fmt::Display) -> Refusal {
     refusal(RefusalKind::Conflict, message)
+}
+
+/// Creates a conflict that programs recognise by its cause.
+pub(super) fn conflict_by(cause: Cause, reason: impl fmt::Display, remedy: &str) -> Refusal {
+    let advice = Advice::new(cause, reason.to_string(), remedy);
+    Refusal {
+        explanation: Some(advice.explanation()),
+        ..conflict(advice)
+    }
+}
+
+pub(super) fn name_taken(reason: impl fmt::Display) -> Refusal {
+    conflict_by(Cause::NameTaken, reason, "choose another")
 }
 
 pub(super) fn in_use(message: impl fmt::Display) -> Refusal {
@@ -32,6 +46,7 @@ fn refusal(kind: RefusalKind, message: impl fmt::Display) -> Refusal {
     Refusal {
         kind,
         message: message.to_string(),
+        explanation: None,
     }
 }
 

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::refuse::{conflict, exhausted, in_use, invalid, not_found, outdated};
+use super::refuse::{conflict, exhausted, in_use, invalid, name_taken, not_found, outdated};
 use super::{Change, CommandDecision, NetworkId, Object, Revision, State, address, check, cost};
 use crate::command::{Refusal, ServiceChange, ServiceSpec};
 use crate::limits;
@@ -60,8 +60,8 @@ impl State {
     fn check_service(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         check::dns_label("service name", &spec.name)?;
         if self.index.service_names.contains_key(&spec.name) {
-            return Err(conflict(format_args!(
-                "service name `{}` is already taken; choose another",
+            return Err(name_taken(format_args!(
+                "service name `{}` is already taken",
                 spec.name
             )));
         }

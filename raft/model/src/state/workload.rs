@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::refuse::{Quoted, conflict, exhausted, in_use, invalid, not_found, outdated};
+use super::refuse::{
+    Quoted, conflict, conflict_by, exhausted, in_use, invalid, not_found, outdated,
+};
 use super::{Change, CommandDecision, NetworkId, NodeId, Object, Revision, State, check};
+use crate::cause::Cause;
 use crate::command::workload::{
     Definition, FileKind, FileSpec, Hidden, Stamp, TaskStatus, WorkloadCommand,
 };
@@ -195,10 +198,8 @@ impl State {
             .values()
             .filter(|file| file.id != id && file.spec.kind == spec.kind);
         if others.any(|file| file.spec.name.eq_ignore_ascii_case(&spec.name)) {
-            return Err(conflict(format_args!(
-                "{kind} {} already exists; choose another name",
-                Quoted(&spec.name)
-            )));
+            let reason = format_args!("{kind} {} already exists", Quoted(&spec.name));
+            return Err(conflict_by(Cause::NameTaken, reason, "choose another name"));
         }
         let limit = match spec.kind {
             FileKind::Secret => limits::SECRET_BYTES,
@@ -265,7 +266,11 @@ impl State {
 fn check_base(kind: &str, present: Option<Stamp>, base: Option<Revision>) -> Result<(), Refusal> {
     match (present, base) {
         (None, Some(_)) => Err(not_found(format_args!("the {kind} has been removed"))),
-        (Some(_), None) => Err(conflict(format_args!("the {kind} already exists"))),
+        (Some(_), None) => Err(conflict_by(
+            Cause::NameTaken,
+            format_args!("the {kind} already exists"),
+            "choose another name",
+        )),
         // Clients of Swarm recognise these words, and try again.
         (Some(present), Some(base)) if present.version != base => Err(outdated(format_args!(
             "update out of sequence: the {kind} is at version {}, not {base}",

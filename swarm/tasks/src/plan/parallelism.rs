@@ -4,7 +4,7 @@ use weft_model::workload::{Cause, Desired, Task, TaskState};
 
 use super::millis;
 use super::slot::SlotTasks;
-use super::workload::{UNPLACED, WorkloadPlanner};
+use super::workload::WorkloadPlanner;
 
 /// Time for which a drain waits for a replacement that does not get ready, and an update for one that has lost its node.
 const PATIENCE_MS: u64 = 300_000;
@@ -13,7 +13,7 @@ const DRAIN_ATTEMPTS: u32 = 5;
 
 /// Whether the planner has looked for a node, and found none.
 fn fits_nowhere(task: &Task) -> bool {
-    task.is_wanted() && task.plan.node.is_none() && task.plan.reason != UNPLACED
+    task.is_wanted() && task.plan.node.is_none() && !task.plan.reason.is_empty()
 }
 
 /// Whether a task waits for a node: any that fits, or its lost one.

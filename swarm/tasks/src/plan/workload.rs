@@ -17,9 +17,6 @@ use crate::spec::{Order, UpdateConfig};
 use crate::version::Version;
 use crate::volumes;
 
-/// Reason of a task for which the planner has not looked at the nodes yet.
-pub(super) const UNPLACED: &str = "waits for its placement";
-
 pub(super) struct WorkloadPlanner<'r, 'a> {
     pub(super) round: &'r mut Round<'a>,
     pub(super) workload: &'a Workload,
@@ -160,7 +157,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             since_ms: self.now_ms(),
             delay_ms: 0,
             settled_ms: None,
-            reason: UNPLACED.to_owned(),
+            reason: String::new(),
             warning,
         };
         let id = TaskId::new(std::array::from_fn(|_| self.round.random.u8(..)));

@@ -301,7 +301,10 @@ impl Simulation {
         self.homes = [(1, host_of("data")), (2, parts), (3, host_of("log"))].into();
         self.deploy_all();
         let problems = crate::summary::all(self.world.all(), &self.world.versions);
-        let problems: Vec<_> = problems.values().flat_map(|it| it.problems()).collect();
+        let problems: Vec<_> = problems
+            .values()
+            .flat_map(|it| it.problems(self.world.now_ms))
+            .collect();
         assert_eq!(
             self.world.serving().matches('z').count(),
             5,

@@ -261,6 +261,35 @@ fn new_credentials_revive_only_failed_tasks() {
 }
 
 #[test]
+fn crash_loops_of_any_pace_are_problems() {
+    for (run_ms, state, says) in [
+        (11_000, TaskState::Failed, "keeps failing"),
+        (3_600_000, TaskState::Failed, "keeps failing"),
+        (100, TaskState::Complete, "keeps ending with status 0"),
+        (3_600_000, TaskState::Complete, ""),
+    ] {
+        let mut world = World::new(1);
+        world.deploy("a", 1, &[]);
+        for _ in 0..3 {
+            assert_eq!(world.problems(), "");
+            world.tick(run_ms);
+            let task = world.tasks(Task::is_serving).remove(0);
+            world.report(&task, state);
+            world.settle();
+            world.wait(1000);
+        }
+        assert_eq!(world.tasks(Task::is_serving).len(), 1);
+        let problems = world.problems();
+        assert!(
+            problems.contains(says) && problems.is_empty() == says.is_empty(),
+            "{run_ms}: {problems}"
+        );
+        world.tick(2 * run_ms + 15_000);
+        assert_eq!(world.problems(), "");
+    }
+}
+
+#[test]
 fn warning_of_a_running_task_is_a_problem() {
     let mut world = World::new(1);
     world.deploy("a", 1, &[]);
@@ -273,19 +302,6 @@ fn warning_of_a_running_task_is_a_problem() {
         .submit(WorkloadCommand::Report(node_id(1), vec![(task.id, status)]))
         .unwrap();
     assert_eq!(world.problems(), "task s1.1 runs an old image");
-}
-
-#[test]
-fn error_about_a_command_omits_its_arguments() {
-    let error =
-        |program| format!("failed: exec: \"{program}\": stat {program}: no such file: unknown");
-    for program in ["/db --password hush", "TOKEN=hush", "db\\thush"] {
-        assert!(!crate::container::without_arguments(&error(program)).contains("hush"));
-    }
-    assert_eq!(
-        crate::container::without_arguments(&error("/db")),
-        error("/db")
-    );
 }
 
 #[test]

@@ -397,7 +397,7 @@ impl World {
 
     pub(super) fn problems(&self) -> String {
         crate::summary::all(self.all(), &self.versions)[&service_id(1)]
-            .problems()
+            .problems(self.now_ms)
             .join("\n")
     }
 }

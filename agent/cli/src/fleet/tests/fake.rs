@@ -7,8 +7,8 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
+use weft_api::types::Finding;
 use weft_api::types::{Node, Role, Token};
-use weft_host::finding::Finding;
 
 use crate::doctor::{HostReport, Survey};
 use crate::fleet::plan::tests::{member, report};
@@ -147,7 +147,9 @@ impl Session {
         match step {
             Step::Examine => return Ok(json!(world.report(self.index))),
             Step::Survey { .. } => return Ok(json!(Survey::default())),
-            Step::Install { replaces, protocol } => {
+            Step::Install {
+                replaces, protocol, ..
+            } => {
                 if replaces.as_deref() != disk.program {
                     return Err("changed".to_owned());
                 }

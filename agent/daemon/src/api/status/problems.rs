@@ -18,87 +18,84 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         docker,
         ..
     } = known;
-    let guard = kernel.guard_error.iter().map(|message| Problem {
-        object: "guard".to_owned(),
-        message: format!(
-            "tunnel packets from hosts outside the cluster are not dropped: {message}"
-        ),
+    let guard = kernel.guard_error.iter().map(|message| {
+        Problem::new(
+            "guard",
+            format!("tunnel packets from hosts outside the cluster are not dropped: {message}"),
+        )
     });
-    let weakness = kernel.guard_weakness.iter().map(|message| Problem {
-        object: "guard".to_owned(),
-        message: message.clone(),
-    });
-    let router = kernel.router_error.iter().map(|message| Problem {
-        object: "hosts in networks".to_owned(),
-        message: message.clone(),
-    });
+    let weakness = kernel
+        .guard_weakness
+        .iter()
+        .map(|message| Problem::new("guard", message));
+    let router = kernel
+        .router_error
+        .iter()
+        .map(|message| Problem::new("hosts in networks", message));
     let apart = kernel.apart.iter().flat_map(|(id, lines)| {
         let name = view.networks.get(id).map_or("?", |row| &row.name);
-        lines.iter().map(move |line| Problem {
-            object: format!("network {name}"),
-            message: line.clone(),
-        })
+        lines
+            .iter()
+            .map(move |line| Problem::new(format!("network {name}"), line))
     });
-    let ports = kernel.ports_error.iter().map(|message| Problem {
-        object: Problem::PORTS.to_owned(),
-        message: message.clone(),
-    });
+    let ports = kernel
+        .ports_error
+        .iter()
+        .map(|message| Problem::new(Problem::PORTS, message));
     // The first error is already among the problems of published ports.
     let process =
         { dataplane.error.iter() }.filter(|error| kernel.ports_error.as_ref() != Some(error));
-    let process = process.map(|message| Problem {
-        object: Problem::DATAPLANE.to_owned(),
-        message: message.clone(),
-    });
-    let carried = encryption.trouble().map(|message| Problem {
-        object: Problem::ENCRYPTION.to_owned(),
-        message: message.clone(),
-    });
-    let answered = names.error.iter().map(|message| Problem {
-        object: Problem::NAMES.to_owned(),
-        message: message.clone(),
-    });
+    let process = process.map(|message| Problem::new(Problem::DATAPLANE, message));
+    let carried = encryption
+        .trouble()
+        .map(|message| Problem::new(Problem::ENCRYPTION, message));
+    let answered = names
+        .error
+        .iter()
+        .map(|message| Problem::new(Problem::NAMES, message));
     let unopened = encryption.ports.iter().filter_map(|(vni, port)| {
         let row = view
             .networks
             .values()
             .find(|row| row.vni.map(Vni::get) == Some(*vni))?;
-        Some(Problem {
-            object: format!("network {}", row.name),
-            message: format!("no traffic leaves this node: {}", port.error.as_ref()?),
-        })
+        Some(Problem::new(
+            format!("network {}", row.name),
+            format!("no traffic leaves this node: {}", port.error.as_ref()?),
+        ))
     });
-    let plugin = docker.error.iter().map(|message| Problem {
-        object: "Docker".to_owned(),
-        message: message.clone(),
+    let plugin = docker
+        .error
+        .iter()
+        .map(|message| Problem::new("Docker", message));
+    let hung = docker.is_hung.then(|| {
+        Problem::new(
+            Problem::ENGINE,
+            "does not answer, so this node takes no tasks",
+        )
     });
-    let hung = docker.is_hung.then(|| Problem {
-        object: Problem::ENGINE.to_owned(),
-        message: "does not answer, so this node takes no tasks".to_owned(),
-    });
-    let not_in_docker = docker.conflicts.iter().map(|(name, message)| Problem {
-        object: format!("network {name}"),
-        message: message.clone(),
-    });
+    let not_in_docker = docker
+        .conflicts
+        .iter()
+        .map(|(name, message)| Problem::new(format!("network {name}"), message));
     let containers = docker.containers.values().flat_map(|findings| {
-        findings.problems.iter().map(|message| Problem {
-            object: format!("container {}", findings.name),
-            message: message.clone(),
-        })
+        findings
+            .problems
+            .iter()
+            .map(|message| Problem::new(format!("container {}", findings.name), message))
     });
     let networks = kernel.failed.iter().map(|(id, message)| {
         let row = id.parse().ok().and_then(|id| view.networks.get(&id));
-        Problem {
-            object: format!("network {}", row.map_or(id.as_str(), |row| &row.name)),
-            message: message.clone(),
-        }
+        Problem::new(
+            format!("network {}", row.map_or(id.as_str(), |row| &row.name)),
+            message,
+        )
     });
     let endpoint = |(id, message): (&String, &String)| {
         let row = id.parse().ok().and_then(|id| view.endpoints.get(&id));
-        Problem {
-            object: format!("endpoint {}", row.map_or(id.as_str(), |row| &row.name)),
-            message: message.clone(),
-        }
+        Problem::new(
+            format!("endpoint {}", row.map_or(id.as_str(), |row| &row.name)),
+            message,
+        )
     };
     let endpoints = kernel.endpoints_failed.iter().map(endpoint);
     let services = kernel.services_failed.iter().map(endpoint);
@@ -131,13 +128,10 @@ fn missing_names(control: &ControlStatus, view: &View) -> impl Iterator<Item = P
         .filter(move |row| Some(row.node) == this);
     local.filter_map(|row| {
         let names = row.labels.get(MISSING_NAMES)?.replace(' ', ", ");
-        Some(Problem {
-            object: format!("endpoint {}", row.name),
-            message: format!(
+        Some(Problem::new(format!("endpoint {}", row.name), format!(
                 "lacks the name {names} while a container of another node has it, because this node is a worker; \
                  choose another name, or let both join a service"
-            ),
-        })
+            )))
     })
 }
 
@@ -158,12 +152,8 @@ fn control_problems(control: &ControlStatus) -> impl Iterator<Item = Problem> {
         ("clock", "", &control.clock),
     ];
     let single = single.into_iter().filter_map(|(object, effect, cause)| {
-        Some((object, format!("{effect}{}", cause.as_ref()?)))
+        Some(Problem::new(object, format!("{effect}{}", cause.as_ref()?)))
     });
     let explained = control.problems.iter();
-    let explained = explained.map(|it| (it.object, format!("{}; {}", it.message, it.remedy)));
-    single.chain(explained).map(|(object, message)| Problem {
-        object: object.to_owned(),
-        message,
-    })
+    single.chain(explained.map(|it| Problem::with_remedy(it.object, &it.message, &it.remedy)))
 }

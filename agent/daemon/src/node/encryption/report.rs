@@ -102,6 +102,11 @@ impl EncryptionReport {
         self.closed.as_ref().err().or(self.error.as_ref())
     }
 
+    /// Returns whether no packet to the inner port can leave in clear.
+    pub(crate) fn is_closed(&self) -> bool {
+        matches!(self.closed, Ok(Some(_)))
+    }
+
     /// Copies the state of the data path.
     pub(super) fn take(&mut self, state: &PathState) {
         self.strays = state.strays;

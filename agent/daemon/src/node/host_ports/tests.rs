@@ -28,7 +28,8 @@ fn host() -> HostPorts {
 }
 
 fn warnings(spec: &str) -> Vec<String> {
-    host().warnings(&publish::parse(spec).unwrap(), |_| true)
+    let found = host().warnings(&publish::parse(spec).unwrap(), |_| true);
+    found.iter().map(ToString::to_string).collect()
 }
 
 #[test]
@@ -121,7 +122,7 @@ fn port_warning_is_shortened() {
         .collect();
     let warnings = host().warnings(&ports, |_| true);
     assert!(
-        warnings[0].contains("40024/tcp, and others"),
+        warnings[0].reason.contains("40024/tcp, and others"),
         "{warnings:?}"
     );
 }
@@ -133,7 +134,9 @@ fn this_host_is_read() {
     let published = publish::parse(&format!("{port}:80")).unwrap();
     let warnings = HostPorts::read().warnings(&published, |_| true);
     assert!(
-        warnings[0].contains(&format!("listens on port {port}/tcp")),
+        warnings[0]
+            .reason
+            .contains(&format!("listens on port {port}/tcp")),
         "{warnings:?}"
     );
 }

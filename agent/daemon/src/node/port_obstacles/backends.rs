@@ -5,6 +5,7 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use weft_model::cause::Advice;
 use weft_model::{
     BackendState, Endpoint, EndpointId, Hold, NodeId, Notice, Protocol, Revision, Service, View,
 };
@@ -39,7 +40,7 @@ struct CheckHistory {
     /// Number of the pass that checked the backend last.
     pass: u64,
     /// Faults that this check found, one line each.
-    faults: Vec<String>,
+    faults: Vec<Advice>,
     /// Consecutive checks that found a fault.
     sightings: u32,
 }
@@ -101,12 +102,13 @@ impl BackendChecks {
     /// Returns the lasting faults. Those that an earlier agent has `published` need no further sightings.
     pub(super) fn notices(&self, published: &[Notice]) -> impl Iterator<Item = Notice> {
         self.backends.values().flat_map(move |backend| {
-            let notices = backend.history.faults.iter().map(|message| Notice {
-                service: Some(backend.service.id),
-                message: message.clone(),
-            });
-            notices
-                .filter(move |it| backend.history.sightings >= SIGHTINGS || published.contains(it))
+            let notices = backend
+                .history
+                .faults
+                .iter()
+                .map(|advice| Notice::new(Some(backend.service.id), advice));
+            let is_published = |it: &Notice| published.iter().any(|old| old.message == it.message);
+            notices.filter(move |it| backend.history.sightings >= SIGHTINGS || is_published(it))
         })
     }
 }

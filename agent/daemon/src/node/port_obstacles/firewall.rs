@@ -5,15 +5,16 @@ use weft_encrypt::datapath::ESP_PORT;
 use weft_encrypt::host::TAP;
 use weft_host::facts::MESH_IF;
 use weft_model::Node;
+use weft_model::cause::{Advice, Cause};
 use weft_netns::Family;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 use weft_overlay::host::firewall::{
-    Encrypted, FirewallError, Obstacle, RequiredTraffic, Traffic, obstacles,
+    ChainManager, Encrypted, FirewallError, Obstacle, RequiredTraffic, Traffic, obstacles,
 };
 use weft_overlay::host::{HostFacts, is_own_link};
 use weft_overlay::router::DEVICE_PREFIX;
 
-/// Returns one line per third-party chain that drops traffic which weft needs. `tunnels` is the port of
+/// Returns one advice per third-party chain that drops traffic which weft needs. `tunnels` is the port of
 /// unencrypted tunnels; `inner` is the port of tunnels inside ESP, if there are any. `routed`: the cluster has
 /// a `host-gw` network.
 pub(super) async fn lines(
@@ -22,7 +23,7 @@ pub(super) async fn lines(
     tunnels: u16,
     inner: Option<u16>,
     routed: bool,
-) -> Vec<String> {
+) -> Vec<Advice> {
     let (data_path, control) = (row.data_path_addr, row.addr.port());
     let underlay = [data_path, row.addr.ip()].map(Family::of);
     let read = move || {
@@ -49,9 +50,12 @@ pub(super) async fn lines(
         };
         match obstacles(&passing, &underlay) {
             Ok(found) => found.iter().map(|one| line(one, &passing)).collect(),
-            Err(FirewallError::Legacy(error)) => vec![format!(
-                "weft cannot read this host's iptables-legacy firewall ({error}); check with \
-                 'iptables-legacy -S FORWARD' that it accepts traffic of {MESH_IF} and {GATEWAY_IF}"
+            Err(FirewallError::Legacy(error)) => vec![Advice::new(
+                Cause::Firewall,
+                format!("weft cannot read this host's iptables-legacy firewall ({error})"),
+                format!(
+                    "check with 'iptables-legacy -S FORWARD' that it accepts traffic of {MESH_IF} and {GATEWAY_IF}"
+                ),
             )],
             Err(error) => {
                 debug!(%error, "cannot read the host's packet filter");
@@ -73,7 +77,7 @@ fn uplinks<'a>(facts: &'a HostFacts, outside: &str) -> Vec<&'a str> {
     names.collect()
 }
 
-fn line(obstacle: &Obstacle, passing: &RequiredTraffic<'_>) -> String {
+fn line(obstacle: &Obstacle, passing: &RequiredTraffic<'_>) -> Advice {
     let what = |traffic: &Traffic| match traffic {
         Traffic::Published => "connections to published ports".to_owned(),
         Traffic::Egress => "containers' egress".to_owned(),
@@ -93,14 +97,19 @@ fn line(obstacle: &Obstacle, passing: &RequiredTraffic<'_>) -> String {
     } else {
         "nftables"
     };
-    format!(
-        "this host's firewall {drops} {}: chain {} of {kind} table {} {}; allow them with: {}",
+    let reason = format!(
+        "this host's firewall {drops} {}: chain {} of {kind} table {} {}",
         what.join(" and "),
         obstacle.chain,
         obstacle.family.name(),
         obstacle.table,
-        obstacle.remedy(passing)
-    )
+    );
+    let cause = match obstacle.keeper {
+        ChainManager::Firewalld | ChainManager::Ufw => Cause::Firewall,
+        _ => Cause::UnmanagedFirewall,
+    };
+    let remedy = format!("allow them with: {}", obstacle.remedy(passing));
+    Advice::new(cause, reason, remedy)
 }
 
 fn inner(passing: &RequiredTraffic<'_>) -> String {

@@ -57,7 +57,11 @@ fn notices_are_limited_with_host_first() {
         .map(|id| publishing(id, vec![port(number, PublishMode::Ingress, None)]))
         .collect();
     let known = IndexedView::of(&services, &[]);
-    let firewall = ["x".repeat(limits::NOTICE_BYTES - 1) + "\u{e9}"];
+    let firewall = [Advice::new(
+        weft_api::types::Cause::Firewall,
+        "x".repeat(limits::NOTICE_BYTES - 1) + "\u{e9}",
+        "y",
+    )];
     let found = notices(
         &known.view,
         row(&known),

@@ -10,6 +10,7 @@ use weft_translate::NodeEncryption;
 
 use super::desired::Desired;
 use crate::node::encryption::{EncryptionSpec, Encryptor, SelectedDatapath};
+use crate::node::tunnels::TestNetwork;
 
 /// Error while an encrypted network must not send any frame.
 const UNPREPARED: &str = "encrypted networks are not ready on this node";
@@ -19,6 +20,7 @@ pub(super) struct EncryptionPlane {
     pub(super) encryptor: Encryptor,
     /// Tunnel type of encrypted networks once no frame can leave in clear; otherwise the error.
     pub(super) tunnel: Result<Tunnel, String>,
+    tests: TestNetwork,
     wanted: Option<NodeEncryption>,
     /// Last desired configuration, kept until its removal is complete.
     last: Option<NodeEncryption>,
@@ -29,10 +31,11 @@ pub(super) struct EncryptionPlane {
 }
 
 impl EncryptionPlane {
-    pub(super) fn new(encryptor: Encryptor, netns_dir: PathBuf) -> Self {
+    pub(super) fn new(encryptor: Encryptor, tests: TestNetwork, netns_dir: PathBuf) -> Self {
         Self {
             encryptor,
             tunnel: Err(UNPREPARED.to_owned()),
+            tests,
             wanted: None,
             last: None,
             reported: 0,
@@ -64,6 +67,7 @@ impl EncryptionPlane {
             if path == Ok(SelectedDatapath::Userspace(DeviceForm::Port)) {
                 self.add_ports(desired, &mut encryption.path, node);
             }
+            self.tests.add_to(&mut encryption.path, &desired.view);
         }
         if encryption != self.wanted {
             let peers = encryption.as_ref().map(|wanted| wanted.peers.len());

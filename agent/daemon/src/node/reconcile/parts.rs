@@ -34,6 +34,7 @@ use crate::node::kernel_state::KernelState;
 use crate::node::liveness::Liveness;
 use crate::node::names::Names;
 use crate::node::service_plane::ServicePlane;
+use crate::node::tunnels::Tunnels;
 
 /// Dependencies and configuration of a [`Reconciler`].
 pub(crate) struct ReconcilerParts {
@@ -55,6 +56,8 @@ pub(crate) struct ReconcilerParts {
     pub(crate) encryptor: Encryptor,
     /// Manages name resolution inside containers.
     pub(crate) names: Names,
+    /// Tests the tunnels to other nodes.
+    pub(crate) tunnels: Tunnels,
     /// The namespace of the underlay.
     pub(crate) host_netns: NetnsRef,
     /// `--node-name`.
@@ -102,13 +105,18 @@ impl Reconciler {
                 netns: parts.host_netns,
                 ipv6: parts.overlay.features().has(IPV6),
             }),
-            encryption: EncryptionPlane::new(parts.encryptor, parts.netns_dir),
+            encryption: EncryptionPlane::new(
+                parts.encryptor,
+                parts.tunnels.network(),
+                parts.netns_dir,
+            ),
             networks: NetworkPlane::new(
                 parts.control.clone(),
                 parts.events.clone(),
                 parts.overlay,
                 parts.segments,
             ),
+            avoided: parts.tunnels.avoided(),
             names: parts.names,
             forwarding: Forwarding::default(),
             plugins: PluginFiles::new(parts.records),

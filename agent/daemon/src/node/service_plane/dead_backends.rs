@@ -1,4 +1,4 @@
-//! Removes flows to dead backends on nodes that are down.
+//! Removes flows to dead backends on nodes that are down, or whose tunnel is broken.
 //!
 //! A node is marked down when its agent is unreachable. Its containers may still run, for example while the
 //! agent is replaced, and so may their flows. Flows are removed only when the backend itself stops

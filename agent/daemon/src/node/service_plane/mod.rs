@@ -33,7 +33,7 @@ use weft_model::{Change, Endpoint, EndpointId, NodeId, View};
 use weft_overlay::Overlay;
 use weft_overlay::gateway::Family;
 use weft_raft::control::ControlPlane;
-use weft_translate::services::{self, LocalNode, ServiceIndex, ServicesDirty};
+use weft_translate::services::{self, Avoided, LocalNode, ServiceIndex, ServicesDirty};
 
 use self::containers::Containers;
 use self::counting::Counting;
@@ -99,7 +99,9 @@ impl ServicePlane {
 
     /// Handles a replacement of the whole view.
     pub(super) fn snapshot(&mut self, view: &View) {
+        let avoided = self.index.avoided().clone();
         self.index = ServiceIndex::of(view);
+        self.index.avoid(avoided);
         self.dirty = ServicesDirty::everything();
         self.containers.drop_backlog();
         self.counting.touch_all();
@@ -115,6 +117,12 @@ impl ServicePlane {
         self.ports_dirty |= changes
             .iter()
             .any(|change| concerns_ports(before, local, change));
+    }
+
+    /// Sends new connections past these nodes.
+    pub(super) fn avoid(&mut self, nodes: Avoided) {
+        self.dirty.merge(self.index.avoid(nodes));
+        self.ports_dirty = true;
     }
 
     /// Schedules a check of an endpoint's container, which has ended or changed.

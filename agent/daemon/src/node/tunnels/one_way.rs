@@ -4,38 +4,51 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
-use weft_base::mutex;
+use weft_base::mutex::lock;
 use weft_model::NodeId;
+use weft_model::protocol::FINDINGS;
 use weft_model::topic::Topic;
-use weft_overlay::reach;
-use weft_raft::control::ControlPlane;
+use weft_overlay::reach::{self, TunnelTest};
+use weft_raft::control::{ControlPlane, NodeCallError};
 
+use super::Tunnel;
 use crate::call::call;
 
 /// Time limit for the other node's answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Age up to which a received test packet counts; a test takes less.
-const RECENT: Duration = Duration::from_secs(5);
+const RECENT: Duration = Duration::from_secs(3);
 /// Time limit for the other node's test packets after its answer.
 const ARRIVAL: Duration = Duration::from_millis(300);
 const POLL: Duration = Duration::from_millis(20);
 
-/// When test packets of other nodes last arrived, by VTEP address. Clones share it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Arrivals(Arc<Mutex<BTreeMap<IpAddr, Instant>>>);
+/// When test packets of other nodes last arrived, by VTEP address.
+#[derive(Debug, Default)]
+pub(super) struct Arrivals(Mutex<BTreeMap<IpAddr, Instant>>);
 
-/// Result for each direction; `None` if unknown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Directions {
-    /// Whether packets of this node reach the other one.
-    pub(super) arrives: Option<bool>,
-    /// Whether packets of the other node reach this one.
-    pub(super) returns: Option<bool>,
+/// Response to [`Topic::TestPath`]: whether the caller's packets arrive, and for how long the device has answered it.
+pub(crate) type PathAnswer = Option<(bool, Duration)>;
+
+/// Result of a test with the other node's agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PeerAnswer {
+    /// The agent does not respond.
+    Silent,
+    /// It has no device for this node.
+    Unready,
+    Testing {
+        /// Whether packets of this node reach the other one.
+        arrives: bool,
+        /// Whether packets of the other node reach this one.
+        returns: bool,
+        /// For how long its device has answered this node.
+        uptime: Duration,
+    },
 }
 
 impl Arrivals {
@@ -45,52 +58,98 @@ impl Arrivals {
             return std::future::pending().await;
         };
         let from = reach::hear(socket).await?;
-        self.lock().insert(from, Instant::now());
+        lock(&self.0).insert(from, Instant::now());
         Ok(())
     }
 
     /// Forgets all hosts except these, which bounds the memory.
     pub(super) fn retain(&self, peers: impl Fn(&IpAddr) -> bool) {
-        self.lock().retain(|peer, _| peers(peer));
+        lock(&self.0).retain(|peer, _| peers(peer));
     }
 
     /// Returns whether a test packet of this host has arrived recently.
-    pub(super) fn has_recent(&self, peer: IpAddr, now: Instant) -> bool {
-        let arrivals = self.lock();
-        let at = arrivals.get(&peer);
-        at.is_some_and(|at| now.duration_since(*at) <= RECENT)
+    fn has_recent(&self, peer: IpAddr, now: Instant) -> bool {
+        let at = lock(&self.0).get(&peer).copied();
+        at.is_some_and(|at| now.duration_since(at) <= RECENT)
     }
 
-    fn has_since(&self, peer: IpAddr, since: Instant) -> bool {
-        self.lock().get(&peer).is_some_and(|at| *at >= since)
-    }
-
-    /// Tests both directions of the tunnel to a node, right after this node has sent test packets.
-    pub(super) async fn test(
-        &self,
-        control: &ControlPlane,
-        (node, peer): (NodeId, IpAddr),
-    ) -> Directions {
-        let started = Instant::now();
-        let limit = control.timing().scaled(CALL_TIMEOUT);
-        let answer = call(control, node, Topic::TestTunnel, &(), limit).await;
-        let arrives: Option<bool> = answer.unwrap_or(None);
-        if arrives.is_none() {
-            return Directions::default();
-        }
+    /// Waits briefly for a test packet that arrives after `since`. Returns whether one did.
+    async fn await_since(&self, peer: IpAddr, since: Instant) -> bool {
         let deadline = Instant::now() + ARRIVAL;
-        while !self.has_since(peer, started) && Instant::now() < deadline {
+        let has_arrived = || lock(&self.0).get(&peer).is_some_and(|at| *at >= since);
+        while !has_arrived() && Instant::now() < deadline {
             sleep(POLL).await;
         }
-        Directions {
-            arrives,
-            returns: Some(self.has_since(peer, started)),
+        has_arrived()
+    }
+}
+
+impl Tunnel {
+    fn send(&self, peer: IpAddr) {
+        if let Some(socket) = self.device.socket(TunnelTest::socket) {
+            reach::send(&socket, peer);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, Instant>> {
-        // Every change leaves the state consistent, so a poisoned lock is usable.
-        mutex::lock(&self.0)
+    /// Sends test packets to a node for its own test.
+    pub(super) fn answer(&self, peer: IpAddr) -> PathAnswer {
+        let since = self.device.answers_since(peer)?;
+        self.send(peer);
+        Some((
+            self.arrivals.has_recent(peer, Instant::now()),
+            since.elapsed(),
+        ))
+    }
+
+    /// Tests both directions with a node of protocol 13.
+    pub(super) async fn ask(
+        &self,
+        control: &ControlPlane,
+        node: NodeId,
+        peer: IpAddr,
+    ) -> PeerAnswer {
+        let limit = control.timing().scaled(CALL_TIMEOUT);
+        self.test(
+            peer,
+            call(control, node, Topic::TestPath, &self.encrypted, limit),
+        )
+        .await
+    }
+
+    /// Tests both directions of the plain tunnel with a node of any release. Earlier ones count as running for ever.
+    pub(super) async fn ask_any(
+        &self,
+        control: &ControlPlane,
+        node: NodeId,
+        peer: IpAddr,
+    ) -> PeerAnswer {
+        if control.with_view(|view| view.is_at(FINDINGS)) {
+            return self.ask(control, node, peer).await;
+        }
+        let limit = control.timing().scaled(CALL_TIMEOUT);
+        let asking = async {
+            let arrives: Option<bool> = call(control, node, Topic::TestTunnel, &(), limit).await?;
+            Ok(arrives.map(|arrives| (arrives, Duration::MAX)))
+        };
+        self.test(peer, asking).await
+    }
+
+    async fn test(
+        &self,
+        peer: IpAddr,
+        asking: impl Future<Output = Result<PathAnswer, NodeCallError>>,
+    ) -> PeerAnswer {
+        let started = Instant::now();
+        self.send(peer);
+        match asking.await {
+            Ok(Some((arrives, uptime))) => PeerAnswer::Testing {
+                arrives,
+                returns: self.arrivals.await_since(peer, started).await,
+                uptime,
+            },
+            Ok(None) | Err(NodeCallError::Refused(_)) => PeerAnswer::Unready,
+            Err(NodeCallError::TimedOut | NodeCallError::Unreachable(_)) => PeerAnswer::Silent,
+        }
     }
 }
 
@@ -103,7 +162,7 @@ mod tests {
         let (arrivals, peer) = (Arrivals::default(), IpAddr::from([192, 0, 2, 2]));
         let now = Instant::now();
         assert!(!arrivals.has_recent(peer, now));
-        arrivals.lock().insert(peer, now);
+        lock(&arrivals.0).insert(peer, now);
         assert!(arrivals.has_recent(peer, now + RECENT));
         assert!(!arrivals.has_recent(peer, now + 2 * RECENT));
         arrivals.retain(|_| false);

@@ -1,4 +1,6 @@
-use weft_model::{Driver, EndpointId, NodeStatus, PublishMode, Role, Route, ServiceId};
+use weft_model::{
+    BackendState, Driver, EndpointId, NodeStatus, PublishMode, Role, Route, ServiceId,
+};
 
 use super::*;
 use crate::trace::tests::{edit, host, plan, request, scope};

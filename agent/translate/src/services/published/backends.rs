@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU16;
 
 use weft_lb::spec::{self as lb, Address, Backend, Family, ServiceKey, ServicePorts};
-use weft_model::{Endpoint, NodeId, PublishMode, PublishedPort, Scheduler, Service, View};
+use weft_model::{Endpoint, Network, NodeId, PublishMode, PublishedPort, Scheduler, Service, View};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::LegAddresses;
 
@@ -32,14 +32,14 @@ pub(super) struct Backends {
     has_local: bool,
     /// Mesh addresses of other nodes, with the total weight of their backends.
     nodes: BTreeMap<Ipv4Addr, u16>,
-    /// Mesh addresses of other nodes that have members and are down.
+    /// Mesh addresses of other nodes that have members and are down or avoided.
     down: BTreeSet<Ipv4Addr>,
 }
 
 impl Backends {
     pub(super) fn of(
-        view: &View,
-        index: &ServiceIndex,
+        (view, index): (&View, &ServiceIndex),
+        ingress: Option<&Network>,
         local: NodeId,
         service: &Service,
         gateway: (Ipv4Addr, Ipv6Addr),
@@ -51,7 +51,8 @@ impl Backends {
         let rows: Vec<&Endpoint> = rows
             .filter_map(|id| Some(&**view.endpoints.get(&id)?))
             .collect();
-        for (row, weight) in weights(view, rows.iter().copied()) {
+        let is_away = |node| index.is_away(view, node, ingress);
+        for (row, weight) in weights(view, rows.iter().copied(), is_away) {
             let known = containers.entry(container_of(row)).or_default();
             *known = weight.max(*known);
         }
@@ -60,7 +61,7 @@ impl Backends {
         let own_members = places.filter_map(|place| Some((place, *legs.get(&place)?)));
         let down = rows
             .iter()
-            .filter(|row| row.node != local && view.is_down(row.node));
+            .filter(|row| row.node != local && is_away(row.node));
         let row = view.nodes.get(&local);
         let mut backends = Self {
             local,

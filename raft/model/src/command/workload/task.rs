@@ -62,7 +62,7 @@ pub struct TaskPlan {
     pub delay_ms: u64,
     /// When the planner first saw it running or ended.
     pub settled_ms: Option<u64>,
-    /// Why it waits, or was given up.
+    /// Why it waits, or was given up. Empty for a task without a node until the planner has looked for one.
     pub reason: String,
     /// Set if it has left local volumes behind.
     pub warning: String,

@@ -4,6 +4,7 @@ mod capture;
 mod flows;
 mod history;
 pub(crate) mod mesh;
+mod outages;
 mod scripts;
 mod trace;
 
@@ -14,4 +15,5 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     flows::CASES,
     capture::CASES,
     history::CASES,
+    outages::CASES,
 ];

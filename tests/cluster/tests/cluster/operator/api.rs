@@ -16,6 +16,7 @@ cases![
     openapi_matches_answers,
     invalid_requests_change_nothing,
     json_fields_are_stable,
+    errors_have_causes,
     quiet_prints_ids,
     tables_fit_100_columns,
     deceptive_characters_are_escaped,
@@ -378,6 +379,17 @@ fn shows_same(cluster: &Cluster, list: &str, inspect: &str, names: &str) -> Resu
             "{name}"
         );
     }
+    Ok(())
+}
+
+fn errors_have_causes() -> Result<()> {
+    let cluster = small()?;
+    let (_, body) = ask(&cluster, "POST", "/v1/networks", r#"{"name": "web"}"#)?;
+    let error: Value = serde_json::from_str(&body)?;
+    ensure!(
+        error["cause"] == "name-taken" && error["remedy"].is_string(),
+        "{body}"
+    );
     Ok(())
 }
 

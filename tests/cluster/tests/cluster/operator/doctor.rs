@@ -99,13 +99,13 @@ fn network_faults_are_found() -> Result<()> {
     // The agent may apply the new name server after some queries.
     let ask = "while :; do dig +tries=1 +time=1 www.example >/dev/null; sleep 0.2; done";
     let _asking = cluster.spawn(1, &["weft", "exec", "c1", "--", "sh", "-c", ask])?;
-    let from_h2 = "from 198.18.0.2 to this host";
     are_found(
         &cluster,
         1,
         &[
-            ("tunnel", "h2", from_h2),
-            ("tunnel", "h3", "from this host to 198.18.0.3"),
+            ("tunnel", "h2", "from h2 (198.18.0.2) to h1"),
+            ("tunnel", "h3", "from h1 (198.18.0.1) to h3"),
+            ("tunnel", "h3", "likewise between h3 and h2, h4"),
             ("firewall", "h3", "4789/udp"),
             ("clock", "h4", "ahead of"),
             ("mtu", "h1", "h4"),
@@ -116,8 +116,8 @@ fn network_faults_are_found() -> Result<()> {
             ("resolver", "-", "127.0.0.9"),
         ],
     )?;
-    let to_h1 = "from this host to 198.18.0.1";
-    let both = "198.18.0.3, in both directions";
+    let to_h1 = "from h2 (198.18.0.2) to h1";
+    let both = "(198.18.0.3), in both directions";
     are_found(
         &cluster,
         2,
@@ -185,10 +185,17 @@ fn host_faults_are_found() -> Result<()> {
         &[
             ("control-port", "h2", "198.18.0.2:2377"),
             ("control-port", "h3", "198.18.0.3:2377"),
-            ("certificate", "h3", "expired"),
             ("quorum", "-", "1 of 3 managers"),
         ],
-    )
+    )?;
+    // The certificate of h2 may expire in the same minute.
+    eventually("h1 finds the expired certificate", || {
+        let found = findings(&cluster, 1)?;
+        let is_it =
+            |it: &Value| it["cause"] == "certificate" && it["nodes"].to_string().contains("h3");
+        ensure!(found.iter().any(is_it), "{found:#?}");
+        Ok(())
+    })
 }
 
 /// Stops the agent of host `to` and gives it the state of host `from`, like a cloned disk.

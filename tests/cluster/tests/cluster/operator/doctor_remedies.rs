@@ -76,7 +76,7 @@ fn path_faults_are_told_apart() -> Result<()> {
     drop_on_path(&cluster, 1, "udp dport 4789 numgen inc mod 10 < 3")?;
     finds_only(&cluster, 1, &[("packet-loss", "h2", "30 % of 4")])?;
     drop_on_path(&cluster, 1, some)?;
-    let lossy = ["VXLAN", "test packets from 198.18.0.2"].map(|says| ("packet-loss", "h2", says));
+    let lossy = ["VXLAN", "test packets from h2"].map(|says| ("packet-loss", "h2", says));
     finds_only(&cluster, 1, &lossy)?;
     for host in 1..=2 {
         drop_on_path(&cluster, host, "udp dport 9")?;
@@ -97,13 +97,14 @@ fn blocked_esp_is_found_with_ports() -> Result<()> {
 /// Blocks ESP to h2, then also to h1, while the containers are idle.
 fn finds_blocked_esp(cluster: &Cluster) -> Result<()> {
     drop_on_path(cluster, 2, "udp dport 4500")?;
-    let lost = "(4500/udp) are lost from this host to 198.18.0.2";
+    let lost = "(4500/udp) are lost from h1 (198.18.0.1) to h2";
     finds_only(cluster, 1, &[("encryption", "h2", lost)])?;
-    finds_only(
-        cluster,
-        2,
-        &[("encryption", "h1", "from 198.18.0.1 to this")],
-    )?;
+    finds_only(cluster, 2, &[("encryption", "h1", lost)])?;
+    eventually("the agent's own tests find it", || {
+        let status = cluster.weft(1, "status")?;
+        ensure!(status.contains(lost), "{status}");
+        Ok(())
+    })?;
     drop_on_path(cluster, 1, "udp dport 4500")?;
     finds_only(cluster, 1, &[("encryption", "h2", "in both directions")])?;
     drop_on_path(cluster, 2, "udp dport 9")

@@ -14,7 +14,14 @@ fn tasks_have_names_and_networks_from_start_to_end() -> Result<()> {
     Swarm::test(
         1,
         2,
-        steps![early_names, underlay_mtu, maintenance, removal, leave],
+        steps![
+            early_names,
+            explained_failure,
+            underlay_mtu,
+            maintenance,
+            removal,
+            leave
+        ],
     )
 }
 
@@ -32,6 +39,22 @@ fn early_names(swarm: &Swarm) -> Result<()> {
     )?;
     swarm.running::<2>("db")?;
     swarm.until_explains("db", &["the pull failed"])
+}
+
+fn explained_failure(swarm: &Swarm) -> Result<()> {
+    let check = "--health-cmd 'curl -f localhost' --health-interval 200ms --health-retries 1";
+    swarm.create(
+        "sick",
+        &format!("{check} --env KEY=hush1 --stop-grace-period 1s"),
+    )?;
+    swarm.until_explains("sick", &["its health check fails", "curl: not found"])?;
+    swarm.on(
+        1,
+        "docker service update --detach --no-resolve-image --env-add KEY=hush2 --replicas 0 sick",
+    )?;
+    let history = "weft events --since 1h --until now sick | grep deployed | grep -v hush";
+    swarm.until_says(1, history, &["replicas 1 -> 0", "env KEY"])?;
+    swarm.remove("sick")
 }
 
 fn underlay_mtu(swarm: &Swarm) -> Result<()> {

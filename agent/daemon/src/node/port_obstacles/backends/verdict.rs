@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use weft_model::cause::{Advice, Cause};
 use weft_model::{Endpoint, Protocol, Service};
 use weft_netns::listeners::ListeningSocket;
 
@@ -24,8 +25,8 @@ enum PortFault {
     Ipv6Only,
 }
 
-/// Returns one line with a remedy for each kind of fault.
-pub(super) fn faults(row: &Endpoint, service: &Service, sockets: &Sockets) -> Vec<String> {
+/// Returns an advice for each kind of fault.
+pub(super) fn faults(row: &Endpoint, service: &Service, sockets: &Sockets) -> Vec<Advice> {
     let mut found: BTreeMap<PortFault, BTreeSet<(Protocol, u16)>> = BTreeMap::new();
     for port in &service.ports {
         let sockets = sockets.get(&port.protocol);
@@ -42,19 +43,21 @@ pub(super) fn faults(row: &Endpoint, service: &Service, sockets: &Sockets) -> Ve
     let everywhere = "configure its server to listen on all addresses (0.0.0.0)";
     let lines = found.into_iter().filter_map(|(fault, ports)| {
         let ports = port_list(&ports)?;
-        Some(match fault {
-            PortFault::Closed => format!(
-                "{backend} does not listen on {ports}; start its server, or publish the port on which the \
-                 server listens"
+        let (reason, remedy) = match fault {
+            PortFault::Closed => (
+                format!("{backend} does not listen on {ports}"),
+                "start its server, or publish the port on which the server listens",
             ),
-            PortFault::Loopback(address) => format!(
-                "{backend} listens on {ports} only at the loopback address {address}, which clients cannot \
-                 reach; {everywhere}"
+            PortFault::Loopback(address) => (
+                format!("{backend} listens on {ports} only at the loopback address {address}, which clients cannot reach"),
+                everywhere,
             ),
-            PortFault::Ipv6Only => format!(
-                "{backend} listens on {ports} only for IPv6, but its network uses IPv4; {everywhere}"
+            PortFault::Ipv6Only => (
+                format!("{backend} listens on {ports} only for IPv6, but its network uses IPv4"),
+                everywhere,
             ),
-        })
+        };
+        Some(Advice::new(Cause::PublishedPort, reason, remedy))
     });
     lines.collect()
 }
@@ -93,7 +96,8 @@ mod tests {
         let mut service = service(1, &[1]);
         service.ports.push(PORT);
         let sockets = [(protocol, sockets.collect())].into();
-        faults(&member(2, 1, 1, 1), &service, &sockets).concat()
+        let found = faults(&member(2, 1, 1, 1), &service, &sockets);
+        found.iter().map(ToString::to_string).collect()
     }
 
     #[test]

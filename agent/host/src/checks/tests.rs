@@ -1,19 +1,23 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use weft_api::types::samples::{a_network, a_node, a_service, a_status};
+use weft_api::types::samples::{a_node, a_status};
 use weft_api::types::{
-    Certificate, Diagnosis, Disk, DnsStatus, Managers, Node, NodeStatus, Problem, Service, Status,
-    TaskWarning, TunnelReport, Warning,
+    Advice, Cause, Certificate, Disk, DnsStatus, Managers, NodeStatus, Problem, Severity,
+    TaskWarning, TunnelReport,
 };
-use weft_host::conntrack::ConntrackUsage;
-use weft_host::finding::Severity;
-use weft_overlay::host::{HostAddress, HostFacts};
+use weft_overlay::host::HostAddress;
 
 use super::*;
-use crate::doctor::installation::{Installation, Silence};
-use crate::doctor::neighbours::FullTable;
-use crate::doctor::saved::SavedTables;
+
+fn web(allow_overlap: bool) -> Vec<AddressRange> {
+    let subnets = ["10.0.1.0/24".parse().unwrap()].into_iter();
+    Vec::from_iter(AddressRange::of("web", "overlay", allow_overlap, subnets))
+}
+
+pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
+    list(facts, own(facts))
+}
 
 fn address(ifname: &str, address: &str) -> HostAddress {
     HostAddress {
@@ -52,12 +56,13 @@ pub(super) fn healthy() -> Facts {
         upstreams: vec!["192.0.2.53".into()],
         error: None,
         queries: BTreeMap::new(),
+        recent_failures: 0,
     });
     Facts {
-        status: Ok(status),
+        status: Some(status),
         nodes: vec![h1, h2],
-        networks: vec![a_network()],
-        services: Vec::new(),
+        ranges: web(false),
+        port_warnings: Vec::new(),
         host: HostFacts {
             addresses: vec![
                 address("eth0", "192.0.2.1/24"),
@@ -66,13 +71,7 @@ pub(super) fn healthy() -> Facts {
             routes: vec!["192.0.2.0/24".parse().unwrap()],
             ..HostFacts::default()
         },
-        saved: Vec::new(),
-        neighbours: Vec::new(),
-        conntrack: None,
-        installation: Installation {
-            has_systemd: true,
-            ..Installation::default()
-        },
+        files: FileFacts::default(),
         diagnosis: Diagnosis {
             tunnels: vec![TunnelReport {
                 node: "eeeeeeeeeeeeeeee".into(),
@@ -122,7 +121,7 @@ fn healthy_host_has_no_findings() {
 #[test]
 fn conntrack_is_reported_from_90_percent() {
     let with = |count, limit| {
-        move |facts: &mut Facts| facts.conntrack = Some(ConntrackUsage { count, limit })
+        move |facts: &mut Facts| facts.files.conntrack = Some(ConntrackUsage { count, limit })
     };
     assert_eq!(found(with(899, 1000)), []);
     assert_eq!(found(with(899, 0)), []);
@@ -130,11 +129,7 @@ fn conntrack_is_reported_from_90_percent() {
 }
 
 #[test]
-fn agent_and_membership_are_checked() {
-    finds("agent", None, "no agent answers", |facts| {
-        facts.status = Err("no agent answers".into());
-        facts.nodes.clear();
-    });
+fn membership_is_checked() {
     let none = in_status(|status| status.node = None);
     finds("membership", None, "not in a cluster", none);
     let locked = in_status(|status| status.locked = true);
@@ -149,55 +144,10 @@ fn agent_and_membership_are_checked() {
 }
 
 #[test]
-fn host_is_examined_before_installation() {
-    let bare = |facts: &mut Facts| {
-        facts.status = Err("no agent answers".into());
-        facts.nodes.clear();
-    };
-    let found = |change: fn(&mut Installation)| {
-        let found = found(|facts| {
-            bare(facts);
-            change(&mut facts.installation);
-        });
-        let found = found.into_iter().filter(|(check, ..)| check != "agent");
-        found.map(|(_, _, message)| message).collect::<Vec<_>>()
-    };
-    assert_eq!(found(|_| {}), [""; 0]);
-    assert_eq!(
-        found(|host| host.port_users = [(2377, "openvpn".to_owned())].into()),
-        ["openvpn uses port 2377/udp, and weft needs it"]
-    );
-    let message = found(|host| host.taken_vni = Some(4097)).remove(0);
-    assert!(message.contains("VNI 4097"), "{message}");
-    assert_eq!(found(|host| host.has_systemd = false).len(), 1);
-}
-
-#[test]
-fn silent_agent_has_the_remedy_of_its_cause() {
-    for (agent, remedy) in [
-        (Silence::Stopped, "systemctl start weft"),
-        (Silence::Stalled(Some(7)), "systemctl restart weft"),
-        (Silence::Denied, "sudo weft doctor"),
-    ] {
-        let mut facts = healthy();
-        facts.status = Err("no answer".into());
-        (facts.installation.agent, facts.installation.has_unit) = (agent, true);
-        let found = examine(&facts);
-        assert!(
-            found.len() == 1 && found[0].remedy.contains(remedy),
-            "{found:?}"
-        );
-    }
-}
-
-#[test]
 fn host_is_checked() {
     let feature = in_status(|status| status.features[0].present = false);
     finds("kernel", None, "lacks vxlan", feature);
-    let problem = Problem {
-        object: "network web".into(),
-        message: "no room".into(),
-    };
+    let problem = Problem::new("network web", "no room");
     let problem = in_status(|status| status.problems.push(problem));
     finds("kernel-state", None, "network web: no room", problem);
     finds(
@@ -205,7 +155,7 @@ fn host_is_checked() {
         None,
         "neigh.default.gc_thresh3 is 1024",
         |facts| {
-            facts.neighbours.push(FullTable {
+            facts.files.neighbours.push(FullTable {
                 setting: "net.ipv4.neigh.default.gc_thresh3".into(),
                 limit: 1024,
                 refused: 7,
@@ -213,18 +163,15 @@ fn host_is_checked() {
         },
     );
     finds("saved-ruleset", None, "nftables.conf", |facts| {
-        facts.saved.push(SavedTables {
+        facts.files.saved.push(SavedTables {
             file: "/etc/nftables.conf".into(),
             tables: ["weft".to_owned()].into(),
         });
     });
     let expired = in_status(|status| status.certificate.as_mut().unwrap().expires_in_s = -600);
     finds("certificate", None, "10 minutes ago", expired);
-    let dead = in_status(|status| {
-        let queries = [("failed".to_owned(), 3), ("forwarded".to_owned(), 1)];
-        status.dns.as_mut().unwrap().queries = queries.into();
-    });
-    finds("resolver", None, "3 of 4 external DNS queries", dead);
+    let dead = in_status(|status| status.dns.as_mut().unwrap().recent_failures = 3);
+    finds("resolver", None, "3 recent external DNS queries", dead);
 }
 
 #[test]
@@ -253,7 +200,7 @@ fn subnet_overlaps_with_host_are_found() {
     });
     let admitted = found(|facts| {
         facts.host.routes.push("10.0.0.0/8".parse().unwrap());
-        facts.networks[0].allow_overlap = true;
+        facts.ranges = web(true);
     });
     assert_eq!(admitted, []);
     // A route into the network, added by the host's administrator.
@@ -327,8 +274,8 @@ fn lossy_direction_is_named() {
     };
     let (yes, no) = (Some(true), Some(false));
     for (arrives, returns, says) in [
-        (no, yes, "lost from this host to 192.0.2.2"),
-        (yes, no, "lost from 192.0.2.2 to this host"),
+        (no, yes, "lost from h1 (192.0.2.1) to h2 (192.0.2.2)"),
+        (yes, no, "lost from h2 (192.0.2.2) to h1 (192.0.2.1)"),
         (no, no, "in both directions"),
         (yes, yes, "in at least one direction"),
         (None, None, "in at least one direction"),
@@ -341,10 +288,9 @@ fn lossy_direction_is_named() {
 fn unrenewed_certificate_is_found_before_expiry() {
     let failing = in_status(|status| {
         status.certificate.as_mut().unwrap().expires_in_s = 600;
-        status.problems.push(Problem {
-            object: "certificate".into(),
-            message: "no manager responds".into(),
-        });
+        status
+            .problems
+            .push(Problem::new("certificate", "no manager responds"));
     });
     let says = "expires in 10 minutes: no manager responds";
     finds("certificate", None, says, failing);
@@ -353,15 +299,12 @@ fn unrenewed_certificate_is_found_before_expiry() {
 #[test]
 fn occupied_port_is_found() {
     finds("published-port", Some("h2"), "port 8080/tcp", |facts| {
-        let warning = |message: &str| Warning {
-            node: Some("h2".into()),
-            message: message.into(),
-        };
-        let service = Service {
-            warnings: vec![warning("a program listens on port 8080/tcp; end it")],
-            ..a_service()
-        };
-        facts.services = vec![service];
+        let advice = Advice::new(
+            Cause::PublishedPort,
+            "a program listens on port 8080/tcp",
+            "end it",
+        );
+        facts.port_warnings = vec![Warning::advised(Some("h2".into()), &advice)];
     });
 }
 
@@ -370,7 +313,7 @@ fn errors_come_before_warnings() {
     let found = found(|facts| {
         facts.diagnosis.firewall.push("a; b".into());
         facts.nodes[1].status = NodeStatus::Down;
-        facts.nodes[1].warnings.push("a; b".into());
+        facts.nodes[1].warnings.push("c; d".into());
     });
     let checks: Vec<&str> = found.iter().map(|(check, ..)| &**check).collect();
     assert_eq!(checks, ["control-port", "firewall", "firewall"]);
@@ -386,4 +329,42 @@ fn problem_of_tasks_is_only_a_warning() {
     let [found] = examine(&facts).try_into().unwrap();
     assert_eq!((found.severity, &*found.check), (Severity::Warning, "task"));
     assert_eq!(found.message, "service web: update paused");
+}
+
+#[test]
+fn remedy_of_a_firewall_follows_its_cause() {
+    let mut facts = healthy();
+    let advice = Advice::new(Cause::UnmanagedFirewall, "chain a; b drops", "run x");
+    facts.nodes[1].warnings.push(advice.to_string());
+    facts.nodes[1]
+        .obstacles
+        .push(Warning::advised(None, &advice));
+    let [found] = examine(&facts).try_into().unwrap();
+    assert_eq!(found.message, advice.reason);
+    assert!(found.remedy.starts_with("run x; also add"), "{found:?}");
+}
+
+#[test]
+fn reports_merge_with_own_findings() {
+    let mut facts = healthy();
+    let usage = ConntrackUsage { count: 9, limit: 9 };
+    facts.files.conntrack = Some(usage);
+    facts
+        .diagnosis
+        .reports
+        .extend(usage.finding().map(|it| it.of("h2")));
+    let [found] = examine(&facts).try_into().unwrap();
+    assert_eq!(
+        (found.node, found.nodes),
+        (None, vec!["h1".into(), "h2".into()])
+    );
+    assert_eq!(local(&facts)[0].nodes, ["h1"]);
+}
+
+#[test]
+fn stalled_process_explains_lost_esp_packets() {
+    let mut facts = healthy();
+    let report = |cause| Finding::caused(Severity::Error, cause, "", "").of("h2");
+    facts.diagnosis.reports = vec![report(Cause::EspBlocked), report(Cause::DataplaneStalled)];
+    assert_eq!(examine(&facts), [report(Cause::DataplaneStalled)]);
 }

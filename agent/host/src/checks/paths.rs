@@ -1,23 +1,30 @@
 //! Checks the paths between nodes.
+#![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 mod connectivity;
 #[cfg(test)]
 mod tests;
 
-use weft_api::types::{Node, Status, TunnelReport};
-use weft_host::finding::{Finding, Severity};
+use weft_api::types::{Advice, Node, Problem, Status, TunnelReport};
+use weft_api::types::{Cause, Finding, Severity};
 
-use crate::doctor::Facts;
-use crate::doctor::checks::SYNCHRONISE;
+pub use self::connectivity::is_silent;
+use super::Facts;
 
 /// Tolerated clock difference: smaller ones are harmless and may be measurement errors on a slow path.
 const CLOCK_TOLERANCE_MS: u64 = 2000;
 
+/// Returns the faults of this node's tunnels.
+pub(super) fn tunnels(facts: &Facts, status: &Status) -> Vec<Finding> {
+    let nodes = facts.nodes.iter();
+    let faults = nodes.flat_map(|node| connectivity::tunnels(node, facts, status));
+    faults.chain(untested(facts)).collect()
+}
+
 pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     let mut findings = clocks(facts);
-    findings.extend(untested(facts));
     for node in &facts.nodes {
-        findings.extend(connectivity::examine(node, facts, status));
+        findings.extend(connectivity::silence(node, facts, status));
         findings.extend(expired(node, facts));
         findings.extend(firewall(node, facts));
         findings.extend(path_mtu(node, facts));
@@ -32,9 +39,9 @@ fn report<'a>(node: &Node, facts: &'a Facts) -> Option<&'a TunnelReport> {
 
 fn untested(facts: &Facts) -> Option<Finding> {
     let why = facts.diagnosis.tunnels_error.as_ref()?;
-    Some(Finding::new(
+    Some(Finding::caused(
         Severity::Warning,
-        "tunnel",
+        Cause::TunnelUntested,
         format!("tunnels could not be tested: {why}"),
         "remove the stated cause; the agent retries every second",
     ))
@@ -53,11 +60,11 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
     let finding = |ahead: i64, of: &str| {
         let seconds = ahead.unsigned_abs() / 1000;
         let place = if ahead > 0 { "ahead of" } else { "behind" };
-        Finding::new(
+        Finding::caused(
             Severity::Warning,
-            "clock",
+            Cause::Clock,
             format!("the clock is {seconds} s {place} {of}"),
-            SYNCHRONISE,
+            Problem::SYNCHRONISE,
         )
     };
     match wrong.first() {
@@ -77,9 +84,9 @@ fn expired(node: &Node, facts: &Facts) -> Option<Finding> {
     // For this node, `certificate` in the agent's status covers this.
     (!node.is_self).then(|| {
         let minutes = (facts.now_s - end) / 60;
-        Finding::new(
+        Finding::caused(
             Severity::Error,
-            "certificate",
+            Cause::Certificate,
             format!("by this host's clock, the node's certificate expired {minutes} minutes ago"),
             "correct this host's clock if it is wrong ('timedatectl'); otherwise start the node's \
              agent, or let the node leave and join again",
@@ -90,17 +97,23 @@ fn expired(node: &Node, facts: &Facts) -> Option<Finding> {
 
 /// Reports drops by packet filters: the published notices of other nodes, and a current check of this one.
 fn firewall(node: &Node, facts: &Facts) -> Vec<Finding> {
-    let lines = match node.is_self {
-        true => &facts.diagnosis.firewall,
-        false => &node.warnings,
+    let (lines, obstacles) = if node.is_self {
+        (&facts.diagnosis.firewall, &facts.diagnosis.obstacles)
+    } else {
+        (&node.warnings, &node.obstacles)
     };
-    let findings = lines.iter().map(|line| {
-        let (message, remedy) = line.split_once("; ").unwrap_or((line, "see the message"));
-        let mut remedy = remedy.to_owned();
-        if remedy.contains("do nft ") || remedy.contains("tables-legacy -") {
-            remedy += "; also add the rule to the firewall's configuration file";
+    // Agents up to 0.3.0 send only the lines.
+    let earlier = lines.iter().skip(obstacles.len());
+    let earlier = earlier.map(|line| Advice::of_message(Cause::Firewall, line, None));
+    let all = obstacles
+        .iter()
+        .map(|obstacle| obstacle.advice())
+        .chain(earlier);
+    let findings = all.map(|mut advice| {
+        if advice.cause == Cause::UnmanagedFirewall {
+            advice.remedy += "; also add the rule to the firewall's configuration file";
         }
-        Finding::new(Severity::Warning, "firewall", message, remedy).of(&node.name)
+        Finding::advised(Severity::Warning, advice).of(&node.name)
     });
     findings.collect()
 }
@@ -119,7 +132,10 @@ fn path_mtu(node: &Node, facts: &Facts) -> Vec<Finding> {
             "raise the MTU of the routers and tunnels between the hosts to {devices}, or lower that of \
              the interfaces to {mtu}"
         );
-        Some(Finding::new(Severity::Warning, "mtu", message, remedy).of(&node.name))
+        let mut finding = Finding::caused(Severity::Warning, Cause::NarrowPath, message, remedy).of(&node.name);
+        finding.nodes.push(other.name.clone());
+        finding.nodes.sort();
+        Some(finding)
     });
     narrow.collect()
 }

@@ -1,9 +1,11 @@
 use weft_api::types::samples::a_status;
-use weft_api::types::{EspReport, MissingRoute, NodeStatus, Problem, ProtectionState, TestPackets};
+use weft_api::types::{
+    EspReport, MissingRoute, NodeStatus, PathFault, PathReport, Problem, ProtectionState,
+    TestPackets,
+};
 
-use crate::doctor::Facts;
-use crate::doctor::checks::examine;
-use crate::doctor::checks::tests::healthy;
+use crate::checks::Facts;
+use crate::checks::tests::{examine, healthy};
 
 /// Returns the findings after a change of a healthy host, one line each.
 fn found(change: impl FnOnce(&mut Facts)) -> Vec<String> {
@@ -51,17 +53,16 @@ fn without_data_path(facts: &mut Facts) {
     let encryption = status.encryption.as_mut().unwrap();
     encryption.error = Some("failed".into());
     encryption.peers[0].state = ProtectionState::Blocked;
-    status.problems.push(Problem {
-        object: Problem::ENCRYPTION.into(),
-        message: "failed".into(),
-    });
+    status
+        .problems
+        .push(Problem::new(Problem::ENCRYPTION, "failed"));
 }
 
 #[test]
 fn blocked_esp_port_has_a_direction() {
     for (outbound, inbound, way) in [
-        (100, 0, "from this host to 192.0.2.2"),
-        (30, 100, "from 192.0.2.2 to this host"),
+        (100, 0, "from h1 (192.0.2.1) to h2 (192.0.2.2)"),
+        (30, 100, "from h2 (192.0.2.2) to h1 (192.0.2.1)"),
         (100, 100, "in both directions"),
     ] {
         let says = ["error encryption", way, "allow 4500/udp"];
@@ -74,7 +75,7 @@ fn partial_loss_is_a_warning() {
     let vxlan =
         |lost| move |facts: &mut Facts| facts.diagnosis.tunnels[0].round_trips = Some(of_100(lost));
     finds_only(&["warning packet-loss", "VXLAN", "51 % of 100"], vxlan(51));
-    let says = ["warning packet-loss", "30 % of 100 test packets from 192"];
+    let says = ["warning packet-loss", "30 % of 100 test packets from h2"];
     finds_only(&says, esp(1, 30));
     assert_eq!([found(vxlan(4)), found(esp(4, 4))].concat(), [""; 0]);
 }
@@ -119,5 +120,29 @@ fn data_path_faults_replace_their_symptoms() {
         let dns = facts.status.as_mut().unwrap().dns.as_mut().unwrap();
         dns.error = Some("timed out".into());
         facts.diagnosis.stalled_dataplane = Some(77);
+    });
+}
+
+#[test]
+fn continuous_tests_fill_in_for_fresh_ones() {
+    let monitored = |fault| {
+        move |facts: &mut Facts| {
+            facts.diagnosis.paths.push(PathReport {
+                node: facts.nodes[1].id.clone(),
+                encrypted: true,
+                port: 4500,
+                fault,
+                avoided: true,
+            });
+        }
+    };
+    let narrow = monitored(PathFault::Narrow { mtu: 1408 });
+    finds_only(
+        &["error mtu: full-sized ESP", "1408", "other backends"],
+        narrow,
+    );
+    finds_only(&["from h1", "other backends"], |facts| {
+        monitored(PathFault::Lossy(of_100(60)))(facts);
+        esp(100, 0)(facts);
     });
 }

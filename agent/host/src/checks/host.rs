@@ -1,25 +1,25 @@
 //! Checks of this host that do not need the agent.
+#![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 use std::collections::BTreeSet;
 
 use ipnet::IpNet;
-use weft_api::types::Network;
-use weft_host::conntrack::ConntrackUsage;
-use weft_host::finding::{Finding, Severity};
+use weft_api::types::{Cause, Finding, Severity};
 use weft_model::state::overlap;
 use weft_overlay::host::is_own_link;
 
-use crate::doctor::Facts;
+use super::{AddressRange, Facts};
+use crate::conntrack::ConntrackUsage;
 
 /// Minimum free disk space: with less, a manager cannot write a snapshot of a large cluster.
 const DISK_FULL: u64 = 32 << 20;
 const DISK_LOW: u64 = 512 << 20;
 
 pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
-    let ranges = facts.networks.iter();
-    let ranges = ranges.filter_map(|network| address_range(facts, network));
+    let ranges = facts.ranges.iter();
+    let ranges = ranges.filter_map(|range| address_range(facts, range));
     let found = saved_tables(facts).chain(ranges).chain(neighbours(facts));
-    let conntrack = facts.conntrack.and_then(ConntrackUsage::finding);
+    let conntrack = facts.files.conntrack.and_then(ConntrackUsage::finding);
     found.chain(disk_space(facts)).chain(conntrack).collect()
 }
 
@@ -30,9 +30,9 @@ fn disk_space(facts: &Facts) -> Option<Finding> {
         DISK_FULL..DISK_LOW => Severity::Warning,
         _ => return None,
     };
-    Some(Finding::new(
+    Some(Finding::caused(
         severity,
-        "disk",
+        Cause::DiskFull,
         format!(
             "only {} MiB are free for the agent's state in {}",
             disk.free >> 20,
@@ -43,11 +43,9 @@ fn disk_space(facts: &Facts) -> Option<Finding> {
 }
 
 fn neighbours(facts: &Facts) -> impl Iterator<Item = Finding> {
-    facts.neighbours.iter().map(|table| {
+    facts.files.neighbours.iter().map(|table| {
         let (setting, limit, refused) = (&table.setting, table.limit, table.refused);
-        Finding::new(
-            Severity::Warning,
-            "neighbours",
+        Finding::caused(Severity::Warning, Cause::NeighboursFull,
             format!(
                 "the kernel has refused {refused} neighbour entries, because {setting} is {limit}; containers \
                  may fail to reach each other"
@@ -58,12 +56,10 @@ fn neighbours(facts: &Facts) -> impl Iterator<Item = Finding> {
 }
 
 fn saved_tables(facts: &Facts) -> impl Iterator<Item = Finding> {
-    facts.saved.iter().map(|saved| {
+    facts.files.saved.iter().map(|saved| {
         let tables: Vec<&str> = saved.tables.iter().map(String::as_str).collect();
         let file = saved.file.display();
-        Finding::new(
-            Severity::Warning,
-            "saved-ruleset",
+        Finding::caused(Severity::Warning, Cause::SavedRuleset,
             format!(
                 "{file} contains weft's nftables tables ({}); if nft cannot load them at the next boot, \
                  the host has no firewall",
@@ -78,22 +74,17 @@ fn saved_tables(facts: &Facts) -> impl Iterator<Item = Finding> {
 }
 
 /// Reports a network that overlaps with other addresses or routes of this host.
-fn address_range(facts: &Facts, network: &Network) -> Option<Finding> {
-    // Networks of other drivers use the addresses of a physical segment.
-    let own_range = ["overlay", "bridge"].contains(&network.driver.as_str());
-    if !own_range || network.allow_overlap {
-        return None;
-    }
-    let subnets = network.subnets.iter().map(|subnet| subnet.cidr);
+fn address_range(facts: &Facts, range: &AddressRange) -> Option<Finding> {
+    let subnets = range.subnets.iter().copied();
     let places: BTreeSet<String> = subnets.flat_map(|subnet| overlaps(facts, subnet)).collect();
     let places: Vec<String> = places.into_iter().collect();
     (!places.is_empty()).then(|| {
-        Finding::new(
+        Finding::caused(
             Severity::Error,
-            "address-range",
+            Cause::AddressRange,
             format!(
                 "network {} overlaps with other addresses or routes of this host: {}",
-                network.name,
+                range.network,
                 places.join(", ")
             ),
             "remove the address or route from the host, or create the network again with another \

@@ -1,15 +1,23 @@
 //! Checks of a host on which the agent does not respond, and of the agent's next start.
+#![deny(clippy::disallowed_methods, reason = "a pure module")]
 
+use weft_api::types::{Finding, Severity};
 use weft_encrypt::datapath::ESP_PORT;
-use weft_host::finding::{Finding, Severity};
+use weft_host::checks;
 use weft_host::ports::{DATA_PATH_PORT, OTHER_PORTS};
 
-use super::cluster;
 use crate::doctor::installation::{Installation, Silence};
 use crate::doctor::next_start::NextStart;
 use crate::install::settings::invalid_config;
 
-pub(super) fn examine(found: &Installation, why: &str) -> Vec<Finding> {
+pub(super) fn examine(found: &Installation) -> Vec<Finding> {
+    let silent = found.error.iter().flat_map(|why| without_agent(found, why));
+    silent
+        .chain(next_start(&found.next_start, found.error.is_none()))
+        .collect()
+}
+
+fn without_agent(found: &Installation, why: &str) -> Vec<Finding> {
     let mut findings = vec![agent(found, why)];
     if found.agent != Silence::Stopped {
         return findings;
@@ -19,7 +27,7 @@ pub(super) fn examine(found: &Installation, why: &str) -> Vec<Finding> {
         Finding::new(Severity::Warning, "permission", message, AS_ROOT)
     }));
     findings.extend(systemd(found));
-    findings.extend(cluster::features(&found.features));
+    findings.extend(checks::features(&found.features));
     findings.extend(ports(found));
     findings.extend(other_overlay(found));
     findings
@@ -59,7 +67,7 @@ fn agent(found: &Installation, why: &str) -> Finding {
 }
 
 /// Reports what the agent's next start will fail on.
-pub(super) fn next_start(start: &NextStart, is_running: bool) -> impl Iterator<Item = Finding> {
+fn next_start(start: &NextStart, is_running: bool) -> impl Iterator<Item = Finding> {
     let config = start.config.as_deref().map(invalid_config);
     let data = start.data.as_ref().map(|why| {
         let remedy = if start.has_state {
@@ -123,4 +131,50 @@ fn other_overlay(found: &Installation) -> Option<Finding> {
             "use 'weft bootstrap', which selects another port, or 'weft init --data-path-port {other}'"
         ),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(change: impl FnOnce(&mut Installation)) -> Vec<Finding> {
+        let mut installation = Installation {
+            error: Some("no agent answers".into()),
+            has_systemd: true,
+            ..Installation::default()
+        };
+        change(&mut installation);
+        examine(&installation)
+    }
+
+    #[test]
+    fn host_is_examined_before_installation() {
+        let found = |change: fn(&mut Installation)| {
+            let found = found(change).into_iter().filter(|it| it.check != "agent");
+            found.map(|it| it.message).collect::<Vec<_>>()
+        };
+        assert_eq!(found(|_| {}), [""; 0]);
+        assert_eq!(
+            found(|host| host.port_users = [(2377, "openvpn".to_owned())].into()),
+            ["openvpn uses port 2377/udp, and weft needs it"]
+        );
+        let message = found(|host| host.taken_vni = Some(4097)).remove(0);
+        assert!(message.contains("VNI 4097"), "{message}");
+        assert_eq!(found(|host| host.has_systemd = false).len(), 1);
+    }
+
+    #[test]
+    fn silent_agent_has_the_remedy_of_its_cause() {
+        for (agent, remedy) in [
+            (Silence::Stopped, "systemctl start weft"),
+            (Silence::Stalled(Some(7)), "systemctl restart weft"),
+            (Silence::Denied, "sudo weft doctor"),
+        ] {
+            let found = found(|host| (host.agent, host.has_unit) = (agent, true));
+            assert!(
+                found.len() == 1 && found[0].remedy.contains(remedy),
+                "{found:?}"
+            );
+        }
+    }
 }

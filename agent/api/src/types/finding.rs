@@ -1,0 +1,149 @@
+//! Entries of the list of problems, with their remedies.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Advice, Cause};
+
+/// How urgent a finding is, most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Something does not work.
+    Error,
+    /// Something may fail, or works worse than it could.
+    Warning,
+}
+
+impl fmt::Display for Severity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+        })
+    }
+}
+
+/// A problem and its remedy. Programs rely on the names of the fields and of the checks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct Finding {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// Name of the check, such as `firewall`.
+    #[schema(value_type = String)]
+    pub check: Cow<'static, str>,
+    /// Name of the node that has the problem; `null` if it is this host's or the cluster's.
+    pub node: Option<String>,
+    /// The problem, in one line.
+    pub message: String,
+    /// The remedy, in one line.
+    pub remedy: String,
+    /// The cause, which is more specific than the check.
+    #[serde(default)]
+    pub cause: Cause,
+    /// Names of all nodes that it concerns, including this one and both ends of a path; empty for the cluster.
+    #[serde(default)]
+    pub nodes: Vec<String>,
+}
+
+/// A node whose own problems are missing from a list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Unexamined {
+    /// Name of the node.
+    pub node: String,
+    /// The reason.
+    pub reason: String,
+}
+
+impl Finding {
+    /// Creates a finding about this host or the cluster.
+    pub fn new(
+        severity: Severity,
+        check: &'static str,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self {
+            severity,
+            check: check.into(),
+            node: None,
+            message: message.into(),
+            remedy: remedy.into(),
+            cause: Cause::Other,
+            nodes: Vec::new(),
+        }
+    }
+
+    /// Creates a finding of the check that covers this cause.
+    pub fn caused(
+        severity: Severity,
+        cause: Cause,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self {
+            cause,
+            ..Self::new(severity, check_of(cause), message, remedy)
+        }
+    }
+
+    /// Creates a finding from an advice.
+    pub fn advised(severity: Severity, advice: Advice) -> Self {
+        let remedy = if advice.remedy.is_empty() {
+            "see the message"
+        } else {
+            &advice.remedy
+        };
+        Self::caused(severity, advice.cause, advice.reason, remedy)
+    }
+
+    /// Assigns the finding to another node.
+    pub fn of(self, node: &str) -> Self {
+        Self {
+            node: Some(node.to_owned()),
+            nodes: vec![node.to_owned()],
+            ..self
+        }
+    }
+}
+
+fn check_of(cause: Cause) -> &'static str {
+    match cause {
+        Cause::Membership | Cause::Locked => "membership",
+        Cause::NoQuorum => "quorum",
+        Cause::NoLeader => "leader",
+        Cause::Split => "split",
+        Cause::Timing => "timing",
+        Cause::Registration => "registration",
+        Cause::DiskFailing | Cause::DiskFull => "disk",
+        Cause::Certificate => "certificate",
+        Cause::Clock => "clock",
+        Cause::Identity => "identity",
+        Cause::AddressLost => "address",
+        Cause::KernelFeature => "kernel",
+        Cause::DataplaneStalled => "data-plane",
+        Cause::Resolver => "resolver",
+        Cause::EngineHung | Cause::NetworkInSwarm => "docker",
+        Cause::Task => "task",
+        Cause::PortInUse | Cause::PortInUseByDocker => "port",
+        Cause::PublishedPort => "published-port",
+        Cause::Firewall | Cause::UnmanagedFirewall => "firewall",
+        Cause::SavedRuleset => "saved-ruleset",
+        Cause::AddressRange => "address-range",
+        Cause::ConntrackFull => "conntrack",
+        Cause::NeighboursFull => "neighbours",
+        Cause::AgentUnreachable | Cause::ManagersUnreachable => "control-port",
+        Cause::NoReport => "report",
+        Cause::NoRoute => "route",
+        Cause::SmallMtu | Cause::NarrowPath | Cause::TunnelNarrow | Cause::EspNarrow => "mtu",
+        Cause::TunnelUntested | Cause::TunnelBlocked => "tunnel",
+        Cause::TunnelLossy | Cause::EspLossy => "packet-loss",
+        Cause::EspBlocked | Cause::NoKeys => "encryption",
+        Cause::NotProgrammed | Cause::NameTaken | Cause::Outdated | Cause::Busy | Cause::Other => {
+            "kernel-state"
+        }
+    }
+}

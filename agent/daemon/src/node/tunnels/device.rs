@@ -1,0 +1,158 @@
+//! Maintains the device through which one kind of tunnel is tested.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+
+use tokio::net::UdpSocket;
+use tokio::time::Instant;
+use tracing::debug;
+use weft_base::mutex::lock;
+use weft_encrypt::userspace::PORT_IFNAME;
+use weft_model::{NodeId, View};
+use weft_netns::Netns;
+use weft_overlay::Vtep;
+use weft_overlay::reach::{ProbeSocket, TEST_VNI, TunnelTest};
+
+/// First protocol version whose nodes respond to tunnel tests.
+const ANSWERS_FROM: u16 = 9;
+
+/// Desired state of a device.
+#[derive(Clone, Debug)]
+pub(super) struct ExpectedTunnel {
+    pub(super) vtep: Vtep,
+    pub(super) peers: BTreeMap<IpAddr, NodeId>,
+    /// The namespace of the data path's port, if that replaces the VXLAN device.
+    pub(super) port: Option<Arc<Netns>>,
+}
+
+impl ExpectedTunnel {
+    /// Returns the plain tunnel; `None` if there is no peer to test it with.
+    pub(super) fn of(view: &View, this: NodeId) -> Option<Self> {
+        let (cluster, own) = (view.cluster.as_ref()?, view.nodes.get(&this)?);
+        let local = own.data_path_addr;
+        let peers = view.nodes.values().filter(|node| {
+            let same_family = node.data_path_addr.is_ipv4() == local.is_ipv4();
+            // During an upgrade this node may be limited to an older protocol. Its peers then ignore its tests.
+            node.id != this && same_family && node.protocol.min(own.protocol) >= ANSWERS_FROM
+        });
+        let peers: BTreeMap<_, _> = peers.map(|node| (node.data_path_addr, node.id)).collect();
+        let vtep = Vtep {
+            local,
+            port: cluster.data_path_port,
+        };
+        (is_vni_free(view) && !peers.is_empty()).then_some(Self {
+            vtep,
+            peers,
+            port: None,
+        })
+    }
+}
+
+/// Whether no network has the VNI of the tests.
+pub(super) fn is_vni_free(view: &View) -> bool {
+    let mut vnis = view.networks.values().filter_map(|network| network.vni);
+    !vnis.any(|vni| vni.get() == TEST_VNI)
+}
+
+/// Sockets on a device that works.
+#[derive(Debug)]
+pub(super) struct DeviceSockets {
+    /// When the device began to answer.
+    pub(super) since: Instant,
+    pub(super) probes: ProbeSocket,
+    /// For the search of path MTUs.
+    pub(super) sizes: ProbeSocket,
+}
+
+/// A device for tests.
+#[derive(Debug, Default)]
+pub(super) struct TestDevice {
+    test: Mutex<Option<TunnelTest>>,
+    /// Apart from `test`, which is locked while the kernel works.
+    published: Mutex<PublishedDevice>,
+}
+
+#[derive(Debug, Default)]
+struct PublishedDevice {
+    sockets: Option<Arc<DeviceSockets>>,
+    /// Since when it answers each peer.
+    peers: BTreeMap<IpAddr, Instant>,
+    error: Option<String>,
+}
+
+impl TestDevice {
+    /// `None` while there is no device. A new device has new sockets.
+    pub(super) fn sockets(&self) -> Option<Arc<DeviceSockets>> {
+        lock(&self.published).sockets.clone()
+    }
+
+    /// Returns since when the device answers this peer.
+    pub(super) fn answers_since(&self, peer: IpAddr) -> Option<Instant> {
+        lock(&self.published).peers.get(&peer).copied()
+    }
+
+    pub(super) fn error(&self) -> Option<String> {
+        lock(&self.published).error.clone()
+    }
+
+    /// Opens a socket with `open`, if there is a device.
+    pub(super) fn socket(
+        &self,
+        open: fn(&TunnelTest) -> std::io::Result<UdpSocket>,
+    ) -> Option<UdpSocket> {
+        open(lock(&self.test).as_ref()?).ok()
+    }
+
+    /// Reconciles the device. Blocks.
+    pub(super) fn keep(&self, wanted: Option<&ExpectedTunnel>) {
+        let mut test = lock(&self.test);
+        let fits = |test: &mut TunnelTest| {
+            wanted.is_some_and(|wanted| {
+                let has_no_others = test
+                    .peers()
+                    .iter()
+                    .all(|peer| wanted.peers.contains_key(peer));
+                let has_form = test.is_port() == wanted.port.is_some();
+                test.vtep() == wanted.vtep && has_no_others && has_form && test.exists()
+            })
+        };
+        if !test.as_mut().is_some_and(fits) {
+            let mut published = lock(&self.published);
+            (published.sockets, published.peers) = Default::default();
+            drop(published);
+            *test = None;
+        }
+        let error = wanted.and_then(|wanted| self.reach(&mut test, wanted).err());
+        let former = std::mem::replace(&mut lock(&self.published).error, error.clone());
+        if error.is_some() && error != former {
+            debug!(error, "cannot test tunnels");
+        }
+    }
+
+    fn reach(&self, slot: &mut Option<TunnelTest>, wanted: &ExpectedTunnel) -> Result<(), String> {
+        let mut test = match (slot.take(), &wanted.port) {
+            (Some(test), _) => test,
+            (None, None) => TunnelTest::open(wanted.vtep)?,
+            (None, Some(netns)) => TunnelTest::on_port(wanted.vtep, netns.clone(), PORT_IFNAME)?,
+        };
+        let test = slot.insert({
+            test.add_missing(wanted.peers.keys().copied())?;
+            test
+        });
+        let (now, mut published) = (Instant::now(), lock(&self.published));
+        if published.sockets.is_none() {
+            let [probes, sizes] =
+                [0, 1].map(|number| test.probe_socket(number).map_err(|error| error.to_string()));
+            published.sockets = Some(Arc::new(DeviceSockets {
+                since: now,
+                probes: probes?,
+                sizes: sizes?,
+            }));
+        }
+        for peer in wanted.peers.keys() {
+            published.peers.entry(*peer).or_insert(now);
+        }
+        Ok(())
+    }
+}

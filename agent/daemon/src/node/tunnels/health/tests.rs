@@ -1,0 +1,129 @@
+use super::*;
+
+const TICK_MS: u64 = 50;
+
+/// A tunnel that is probed as the monitor does it. Every suspicion is confirmed.
+#[derive(Default)]
+struct Simulation {
+    health: PathHealth,
+    ms: u64,
+    probes: u32,
+    /// Times at which the tunnel was avoided or used again.
+    moves: Vec<u64>,
+}
+
+impl Simulation {
+    /// `passes` gets the time, and whether the probe is full-sized.
+    fn run(
+        &mut self,
+        seconds: u64,
+        mut passes: impl FnMut(u64, bool) -> bool,
+    ) -> Option<PathFault> {
+        for _ in 0..seconds * 1000 / TICK_MS {
+            self.ms += TICK_MS;
+            let (now, health) = (Duration::from_millis(self.ms), &mut self.health);
+            if !health.is_suspect() && !self.ms.is_multiple_of(1000) {
+                continue;
+            }
+            let was_avoided = health.is_avoided();
+            health.advance(now);
+            if let Some(suspicion) = health.suspicion() {
+                health.confirm(suspicion.fault, now);
+            }
+            self.moves
+                .extend((health.is_avoided() != was_avoided).then_some(self.ms));
+            let (sequence, size) = health.send(now);
+            self.probes += 1;
+            if passes(self.ms, size.is_some()) {
+                health.answered(sequence);
+            }
+        }
+        self.health.fault()
+    }
+}
+
+fn random(seed: u64, percent: u8) -> impl FnMut(u64, bool) -> bool {
+    let mut random = fastrand::Rng::with_seed(seed);
+    move |_, _| random.u8(..100) >= percent
+}
+
+#[test]
+fn healthy_tunnel_gets_a_probe_per_second() {
+    let mut path = Simulation::default();
+    assert_eq!(path.run(60, |_, _| true), None);
+    assert_eq!(path.probes, 60);
+}
+
+#[test]
+fn blocked_tunnel_is_avoided_until_it_returns() {
+    let mut path = Simulation::default();
+    assert_eq!(path.run(6, |_, _| false), Some(BLOCKED_FAULT));
+    let before = path.probes;
+    path.run(60, |_, _| false);
+    assert_eq!(path.probes - before, 60);
+    assert_eq!(path.run(10, |_, _| true), None);
+    assert_eq!(path.moves.len(), 2);
+}
+
+#[test]
+fn short_interruption_is_no_fault() {
+    let mut path = Simulation::default();
+    path.run(60, |ms, _| !(10_000..12_000).contains(&ms));
+    assert!(path.health.recovered.is_none() && !path.health.is_suspect());
+    assert_eq!(path.health.fault(), None);
+}
+
+#[test]
+fn loss_is_reported_and_heavy_loss_avoided() {
+    for seed in 0..50 {
+        for (percent, is_avoided) in [(20, false), (70, true)] {
+            let mut path = Simulation::default();
+            let fault = path.run(45, random(seed, percent));
+            assert!(
+                matches!(fault, Some(PathFault::Lossy(_))),
+                "{seed}: {fault:?}"
+            );
+            assert_eq!(path.health.is_avoided(), is_avoided, "{seed}");
+            assert_eq!(path.run(10, |_, _| true), None);
+        }
+        let mut path = Simulation::default();
+        let fault = path.run(600, random(seed, 1));
+        assert!(fault.is_none() && path.moves.is_empty(), "{seed}");
+    }
+}
+
+#[test]
+fn lost_full_sized_probes_mean_a_narrow_path() {
+    let mut path = Simulation::default();
+    let narrow = Some(PathFault::Narrow { mtu: 0 });
+    assert_eq!(path.run(11, |_, is_large| !is_large), narrow);
+    assert_eq!(path.run(60, |_, is_large| !is_large), narrow);
+    assert!(!path.health.is_suspect());
+    assert_eq!(path.run(15, |_, _| true), None);
+}
+
+#[test]
+fn flapping_is_damped() {
+    for half_period in [2000, 5000, 15_000] {
+        let mut path = Simulation::default();
+        path.run(600, |ms, _| (ms / half_period) % 2 == 1);
+        assert!(
+            path.health.is_avoided() && path.moves.len() <= 3,
+            "{:?}",
+            path.moves
+        );
+        assert_eq!(path.run(140, |_, _| true), None);
+    }
+}
+
+#[test]
+fn verdict_of_an_earlier_agent_lasts_until_replies() {
+    let mut path = Simulation {
+        health: PathHealth::avoided(),
+        ..Simulation::default()
+    };
+    path.run(3, |_, _| false);
+    path.health.dismiss();
+    assert!(path.health.is_avoided());
+    assert_eq!(path.run(10, |_, _| true), None);
+}

@@ -1,0 +1,219 @@
+//! Causes and remedies of errors and problems, as data beside their one-line messages.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Why a request failed, or why something does not work. Later versions may add values.
+// Stored refusals contain the position of a variant, so variants are only ever appended.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    /// Another object has the name.
+    NameTaken,
+    /// The object has changed since the client read it.
+    Outdated,
+    /// A program listens on the port.
+    PortInUse,
+    /// Docker listens on the port, perhaps for a service that is stopping.
+    PortInUseByDocker,
+    /// No manager responded to a join.
+    ManagersUnreachable,
+    /// The agent serves too many requests.
+    Busy,
+    /// The host is in no cluster, was removed, or is unknown to a restored cluster.
+    Membership,
+    /// The manager waits for its unlock key.
+    Locked,
+    /// Too few managers are reachable.
+    NoQuorum,
+    /// A majority of the managers is reachable, but has no leader.
+    NoLeader,
+    /// Two groups of managers continue the cluster.
+    Split,
+    /// Round trips and flushes take longer than the timing allows.
+    Timing,
+    /// A restored cluster has refused an endpoint.
+    Registration,
+    /// The disk hangs or rejects writes.
+    DiskFailing,
+    /// The disk is almost full.
+    DiskFull,
+    /// A certificate has expired, or cannot be renewed.
+    Certificate,
+    /// A clock is wrong.
+    Clock,
+    /// Two hosts have one identity or one address.
+    Identity,
+    /// The host has lost the address that it advertises.
+    AddressLost,
+    /// The kernel lacks a feature.
+    KernelFeature,
+    /// The agent cannot program an object.
+    NotProgrammed,
+    /// The data-plane process does not respond.
+    DataplaneStalled,
+    /// External names do not resolve in containers.
+    Resolver,
+    /// Docker does not answer.
+    EngineHung,
+    /// Swarm and weft have networks of one name.
+    NetworkInSwarm,
+    /// A task waits or fails.
+    Task,
+    /// A published port does not work on a host.
+    PublishedPort,
+    /// A host's firewall drops weft's packets.
+    Firewall,
+    /// Like `firewall`, and no program saves the rules of the remedy.
+    UnmanagedFirewall,
+    /// A file that is loaded at boot contains weft's tables.
+    SavedRuleset,
+    /// A network overlaps with a host's addresses or routes.
+    AddressRange,
+    /// The connection tracking table is almost full.
+    ConntrackFull,
+    /// A neighbour table was full.
+    NeighboursFull,
+    /// A node's agent does not respond.
+    AgentUnreachable,
+    /// A node's report on its problems is missing.
+    NoReport,
+    /// A host has no route to another.
+    NoRoute,
+    /// An MTU is too small for the agents.
+    SmallMtu,
+    /// A path carries less than the interfaces at its ends, and networks have adapted.
+    NarrowPath,
+    /// The agent cannot test tunnels.
+    TunnelUntested,
+    /// No VXLAN packets pass between two hosts.
+    TunnelBlocked,
+    /// Some VXLAN packets are lost between two hosts.
+    TunnelLossy,
+    /// Full-sized VXLAN packets are lost between two hosts.
+    TunnelNarrow,
+    /// No ESP packets pass between two hosts.
+    EspBlocked,
+    /// Some ESP packets are lost between two hosts.
+    EspLossy,
+    /// Full-sized ESP packets are lost between two hosts.
+    EspNarrow,
+    /// Two hosts have no keys for their encrypted networks.
+    NoKeys,
+    /// Only the message describes the cause. It has no position, because no [`Explanation`] contains it.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+/// The parts of a stored message that programs may use.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Explanation {
+    /// The cause.
+    pub cause: Cause,
+    /// The end of the message.
+    pub remedy: String,
+}
+
+/// A problem and its remedy. It is displayed as the one-line message of the released interfaces.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Advice {
+    /// The cause.
+    pub cause: Cause,
+    /// Description of the problem.
+    pub reason: String,
+    /// Empty if none is known.
+    pub remedy: String,
+}
+
+const SEPARATOR: &str = "; ";
+
+impl Advice {
+    /// Creates an advice.
+    pub fn new(cause: Cause, reason: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            cause,
+            reason: reason.into(),
+            remedy: remedy.into(),
+        }
+    }
+
+    /// Takes a message apart. Without a `remedy`, as from releases up to 0.3.0, its first semicolon ends the reason.
+    pub fn of_message(cause: Cause, message: &str, remedy: Option<&str>) -> Self {
+        let Some(remedy) = remedy else {
+            let (reason, remedy) = message.split_once(SEPARATOR).unwrap_or((message, ""));
+            return Self::new(cause, reason, remedy);
+        };
+        let reason = message.strip_suffix(remedy).unwrap_or(message);
+        Self::new(cause, reason.trim_end_matches([';', ':', ' ']), remedy)
+    }
+
+    /// Returns the parts to store beside the message.
+    pub fn explanation(&self) -> Explanation {
+        Explanation {
+            cause: self.cause,
+            remedy: self.remedy.clone(),
+        }
+    }
+}
+
+impl fmt::Display for Advice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)?;
+        if self.remedy.is_empty() {
+            return Ok(());
+        }
+        write!(f, "{SEPARATOR}{}", self.remedy)
+    }
+}
+
+impl Cause {
+    /// Recognises the refusals of releases up to 0.3.0, and of clusters that still use their protocol.
+    pub(crate) fn of_earlier_conflict(message: &str) -> Self {
+        let has = |words: &[&str]| words.iter().any(|words| message.contains(words));
+        if has(&["already exists", "` is already taken"]) {
+            Self::NameTaken
+        } else if has(&["dockerd listens", "docker-proxy listens"]) {
+            Self::PortInUseByDocker
+        } else if has(&["take over the port with --force"]) {
+            Self::PortInUse
+        } else {
+            Self::Other
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn semicolons_do_not_move_the_remedy() {
+        let advice = Advice::new(Cause::Firewall, "chain a; chain b", "x; y");
+        let message = advice.to_string();
+        assert_eq!(
+            Advice::of_message(Cause::Firewall, &message, Some("x; y")),
+            advice
+        );
+    }
+
+    #[test]
+    fn earlier_messages_are_decoded() {
+        let parts = |message| Advice::of_message(Cause::Other, message, None);
+        assert_eq!(parts("a; b; c"), Advice::new(Cause::Other, "a", "b; c"));
+        assert_eq!(parts("a").to_string(), "a");
+        let port = "listens on port 80/tcp on h1; publish another port, or take over the port with --force";
+        for (message, cause) in [
+            (format!("dockerd {port}"), Cause::PortInUseByDocker),
+            (format!("nginx {port}"), Cause::PortInUse),
+            ("service name `a` is already taken".into(), Cause::NameTaken),
+            ("service id a is already taken".into(), Cause::Other),
+        ] {
+            assert_eq!(Cause::of_earlier_conflict(&message), cause, "{message}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Recognises Docker's error messages, which have no codes.
+
+/// Start of the refusals of weft's plugin, which distinguishes them from other plugins' refusals.
+pub const PLUGIN_REFUSAL: &str = "weft: ";
+
+/// Whether weft's plugin was away or refused a call.
+pub fn blames_weft(error: &str) -> bool {
+    let causes = [
+        "plugin \"weft\"",
+        "weft.sock",
+        &format!("remote: {PLUGIN_REFUSAL}"),
+    ];
+    causes.iter().any(|cause| error.contains(cause))
+}
+
+/// Whether a container did not start because one of its networks is missing.
+pub fn lacks_network(error: &str) -> bool {
+    error.contains("network") && error.ends_with("not found")
+}
+
+/// Whether a container did not start because the owner of its network namespace does not run.
+pub fn lacks_namespace(error: &str) -> bool {
+    error.contains("cannot join network")
+}
+
+/// Whether another container has the name of a new one.
+pub fn is_name_in_use(error: &str) -> bool {
+    error.contains("is already in use by container")
+}
+
+/// Removes arguments from Docker's error about a command. Docker quotes the program, which is the whole command if that
+/// was written as one word, and may then contain a password.
+pub fn without_arguments(error: &str) -> String {
+    let Some((_, quoted)) = error.split_once("exec: \"") else {
+        return error.to_owned();
+    };
+    let end = quoted.find(|c: char| c.is_whitespace() || "\"=\\".contains(c));
+    let (program, rest) = quoted.split_at(end.unwrap_or(quoted.len()));
+    if rest.starts_with('"') {
+        return error.to_owned();
+    }
+    format!(
+        "cannot run `{program} ..`, which is written as one word; pass its arguments separately"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_of_other_plugins_are_ignored() {
+        for ours in [
+            "plugin \"weft\" not found",
+            "failed to create endpoint: dial unix /run/docker/plugins/weft.sock: connection refused",
+            "failed to create endpoint web on network app: remote: weft: no leader",
+        ] {
+            assert!(blames_weft(ours), "{ours}");
+        }
+        for other in [
+            "",
+            "error looking up volume plugin nfs: plugin \"nfs\" not found",
+            "failed to create endpoint web on network weft: remote: no address",
+        ] {
+            assert!(!blames_weft(other), "{other}");
+        }
+    }
+
+    #[test]
+    fn error_about_a_command_omits_its_arguments() {
+        let error =
+            |program| format!("failed: exec: \"{program}\": stat {program}: no such file: unknown");
+        for program in ["/db --password hush", "TOKEN=hush", "db\\thush"] {
+            assert!(!without_arguments(&error(program)).contains("hush"));
+        }
+        assert_eq!(without_arguments(&error("/db")), error("/db"));
+    }
+}
