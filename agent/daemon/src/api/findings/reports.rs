@@ -12,12 +12,12 @@ use weft_model::{Node, NodeId, Role, View};
 /// Findings in one report, and bytes in each of their texts.
 const FINDINGS_MAX: usize = 50;
 const TEXT_MAX: usize = 2000;
-/// Time in which a node that is up must deliver its first report.
-const FIRST: Duration = Duration::from_secs(20);
+/// Time in which a node that is up must deliver a report that is due.
+const DELIVERY: Duration = Duration::from_secs(20);
 
 /// Returns the interval at which a node repeats an unchanged report. A manager gets fewer than ten per second.
 pub(super) fn refresh_interval(view: &View) -> Duration {
-    Duration::from_secs(15) + Duration::from_millis(100) * view.nodes.len() as u32
+    Duration::from_secs(30) + Duration::from_millis(100) * view.nodes.len() as u32
 }
 
 /// Limits a report, and adds the number of omitted findings.
@@ -109,14 +109,16 @@ impl NodeReports {
         for node in nodes {
             let reason = match (excuse(view, this, node), self.0.get(&node.id)) {
                 (Some(reason), _) => reason,
-                (None, Some((Some(report), at))) if now < *at + refresh_interval(view) * 3 => {
+                (None, Some((Some(report), at)))
+                    if now < *at + refresh_interval(view) + DELIVERY =>
+                {
                     let current = report
                         .iter()
                         .filter(|it| !it.node.as_ref().is_some_and(is_down));
                     findings.extend(current.cloned());
                     continue;
                 }
-                (None, Some((report, at))) if report.is_some() || now >= *at + FIRST => {
+                (None, Some((report, at))) if report.is_some() || now >= *at + DELIVERY => {
                     findings.push(overdue(node));
                     "no answer"
                 }
@@ -202,7 +204,7 @@ mod tests {
         let mut reports = NodeReports::default();
         reports.follow(&view, h1.id, now);
         reports.insert(&view, &h2, Vec::new(), now);
-        for (seconds, overdue, unexamined) in [(0, 0, 1), (20, 1, 1), (50, 2, 2)] {
+        for (seconds, overdue, unexamined) in [(0, 0, 1), (20, 1, 1), (51, 2, 2)] {
             let (findings, nodes) = reports.read(&view, h1.id, now + Duration::from_secs(seconds));
             assert_eq!((findings.len(), nodes.len()), (overdue, unexamined));
         }
@@ -217,7 +219,7 @@ mod tests {
             let mut reports = NodeReports::default();
             reports.follow(&view, h1.id, now);
             reports.insert(&view, &h2, Vec::new(), now);
-            let (findings, nodes) = reports.read(&view, h1.id, now + FIRST);
+            let (findings, nodes) = reports.read(&view, h1.id, now + DELIVERY);
             assert_eq!((findings.len(), &*nodes[0].node), (0, "h3"));
         }
     }
