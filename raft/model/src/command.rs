@@ -3,6 +3,7 @@
 //! A [`Proposal`] is the payload of a log entry. It carries the time and random bytes, because the
 //! state machine must be deterministic.
 
+mod outcome;
 pub mod workload;
 
 use std::collections::BTreeMap;
@@ -13,19 +14,20 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
-use crate::cause::Explanation;
+pub use self::outcome::{CommandResult, Object, Outcome, Refusal, RefusalKind};
 use crate::codec::{self, OLDEST_VERSION, since};
 use crate::protocol::{
     ADDRESS_RANGES, HISTORIES, HOST_PORTS, REPLICAS, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
 };
 use crate::rows::name::{is_alias, is_name, is_plain};
 use crate::rows::{
-    Affinity, Attachment, Availability, BackendState, CaDigest, Cluster, Driver, Endpoint,
-    EndpointId, EndpointKind, EndpointMode, HealthCheck, Hold, Labels, Listener, MacAddr, Network,
-    NetworkId, NetworkSettings, NetworkSettingsChange, Node, NodeCertificate, NodeId, NodeStatus,
-    Notice, PublishedPort, Revision, Role, Route, Scheduler, Service, ServiceId, ServiceNetwork,
-    SwarmNames, Vni,
+    Affinity, Attachment, Availability, BackendState, CaDigest, Cluster, Driver, EndpointId,
+    EndpointKind, EndpointMode, HealthCheck, Hold, Labels, Listener, MacAddr, NetworkId,
+    NetworkSettings, NetworkSettingsChange, NodeCertificate, NodeId, NodeStatus, Notice,
+    PublishedPort, Revision, Role, Route, Scheduler, ServiceId, ServiceNetwork, SwarmNames, Vni,
 };
+#[cfg(doc)]
+use crate::rows::{Endpoint, Network, Node, Service};
 
 /// Idempotent command. If `request` was applied before, the state machine returns the first outcome and
 /// changes nothing, so a client that lost the response can retry.
@@ -680,67 +682,6 @@ pub struct ServiceChange {
     pub labels_remove: Vec<String>,
     /// New endpoint mode; virtual IPs are released, or assigned on each of the service's networks.
     pub mode: Option<EndpointMode>,
-}
-
-/// Result of applying a proposal.
-pub type Outcome = Result<CommandResult, Refusal>;
-
-/// Result of a successful command.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommandResult {
-    /// Revision of the state that includes the change.
-    pub revision: Revision,
-    /// Created or changed object.
-    pub object: Object,
-}
-
-/// Object created or changed by a command.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Object {
-    /// No object with a row in the state.
-    None,
-    /// A node.
-    Node(Arc<Node>),
-    /// A network.
-    Network(Arc<Network>),
-    /// An endpoint.
-    Endpoint(Arc<Endpoint>),
-    /// A service.
-    Service(Arc<Service>),
-}
-
-/// Rejected command. The message states in one line the rejected value, the reason and the accepted
-/// form. The state is unchanged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}")]
-pub struct Refusal {
-    /// Machine-readable reason.
-    pub kind: RefusalKind,
-    /// Human-readable message.
-    pub message: String,
-    /// Set for refusals that programs tell apart.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
-    pub explanation: Option<Explanation>,
-}
-
-/// Reason for rejecting a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RefusalKind {
-    /// The request is invalid in any state.
-    Invalid,
-    /// A referenced object does not exist.
-    NotFound,
-    /// The request conflicts with an existing object.
-    Conflict,
-    /// The object to remove is in use.
-    InUse,
-    /// No free address, port or ID is left.
-    Exhausted,
-    /// The request is based on an outdated revision; read the state again and retry.
-    Outdated,
 }
 
 #[cfg(test)]
