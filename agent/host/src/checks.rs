@@ -14,8 +14,6 @@ mod saved;
 mod tests;
 mod underlay;
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use ipnet::IpNet;
 use weft_api::types::{Diagnosis, Finding, Node, Status, Warning};
 use weft_overlay::host::HostFacts;
@@ -26,6 +24,7 @@ use self::neighbours::FullTable;
 pub use self::paths::is_silent;
 use self::saved::SavedTables;
 use crate::conntrack::ConntrackUsage;
+use crate::facts::now_ms;
 
 /// Input of all checks.
 #[derive(Clone, Debug, Default)]
@@ -95,9 +94,8 @@ impl FileFacts {
 impl Facts {
     /// Returns empty facts with the current time.
     pub fn now() -> Self {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
         Self {
-            now_s: now.map_or(0, |now| now.as_secs()),
+            now_s: now_ms().unsigned_abs() / 1000,
             ..Self::default()
         }
     }

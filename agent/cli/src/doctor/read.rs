@@ -19,15 +19,19 @@ const LIMIT: Duration = Duration::from_secs(4);
 
 /// `port` is the data-path port to examine on a host outside a cluster.
 pub(super) async fn facts(client: &Client, port: Option<u16>) -> (Facts, Installation) {
-    let (status, diagnosis, nodes, networks, services, host) = tokio::join!(
+    let (status, diagnosis, networks, services, host) = tokio::join!(
         timeout(LIMIT, client.status()),
         timeout(LIMIT, client.diagnosis()),
-        optional(client.nodes()),
         optional(client.networks()),
         optional(client.services()),
         host::facts(),
     );
     let host = host.unwrap_or_default();
+    // The tests take a moment, in which a network may have started or a node gone down.
+    let (status, nodes) = match status {
+        Ok(Ok(_)) => tokio::join!(timeout(LIMIT, client.status()), optional(client.nodes())),
+        failed => (failed, Vec::new()),
+    };
     let timed_out = status.is_err();
     let status = status.map_or_else(
         |_| Err(format!("the agent did not respond within {LIMIT:?}")),
@@ -59,7 +63,7 @@ pub(super) async fn facts(client: &Client, port: Option<u16>) -> (Facts, Install
         }
     }
     installation.error = status.as_ref().err().cloned();
-    let mut facts = Facts {
+    let facts = Facts {
         status: status.ok(),
         diagnosis,
         nodes,
@@ -69,10 +73,6 @@ pub(super) async fn facts(client: &Client, port: Option<u16>) -> (Facts, Install
         files: FileFacts::read(),
         ..Facts::now()
     };
-    // The tests take a moment, in which a network may have started or a node gone down.
-    if facts.status.is_some() {
-        refresh(client, &mut facts).await;
-    }
     (facts, installation)
 }
 

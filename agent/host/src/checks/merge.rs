@@ -20,8 +20,8 @@ pub fn is_of_path(cause: Cause) -> bool {
     )
 }
 
-/// Returns the text that tells a node's problems of one cause apart. It is empty if a node or a pair has only one,
-/// whose figures may vary.
+/// Returns the key of a finding within its cause. It is empty for causes that occur once per node or pair, because
+/// their messages contain varying figures.
 pub fn subject(finding: &Finding) -> &str {
     let is_single = matches!(
         finding.cause,
