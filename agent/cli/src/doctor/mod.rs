@@ -41,8 +41,10 @@ const BRIEF: [Cause; 4] = [
 
 /// Runs all checks. The most severe findings come first.
 async fn examine(client: &Client) -> (Vec<Finding>, Vec<Unexamined>) {
+    let started = Instant::now();
     let (mut facts, installation) = read::facts(client, Some(DATA_PATH_PORT)).await;
-    let deadline = Instant::now() + SETTLING;
+    // Tests of a broken path take most of the time limit, and an outage is no time to wait.
+    let deadline = (Instant::now() + SETTLING).min(started + read::LIMIT);
     while is_unsettled(&facts) && Instant::now() < deadline {
         discard_unanswered_tests(&mut facts);
         sleep(SETTLING_POLL).await;

@@ -15,7 +15,7 @@ use super::next_start;
 use crate::install::{layout, settings};
 
 /// Timeout of each request to the agent.
-const LIMIT: Duration = Duration::from_secs(4);
+pub(super) const LIMIT: Duration = Duration::from_secs(4);
 
 /// `port` is the data-path port to examine on a host outside a cluster.
 pub(super) async fn facts(client: &Client, port: Option<u16>) -> (Facts, Installation) {

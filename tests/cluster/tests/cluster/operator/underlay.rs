@@ -8,7 +8,11 @@ use super::doctor::{findings, is_healthy, shell};
 use super::doctor_remedies::{drop_on_path, finds_only, follow_remedy, manager_and_worker};
 use crate::encryption::secret::encrypted;
 
-cases![small_mtu_is_named, missing_route_behind_nat_is_named];
+cases![
+    small_mtu_is_named,
+    missing_route_behind_nat_is_named,
+    new_outage_is_named_in_time
+];
 
 fn status_says(cluster: &Cluster, host: usize, says: &str) -> Result<()> {
     eventually(&format!("the status of h{host} says {says}"), || {
@@ -62,5 +66,14 @@ fn missing_route_behind_nat_is_named() -> Result<()> {
     let is_it = |it: &&serde_json::Value| it.to_string().contains(says);
     let checks: Vec<_> = found.iter().filter(is_it).map(|it| &it["check"]).collect();
     ensure!(checks == ["route"], "{found:#?}");
+    Ok(())
+}
+
+/// The tests of the path time out, and the agent lists none of the problems yet.
+fn new_outage_is_named_in_time() -> Result<()> {
+    let cluster = encrypted(&manager_and_worker()?)?;
+    is_healthy(&cluster, 2)?;
+    drop_on_path(&cluster, 2, "ip saddr 198.18.0.1")?;
+    ensure!(!findings(&cluster, 2)?.is_empty(), "no problem is found");
     Ok(())
 }
