@@ -17,6 +17,9 @@ const QUIET: Duration = Duration::from_millis(50);
 /// Bytes of the VXLAN header (RFC 7348 section 5).
 const VXLAN_HEADER: usize = 8;
 
+/// VNI of the probes that agents send through their tunnels at any time.
+pub const TEST_VNI: u32 = (1 << 24) - 1;
+
 /// A running capture on one interface of a host.
 pub struct Capture {
     talk: Talk,

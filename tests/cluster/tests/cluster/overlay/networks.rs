@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::backend::WebAnswer;
-use weft_cluster_tests::capture::Capture;
+use weft_cluster_tests::capture::{Capture, TEST_VNI};
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::{eventually, kernel};
 use weft_lab::PingSpec;
@@ -245,7 +245,7 @@ fn overlapping_subnets_are_isolated() -> Result<()> {
     let vnis: Vec<&Value> = frames
         .iter()
         .map(|f| &f["vni"])
-        .filter(|v| !v.is_null())
+        .filter(|vni| !vni.is_null() && **vni != TEST_VNI)
         .collect();
     ensure!(
         vnis.len() >= 10 && vnis.iter().all(|vni| **vni == blue),
