@@ -126,7 +126,8 @@ def clone(cluster):
 def address(cluster):
     """Changes addresses of hosts: of a worker, of the manager, and of a worker that is off."""
     h1, h2, h3 = cluster.hosts
-    lost = {"Network is unreachable": "the interface has no address for a moment"}
+    faulty = {"a tunnel is faulty": "the tunnels use the former address for five seconds"}
+    lost = {"Network is unreachable": "the interface has no address for a moment", **faulty}
     cluster.move(h3, "192.168.77.33")
     h3.sh("networkctl reload")
     cluster.settle("h3 has another address", lost)
@@ -137,7 +138,7 @@ def address(cluster):
     cluster.move(h2, "192.168.77.22")
     h2.power_on()
     former = {"Cannot assign requested address": "the agent keeps the former address for five seconds"}
-    cluster.settle("h2 has another address after a reboot", former)
+    cluster.settle("h2 has another address after a reboot", {**former, **faulty})
 
 
 def restrictions(cluster):
