@@ -159,7 +159,8 @@ mod claims {
             String::from_utf8_lossy(&output.stderr)
         );
         let steps = [
-            "hosts", "cluster", "network", "run", "ping", "mtu", "restart", "failover", "clean",
+            "hosts", "cluster", "network", "run", "ping", "mtu", "policy", "restart", "failover",
+            "clean",
         ];
         for step in steps {
             let head = format!("\u{2713} {step:<9}");

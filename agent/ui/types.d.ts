@@ -107,7 +107,9 @@ declare namespace Api {
     bytes_per_s: number;
     idle_s: number;
   };
-  type FlowReport = { recorded_ms: number; nodes: number; warnings: Warning[]; flows: Flow[] };
+  type Connection = Pick<Flow, "from" | "to" | "network" | "protocol" | "port">;
+  type Denial = Connection & { policy: string; audited: boolean; idle_s: number };
+  type FlowReport = { recorded_ms: number; nodes: number; warnings: Warning[]; flows: Flow[]; denials?: Denial[] };
   type Change = { field: string; old: string | null; new: string | null };
   type Event = {
     revision: number;
@@ -155,9 +157,16 @@ type Unit = Api.Peer & {
   tone: Tone;
   service?: Api.Service;
 };
-/** A flow with the ids of its ends. */
-type Link = Api.Flow & { source: string; target: string };
+/** A flow with the ids of its ends, and the policy that denies or audits it. */
+type Link = Api.Flow & { source: string; target: string; denial?: Api.Denial };
 type Model = Api.Data & { containers: Container[]; units: Map<string, Unit>; links: Link[] };
 type Box = Api.Peer & { id: string; detail: string; tone: Tone };
-type Edge = { source: string; target: string; rate: number; failing: boolean; ports: Set<string> };
+type Edge = {
+  source: string;
+  target: string;
+  rate: number;
+  failing: boolean;
+  ports: Set<string>;
+  denials: Api.Denial[];
+};
 type Point = { x: number; y: number };

@@ -8,9 +8,10 @@ use tracing::debug;
 use weft_api::plugin::is_refusal;
 use weft_api::types::ApiError;
 use weft_base::mutex::lock;
-use weft_model::ServiceId;
-use weft_model::protocol::VOLUME_RECORDS;
+use weft_model::protocol::{POLICIES, VOLUME_RECORDS};
 use weft_model::workload::{UpdatePhase, WorkloadCommand, WorkloadPlan, Workloads};
+use weft_model::{LABEL_DIGEST, LABEL_WORKLOAD, ServiceId};
+use weft_policy::labels;
 use weft_tasks::plan::{Decisions, Input, plan};
 use weft_tasks::short_line;
 
@@ -71,7 +72,36 @@ async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
             (result, _) => _ = result?,
         }
     }
+    for command in descriptions(shared) {
+        shared.backend.submit(command).await?;
+    }
     Ok(decisions.again_in)
+}
+
+/// Returns the commands that let selectors find the workloads of earlier releases.
+fn descriptions(shared: &Shared) -> Vec<WorkloadCommand> {
+    let undescribed = shared.plugin().with_view(|view| {
+        let services = view.services.values().filter(|_| view.is_at(POLICIES));
+        let services = services.filter(|row| {
+            row.labels.contains_key(LABEL_WORKLOAD) && !row.labels.contains_key(LABEL_DIGEST)
+        });
+        Vec::from_iter(services.map(|row| (row.id, row.revision)))
+    });
+    let Some(workloads) = shared
+        .backend
+        .workloads()
+        .filter(|_| !undescribed.is_empty())
+    else {
+        return Vec::new();
+    };
+    let versions = shared.versions(&workloads);
+    let describe = |(id, revision)| {
+        let given = &versions.current(workloads.services.get(&id)?)?.spec.labels;
+        let mut all = labels::descriptions(given);
+        all.extend(labels::checked(given).unwrap_or_default());
+        Some(WorkloadCommand::Describe(id, revision, all))
+    };
+    undescribed.into_iter().filter_map(describe).collect()
 }
 
 fn decide(shared: &Shared, workloads: &Workloads, seed: u64) -> Decisions {

@@ -80,6 +80,8 @@ fn concerns_tasks(item: &WatchItem) -> bool {
                 | Change::EndpointGone(_)
                 | Change::Service(_)
                 | Change::ServiceGone(_)
+                | Change::Policy(_)
+                | Change::PolicyGone(_)
         )
     })
 }

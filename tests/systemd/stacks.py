@@ -53,6 +53,7 @@ def observe(fresh: Fresh) -> None:
     says("weft trace shop_proxy.1 shop_app.1:80", "shop_proxy.1 reached container shop_app.1 on")
     says(f"weft trace h3 h2:{SHOP_PORT}", "reached container shop_proxy")
     says("! weft trace shop_proxy shop_db:80", "no common network")
+    says("! weft trace shop_db app:80", "policy service/shop_db denies it")
     says("weft events --since 1h --until now --type task shop_db", "-> running")
     # Probes are traffic too.
     probes = f"for _ in 1 2 3; do sleep 1; weft trace shop_app db:80; weft trace web h2:{SHOP_PORT}; done >/dev/null &"

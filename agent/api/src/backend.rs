@@ -9,7 +9,8 @@ use crate::types::{
     ApiError, Applied, AttachRequest, Ca, CaptureItem, CaptureRequest, Diagnosis, Endpoint,
     EndpointUpdateRequest, Event, FlowReport, FlowsRequest, HistoryQuery, InitRequest, JoinRequest,
     Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest, NetworkUpdateRequest, Node,
-    NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
+    NodeUpdateRequest, Policy, PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest,
+    PolicyUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
     ServiceUpdateRequest, Status, Token, Trace, TraceRequest, UnlockKey, UnlockRequest,
 };
 
@@ -117,6 +118,23 @@ pub trait ApiBackend: Send + Sync + 'static {
     ) -> ApiFuture<'_, ServiceAnswer>;
     /// Removes a service, but not its endpoints. Returns its last state.
     fn service_remove(&self, service: String) -> ApiFuture<'_, Service>;
+    /// Returns all policies, sorted by name.
+    fn policies(&self) -> ApiFuture<'_, Vec<Policy>>;
+    /// Returns one policy, with its endpoints and warnings.
+    fn policy(&self, policy: String) -> ApiFuture<'_, Policy>;
+    /// Creates a policy. Like the other changes, it waits some seconds until the nodes enforce it.
+    fn policy_create(&self, request: PolicyCreateRequest) -> ApiFuture<'_, PolicyAnswer>;
+    /// Changes a policy.
+    fn policy_update(
+        &self,
+        policy: String,
+        request: PolicyUpdateRequest,
+    ) -> ApiFuture<'_, PolicyAnswer>;
+    /// Removes a policy.
+    fn policy_remove(&self, policy: String, dry_run: bool) -> ApiFuture<'_, PolicyAnswer>;
+    /// Compares a connection with the policies.
+    fn policy_check(&self, request: PolicyCheckRequest) -> ApiFuture<'_, PolicyCheck>;
+
     /// Waits until every ready node's kernel reflects a change. Returns the log index.
     fn wait(&self, what: WaitFor, timeout: Duration) -> ApiFuture<'_, u64>;
     /// Streams changes from now on, until the agent stops.

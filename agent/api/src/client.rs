@@ -1,6 +1,7 @@
 //! Client for an agent's Unix socket, with one connection per request.
 
 mod observe;
+mod policies;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

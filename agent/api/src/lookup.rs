@@ -185,7 +185,8 @@ fn network_of(view: &View, endpoint: &Endpoint) -> String {
     )
 }
 
-fn by_prefix<'a, T>(
+/// Finds the only row whose id begins with `wanted`.
+pub fn by_prefix<'a, T>(
     rows: impl Iterator<Item = &'a Arc<T>>,
     wanted: &str,
     id: impl Fn(&T) -> String,
@@ -207,7 +208,8 @@ fn by_prefix<'a, T>(
     }
 }
 
-fn missing(what: &str, wanted: &str, list: &str) -> ApiError {
+/// Returns the error for an unknown object, with the command that lists all.
+pub fn missing(what: &str, wanted: &str, list: &str) -> ApiError {
     ApiError::not_found(format!(
         "no {what} `{}`; '{list}' lists all",
         wanted.escape_debug()

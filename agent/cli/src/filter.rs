@@ -4,8 +4,8 @@ use std::fmt::Debug;
 
 use serde::de::DeserializeOwned;
 use weft_api::types::{
-    Availability, Endpoint, EndpointMode, EndpointState, Network, Node, NodeStatus, Role, Service,
-    has_label,
+    Availability, Endpoint, EndpointMode, EndpointState, Network, Node, NodeStatus, Policy, Role,
+    Service, has_label,
 };
 
 /// An object whose list takes filters.
@@ -133,6 +133,13 @@ impl Filtered for Service {
                 .any(|on| is_called(&on.name, &on.id, name))
         }),
         Key::one_of::<EndpointMode>("mode", |row, value| row.mode.to_string() == value),
+    ];
+}
+
+impl Filtered for Policy {
+    const KEYS: &'static [Key<Self>] = &[
+        Key::text("id", |row, start| row.id.starts_with(start)),
+        Key::text("name", |row, part| contains(&row.name, part)),
     ];
 }
 

@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Network",
         &[
-            "network", "service", "endpoint", "run", "exec", "attach", "detach",
+            "network", "service", "policy", "endpoint", "run", "exec", "attach", "detach",
         ],
     ),
     (

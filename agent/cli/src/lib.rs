@@ -95,6 +95,11 @@ fn dispatch(cli: Cli, agent: Agent) -> Result<ExitCode, CliError> {
             args,
             &mut Printable(io::stdout()),
         ))?,
+        Verb::Policy(command) => block_on(verbs::policy::run(
+            &client(cli.socket),
+            command,
+            &mut Printable(io::stdout()),
+        ))?,
         Verb::Lab(command) => verbs::lab::run(command),
         Verb::Cni => weft_runtimes::cni::run(&client(cli.socket)),
         Verb::Netavark(command) => weft_runtimes::netavark::run(&client(cli.socket), &command),

@@ -28,6 +28,7 @@ use weft_base::limits::{self, raise_descriptor_limit};
 use weft_base::lock::DirLock;
 use weft_base::supervision::{self, Tasks};
 use weft_base::task::{self, Failures};
+use weft_enforcement::Enforcer;
 use weft_host::config::Config;
 use weft_host::facts::features;
 use weft_host::files::{SEGMENTS, VIEW_FILE};
@@ -226,6 +227,7 @@ async fn assemble(
     let (answers, expected) = (names.reports(), names.expected());
     let features = features(overlay.features());
     let fast_path = overlay.fast_path().clone();
+    let enforcer = Enforcer::new(config, fast_path.clone());
     let (reconciler, kernel) = Reconciler::new(ReconcilerParts {
         control: control.clone(),
         overlay,
@@ -237,6 +239,7 @@ async fn assemble(
         encryptor,
         names,
         tunnels: tunnels.clone(),
+        enforcer: enforcer.clone(),
         host_netns: host_netns()?,
         node_name: config.node_name.clone(),
         run_dir: config.run_dir.clone(),
@@ -258,6 +261,7 @@ async fn assemble(
         expected,
         passes: reconciler.passes(),
         fast_path,
+        enforcer,
         events,
         reasons,
         probes,
@@ -324,6 +328,7 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
         ("event history", history),
         ("flows", flows),
         ("findings", findings),
+        ("denials", daemon.enforcer.clone().keep_sampling().boxed()),
     ] {
         tasks.spawn(name, stop.clone().run_until_cancelled_owned(task).map(drop));
     }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
-use weft_api::plugin::{DockerReport, Findings, is_refusal};
+use weft_api::plugin::{DockerReport, Findings, is_refusal, new_labels};
 use weft_api::types::ApiError;
 use weft_base::backoff::Backoff;
 use weft_base::mutex::lock;
@@ -19,7 +19,9 @@ use weft_engine::objects::{Connection, Container, Event};
 use weft_engine::{EngineError, REQUESTS, TIMEOUT, Turns};
 use weft_model::command::EndpointChange;
 use weft_model::protocol::REPLICAS;
-use weft_model::{Endpoint, Hold, NetworkId, Revision};
+use weft_model::{Endpoint, Hold, LABEL_DIGEST, Labels, NetworkId, Revision};
+use weft_policy::labels::{LABEL_DOCKER_PORTS, docker_ports_label};
+use weft_tasks::container::is_task;
 
 use crate::driver::Driver;
 use crate::identity::{Identity, Settings, identity};
@@ -268,14 +270,20 @@ impl Follower {
         let (driver, requests) = (&self.shared.driver, &self.shared.requests);
         let container = requests.run(driver.engine.container(&self.id)).await?;
         let labels = &container.config.labels;
+        // A task's endpoints come from its spec.
+        let image_labels = if is_task(&container.name, labels) {
+            Labels::new()
+        } else {
+            driver
+                .image_labels(&container.image, labels, TIMEOUT)
+                .await?
+        };
         let identity = identity(Settings {
             id: &container.id,
             name: &container.name,
             hostname: &container.config.hostname,
             labels,
-            image_labels: &driver
-                .image_labels(&container.image, labels, TIMEOUT)
-                .await?,
+            image_labels: &image_labels,
         });
         self.known = Some((container, identity));
         Ok(())
@@ -330,6 +338,7 @@ impl Follower {
                 can_hold && !(is_task && [row.hold, hold].contains(&Some(Hold::Starting)));
             let held = EndpointChange {
                 hold: (can_hold && row.service.is_some() && row.hold != hold).then_some(hold),
+                labels_add: policy_labels(&row, container, identity),
                 ..EndpointChange::default()
             };
             note(driver.daemon.change(&row, held).await, &mut lacks)?;
@@ -433,6 +442,19 @@ impl Follower {
             true
         });
     }
+}
+
+/// Returns the labels that an endpoint lacks for policies. Naming adds the digest, except for tasks.
+fn policy_labels(row: &Endpoint, container: &Container, identity: &Identity) -> Labels {
+    let ports = container.network_settings.ports.iter();
+    let published = ports.filter(|(_, bindings)| bindings.iter().flatten().next().is_some());
+    let ports = docker_ports_label(published.map(|(port, _)| port.as_str()));
+    let lacks_digest = row.is_of_task() && !row.labels.contains_key(LABEL_DIGEST);
+    let wanted = [
+        (LABEL_DOCKER_PORTS, ports.as_ref()),
+        (LABEL_DIGEST, lacks_digest.then_some(&identity.digest)),
+    ];
+    new_labels(&row.labels, wanted)
 }
 
 /// Adds a refusal to `lacks`. Passes other errors on.

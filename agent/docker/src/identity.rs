@@ -4,12 +4,12 @@
 use weft_api::plugin::ContainerNames;
 use weft_api::{name, publish};
 use weft_model::name::SHORT_ID;
-use weft_model::{LABEL_PORTS, Labels};
+use weft_model::{COMPOSE_PROJECT, LABEL_PORTS, Labels};
+use weft_policy::labels::{digest, is_policy_key};
 
 /// Label of a container: the service to join.
 const SERVICE: &str = "weft.service";
 /// Labels that Compose gives its containers.
-const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 const COMPOSE_SERVICE: &str = "com.docker.compose.service";
 const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
 
@@ -36,6 +36,8 @@ pub(super) struct Identity {
     pub(super) replica_set: Option<String>,
     /// The service that its labels request, or why they are invalid.
     pub(super) service: Option<Result<ServiceWish, String>>,
+    /// Digest of its own labels. An image must not gain rights by its labels.
+    pub(super) digest: String,
     /// Labels that have no effect, with the reason.
     pub(super) ignored: Vec<String>,
 }
@@ -47,6 +49,7 @@ impl Identity {
             name: self.name.clone(),
             aliases: [&self.aliases, aliases].concat(),
             replica_set: self.replica_set.clone(),
+            digest: Some(self.digest.clone()),
         }
     }
 }
@@ -62,12 +65,6 @@ pub(super) struct ServiceWish {
     pub(super) ports: Vec<String>,
     /// See [`Identity::replica_set`].
     pub(super) replica_set: Option<String>,
-}
-
-/// Whether the identity depends on the labels of the container's image.
-pub(super) fn needs_image(labels: &Labels) -> bool {
-    let keys = [SERVICE, LABEL_PORTS, COMPOSE_SERVICE];
-    keys.iter().any(|key| labels.contains_key(*key))
 }
 
 /// Derives the identity of a container.
@@ -104,9 +101,8 @@ pub(super) fn identity(container: Settings<'_>) -> Identity {
         replica_set: replica_set.clone(),
     };
     let has_wish = !is_one_off && (own(SERVICE).is_some() || !wish.ports.is_empty());
-    let ignored = [SERVICE, LABEL_PORTS]
-        .into_iter()
-        .filter(|key| is_inherited(key));
+    let is_own =
+        |key: &str| !is_inherited(key) || key == COMPOSE_PROJECT && own(COMPOSE_ONE_OFF).is_some();
     let short_id = container.id.get(..SHORT_ID);
     let aliases = [
         of_compose.map(String::as_str),
@@ -118,15 +114,27 @@ pub(super) fn identity(container: Settings<'_>) -> Identity {
         aliases: aliases.into_iter().flatten().map(str::to_owned).collect(),
         replica_set,
         service: has_wish.then(|| check(wish, own(SERVICE))),
-        ignored: { ignored }
-            .map(|key| {
-                format!(
-                    "label {key} is ignored, because the image has it with the same value; set it only on the \
-                     container"
-                )
-            })
+        digest: digest(labels.iter().filter(|(key, _)| is_own(key))),
+        ignored: labels
+            .keys()
+            .filter_map(|key| ignored(key, is_inherited(key)))
             .collect(),
     }
+}
+
+/// Explains a label that has no effect.
+fn ignored(key: &str, is_inherited: bool) -> Option<String> {
+    let reason = if is_policy_key(key) {
+        "only a service's labels make a policy; use 'weft policy create'"
+    } else if is_inherited && [SERVICE, LABEL_PORTS].contains(&key) {
+        "the image has it with the same value; set it only on the container"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "label {} is ignored, because {reason}",
+        key.escape_debug()
+    ))
 }
 
 fn check(wish: ServiceWish, named: Option<&String>) -> Result<ServiceWish, String> {
@@ -213,6 +221,19 @@ pub(super) mod tests {
         assert_eq!((wish.name.as_str(), wish.ports.len()), ("web_1", 1));
         let built = [(COMPOSE_PROJECT, "shop"), (COMPOSE_SERVICE, "web")];
         assert!(of(&compose("False"), &built).replica_set.is_some());
+    }
+
+    #[test]
+    fn selectors_see_only_the_containers_own_labels() {
+        let (own, image) = ([("app", "pay")], [("role", "admin")]);
+        assert_eq!(of(&own, &image).digest, digest(&labels(&own)));
+        let built = [(COMPOSE_PROJECT, "shop")];
+        assert_eq!(
+            of(&compose("False"), &built).digest,
+            digest(&labels(&compose("False")))
+        );
+        let ignored = of(&[("weft.allow-to", "none")], &[]).ignored;
+        assert!(ignored[0].contains("weft policy create"), "{ignored:?}");
     }
 
     #[test]

@@ -6,10 +6,12 @@ use std::str::FromStr;
 
 use tokio::sync::Mutex;
 use weft_api::name::{to_name, with_suffix};
-use weft_api::plugin::PluginBackend;
+use weft_api::plugin::{PluginBackend, new_labels};
 use weft_api::types::AttachRequest;
 use weft_engine::{Engine, EngineError, OWNER, TIMEOUT};
-use weft_model::{IdError, LABEL_TASK, Labels, Network, NetworkId, ServiceId, TaskId, View};
+use weft_model::{
+    IdError, LABEL_DIGEST, LABEL_TASK, Labels, Network, NetworkId, ServiceId, TaskId, View,
+};
 use weft_tasks::container::{TASK_ID, is_task};
 
 use crate::call::MANAGED;
@@ -26,11 +28,16 @@ pub struct TaskOption {
     pub task: TaskId,
     /// `SERVICE.SLOT.TASK`.
     pub name: String,
+    /// Digest of its container's labels; `None` if an earlier release has created the container.
+    pub digest: Option<String>,
 }
 
 impl fmt::Display for TaskOption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.service, self.name)
+        write!(f, "{}/{}", self.service, self.name)?;
+        self.digest
+            .iter()
+            .try_for_each(|digest| write!(f, "/{digest}"))
     }
 }
 
@@ -39,11 +46,15 @@ impl FromStr for TaskOption {
 
     fn from_str(text: &str) -> Result<Self, IdError> {
         let (service, name) = text.split_once('/').ok_or(IdError)?;
+        let (name, digest) = name.split_once('/').map_or((name, None), |(name, digest)| {
+            (name, Some(digest.to_owned()))
+        });
         let (_, task) = name.rsplit_once('.').ok_or(IdError)?;
         Ok(Self {
             service: service.parse()?,
             task: task.parse()?,
             name: name.to_owned(),
+            digest,
         })
     }
 }
@@ -62,7 +73,13 @@ impl TaskOption {
                 .and_then(|(slot, task)| with_suffix(&to_name(slot)?, task)),
             aliases: vec![self.name.clone()],
             service: service.map(|row| row.id.to_string()),
-            labels: [(LABEL_TASK.to_owned(), self.task.to_string())].into(),
+            labels: new_labels(
+                &Labels::new(),
+                [
+                    (LABEL_TASK, Some(&self.task.to_string())),
+                    (LABEL_DIGEST, self.digest.as_ref()),
+                ],
+            ),
             ..AttachRequest::new(network.to_string())
         }
     }

@@ -17,7 +17,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use weft_api::lookup;
-use weft_api::types::{ApiError, FlowReport, FlowsRequest, Warning};
+use weft_api::types::{ApiError, Denial, FlowReport, FlowsRequest, Warning};
 use weft_model::{NetworkId, NodeId, View};
 
 use self::recorder::NodeFlows;
@@ -74,6 +74,27 @@ impl Observer {
         );
         Ok(reports.boxed())
     }
+}
+
+/// Adds up equal denials, and keeps the most frequent ones. Returns a warning if it omits some.
+fn merge_denials(denials: &mut Vec<Denial>) -> Option<String> {
+    let key = |it: &Denial| Denial {
+        packets: 0,
+        idle_s: 0,
+        ..it.clone()
+    };
+    denials.sort();
+    denials.dedup_by(|next, kept| {
+        let is_equal = key(next) == key(kept);
+        if is_equal {
+            kept.packets += next.packets;
+            kept.idle_s = kept.idle_s.min(next.idle_s);
+        }
+        is_equal
+    });
+    denials.sort_by_key(|it| std::cmp::Reverse(it.packets));
+    let omitted = denials.drain(FLOWS_MAX.min(denials.len())..).count();
+    (omitted > 0).then(|| format!("{omitted} rare denials are omitted; select with --from or --to"))
 }
 
 /// Sessions of one watcher.
@@ -151,6 +172,10 @@ impl Gathering {
         });
         let (flows, omitted) = ledger::merge(flows.map(|flow| (None, flow)));
         report.flows = flows.into_iter().map(|(_, flow)| flow).collect();
+        report.denials = answers.into_values().flat_map(|it| it.denials).collect();
+        let omitted = omitted
+            .into_iter()
+            .chain(merge_denials(&mut report.denials));
         report
             .warnings
             .extend(omitted.map(|message| Warning::new(None, message)));

@@ -10,13 +10,6 @@ pub(crate) const SYN: u8 = 0x02;
 pub(crate) const RST: u8 = 0x04;
 pub(crate) const ACK: u8 = 0x10;
 
-pub(crate) fn ether_type(family: Family) -> u16 {
-    match family {
-        Family::V4 => etherparse::EtherType::IPV4.0,
-        Family::V6 => etherparse::EtherType::IPV6.0,
-    }
-}
-
 /// Offsets in an IP header without options (RFC 791 section 3.1, RFC 8200 section 3).
 pub(crate) struct IpLayout {
     pub(crate) ttl: u32,

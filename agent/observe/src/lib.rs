@@ -10,6 +10,7 @@ mod flows;
 mod headers;
 mod peer;
 mod place;
+mod policies;
 mod session;
 mod trace;
 
@@ -21,10 +22,12 @@ use tokio::sync::Semaphore;
 use weft_api::ApiFuture;
 use weft_api::plugin::PluginBackend;
 use weft_api::types::ApiError;
+use weft_enforcement::Enforcer;
 use weft_host::config::Config;
 use weft_model::{NetworkId, NodeId, Role, View};
 use weft_overlay::fast::{FastPath, FastPathPause};
 
+pub use self::policies::{PolicyEffects, PolicyQuery};
 pub use self::session::Session;
 
 /// Concurrent traces on one node.
@@ -52,6 +55,7 @@ pub trait Channel: Send + Sync {
 pub struct ObserverState {
     places: place::Places,
     fast_path: FastPath,
+    enforcer: Enforcer,
     recording: flows::Recording,
     traces: Arc<Semaphore>,
     captures: Arc<Semaphore>,
@@ -61,10 +65,11 @@ pub struct ObserverState {
 
 impl ObserverState {
     /// Changes nothing in the kernel.
-    pub fn new(config: &Config, fast_path: FastPath) -> Self {
+    pub fn new(config: &Config, fast_path: FastPath, enforcer: Enforcer) -> Self {
         Self {
             places: place::Places::new(config),
             fast_path,
+            enforcer,
             recording: flows::Recording::default(),
             traces: Arc::new(Semaphore::new(TRACES)),
             captures: Arc::new(Semaphore::new(CAPTURES)),

@@ -10,13 +10,9 @@ use weft_api::plugin::PluginBackend;
 use weft_host::config::Config;
 use weft_host::files::GATEWAY_HUB;
 use weft_model::{Attachment, EndpointId, NetworkId};
-use weft_netns::nft::{
-    Expr, MetaKey, NftSocket, OwnedFamily, OwnedTable, Register, TableContent, condition,
-};
+use weft_netns::nft::{Expr, NftSocket, OwnedFamily, OwnedTable, TableContent, condition};
 use weft_netns::{EntryState, Family, Netns};
 use weft_overlay::names::is_observing_table;
-
-use crate::headers::ether_type;
 
 /// A network namespace of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,10 +31,7 @@ impl Place {
     /// Matches the packets of one IP version.
     pub(crate) fn has_family(self, family: Family) -> [Expr; 2] {
         if self.is_bridge() {
-            [
-                Register::R1.meta(MetaKey::PROTOCOL),
-                Register::R1.is(&ether_type(family).to_be_bytes()),
-            ]
+            condition::is_frame_of(family)
         } else {
             condition::is_family(family)
         }

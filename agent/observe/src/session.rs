@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use crate::capture::{CaptureProcess, CaptureStep};
 use crate::flows::{FlowQuery, Watcher};
 use crate::trace::{ArmedTrace, TraceStep};
-use crate::{Channel, Observer};
+use crate::{Channel, Observer, PolicyQuery};
 
 /// A request in JSON, which lets later versions add fields. Each response is a `Result` with a message as its error.
 #[derive(Deserialize)]
@@ -16,6 +16,7 @@ use crate::{Channel, Observer};
 enum SessionRequest {
     Trace(TraceStep),
     Capture(CaptureStep),
+    Policy(PolicyQuery),
     /// Records flows until the session ends, and returns their totals.
     Flows(FlowQuery),
 }
@@ -88,6 +89,7 @@ impl Resources {
             SessionRequest::Trace(TraceStep::Collect(sequence)) => {
                 success(self.trace.take().context(UNARMED)?.collect(sequence)?)
             }
+            SessionRequest::Policy(query) => success(observer.own_policy_effects(&query)?),
             SessionRequest::Flows(query) => {
                 let watcher = self
                     .watcher

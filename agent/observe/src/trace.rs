@@ -24,14 +24,17 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 use weft_api::types::{
-    ApiError, ErrorCode, ProbedPair, Trace, TraceOutcome, TraceRequest, TraceVerdict, Warning,
+    ApiError, ErrorCode, PolicyCheck, PolicyCheckRequest, ProbedPair, Trace, TraceOutcome,
+    TraceRequest, TraceVerdict, Warning,
 };
+use weft_enforcement::name_servers;
+use weft_model::Role;
 
 pub(crate) use self::armed::{ArmedTrace, TraceStep};
 use self::armed::{ClientPacket, Collected};
 use self::origin::Origin;
 use self::pairs::HostPair;
-use self::plan::{Stop, TracePlan};
+use self::plan::{Stop, TracePlan, policy};
 use self::verdict::Evidence;
 use crate::peer::Peer;
 use crate::{Observer, Scope};
@@ -67,10 +70,7 @@ impl Observer {
             scope = self.scope().await?;
             planned = TracePlan::new(&scope, &request, None);
         }
-        if let Err(Stop::External(name)) = &planned {
-            planned = TracePlan::new(&scope, &request, Some(&look_up(name).await));
-        }
-        let plan = match planned {
+        let plan = match resolved(&scope, &request, planned).await {
             Ok(plan) => plan,
             Err(stop) => return stop.into_result(),
         };
@@ -88,10 +88,42 @@ impl Observer {
             self.follow(&scope, &plan, wait.unwrap_or_default()).await?
         };
         trace.explanation.clone_from(&plan.explanation);
+        let check = plan.check(&scope.view, &name_servers());
+        let verdict = check
+            .policy
+            .as_ref()
+            .map(|_| format!("The {}.", check.reason));
+        trace.explanation.extend(verdict);
         if trace.verdict.outcome == TraceOutcome::Reached {
             self.follow_pairs(&scope, &request, &plan, &mut trace).await;
         }
+        plan.blame(&check, &mut trace.verdict);
         Ok(trace)
+    }
+
+    /// Compares a connection with the policies.
+    ///
+    /// # Errors
+    /// If the request is invalid, or its destination has no container.
+    pub async fn check(&self, request: PolicyCheckRequest) -> Result<PolicyCheck, ApiError> {
+        let mut scope = self.scope().await?;
+        // Nothing is observed, so a worker may ask about all nodes.
+        let manager = scope
+            .view
+            .nodes
+            .values()
+            .find(|row| row.role == Role::Manager);
+        if let Some(manager) = manager.filter(|row| !scope.includes(row.id)) {
+            scope.this = manager.id;
+        }
+        let path = policy::path_of(&scope.view, &request);
+        if let Some(check) = policy::check_client(&scope, &path) {
+            return Ok(check);
+        }
+        match resolved(&scope, &path, TracePlan::new(&scope, &path, None)).await {
+            Ok(plan) => Ok(plan.check(&scope.view, &name_servers())),
+            Err(stop) => stop.into_check(),
+        }
     }
 
     /// Probes the pairs of hosts. The first that fails replaces the path and the verdict of `trace`.
@@ -289,6 +321,18 @@ fn absent(client: IpAddr, plan: &TracePlan, warnings: &[Warning]) -> ApiError {
     );
     message.extend(warnings.iter().map(|warning| format!("; {warning}")));
     ApiError::new(ErrorCode::TimedOut, message)
+}
+
+/// Plans again if the destination is an external name.
+async fn resolved(
+    scope: &Scope,
+    request: &TraceRequest,
+    planned: Result<TracePlan, Stop>,
+) -> Result<TracePlan, Stop> {
+    match planned {
+        Err(Stop::External(name)) => TracePlan::new(scope, request, Some(&look_up(&name).await)),
+        planned => planned,
+    }
 }
 
 /// Resolves an external name as this host does.

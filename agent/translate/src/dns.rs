@@ -37,7 +37,9 @@ fn affected_networks(before: &View, index: &EndpointIndex, change: &Change) -> V
         | Change::EndpointGone(_)
         | Change::Service(_)
         | Change::ServiceGone(_)
-        | Change::Cluster(_) => Vec::new(),
+        | Change::Cluster(_)
+        | Change::Policy(_)
+        | Change::PolicyGone(_) => Vec::new(),
     }
 }
 

@@ -76,8 +76,11 @@ impl Dirty {
                         dirty.endpoints.insert(*id, Some(old.clone()));
                     }
                 }
-                // Tunnels do not depend on services.
-                Change::Service(_) | Change::ServiceGone(_) => {}
+                // Tunnels do not depend on services and policies.
+                Change::Service(_)
+                | Change::ServiceGone(_)
+                | Change::Policy(_)
+                | Change::PolicyGone(_) => {}
             }
             dirty.networks.extend(index.apply(change));
         }

@@ -29,11 +29,21 @@ export function duration(seconds) {
 /** Omits the digest, which Docker adds to most images. @param {string} [name] */
 export const image = (name = "") => name.replace(/(.:[^/@]+)@sha256:.*/, "$1");
 
-/** @param {Api.Flow} flow */
-export const portOf = (flow) => (flow.port ? `${flow.port}/${flow.protocol}` : "no such container");
+/** @param {Link} flow */
+export function portOf({ port, protocol, denial }) {
+  if (port) return `${port}/${protocol}`;
+  return denial ? protocol : "no such container";
+}
 
-/** @param {Api.Flow} flow */
-export function failures({ unanswered, refused }) {
+/** @param {Api.Denial} denial */
+export const verdictOf = ({ audited }) => (audited ? "audited" : "denied");
+
+/** @param {Api.Denial} denial */
+export const denialText = (denial) => `${verdictOf(denial)} by policy ${denial.policy}`;
+
+/** @param {Link} flow */
+export function failures({ unanswered, refused, denial }) {
+  if (denial) return denialText(denial);
   const parts = [unanswered && `${number(unanswered)} unanswered`, refused && `${number(refused)} refused`];
   return parts.filter(Boolean).join(", ");
 }

@@ -102,5 +102,6 @@ function edges(links, boxOf) {
     rate: sum(group, (link) => link.bytes_per_s),
     failing: group.some(isFailing),
     ports: new Set(group.map(portOf)),
+    denials: group.flatMap((link) => link.denial ?? []).sort((a, b) => Number(a.audited) - Number(b.audited)),
   }));
 }

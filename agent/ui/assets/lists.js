@@ -110,7 +110,7 @@ export function traceLink({ from, to, port, protocol }) {
   return port > 0 && !["outside", "address"].includes(from.kind) && h("a.action", attributes, "Trace");
 }
 
-/** @param {Api.Flow} flow */
+/** @param {Link} flow */
 export const failureBadge = (flow) => failures(flow) && badge(failures(flow), isFailing(flow) ? "bad" : "plain");
 
 /** @param {Model} model */

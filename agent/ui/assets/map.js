@@ -1,7 +1,7 @@
 // The map of services and their traffic.
 
 import { h, svg } from "./dom.js";
-import { rate, shorten } from "./format.js";
+import { denialText, rate, shorten, verdictOf } from "./format.js";
 import { buildGraph } from "./graph.js";
 import { BOX, layOut } from "./layout.js";
 import { findingCard, flowWarnings, recording } from "./lists.js";
@@ -46,7 +46,7 @@ function drawing(boxes, edges) {
     if (collides || relevant.size > MAX_LABELS || !relevant.has(edge)) return false;
     taken.push(label);
     const plate = svg("rect", { x: label.x - 31, y: label.y - 9, width: 62, height: 18, rx: 9 });
-    return svg("g.rate", {}, plate, svg("text", label, edge.failing ? "failing" : rate(edge.rate)));
+    return svg("g.rate", {}, plate, svg("text", label, edgeLabel(edge)));
   });
   const inTabOrder = boxes.toSorted((a, b) => at(a.id).x - at(b.id).x || at(a.id).y - at(b.id).y);
   const picture = svg(
@@ -62,15 +62,22 @@ function drawing(boxes, edges) {
   return picture;
 }
 
+/** @param {Edge} edge */
+function edgeLabel({ denials, failing, rate: perSecond }) {
+  if (denials.length) return verdictOf(denials[0]);
+  return failing ? "failing" : rate(perSecond);
+}
+
 /** @param {Edge} edge @param {{d: string, arrow: string}} path @param {boolean} relevant */
 function edgeShape(edge, { d, arrow }, relevant) {
   const classes = [!edge.rate && "idle", edge.failing && "failing", !relevant && "faded"].filter(Boolean);
   const [from, to] = [edge.source, edge.target].map((id) => parseId(id).name || "others");
+  const details = [...edge.ports, rate(edge.rate), ...new Set(edge.denials.map(denialText))];
   const width = Math.min(6, Math.max(1.2, Math.log10(edge.rate + 1) - 3));
   return svg(
     "g.edge",
     { class: classes.join(" "), "data-key": `${edge.source} ${edge.target}` },
-    svg("title", {}, `${from} → ${to}: ${[...edge.ports].join(", ")}, ${rate(edge.rate)}`),
+    svg("title", {}, `${from} → ${to}: ${details.join(", ")}`),
     svg("path.line", { d, "stroke-width": width.toFixed(1) }),
     svg("path", { d: arrow }),
   );

@@ -4,6 +4,15 @@ import { compare } from "./format.js";
 
 /** Seconds for which a flow stays marked after failed attempts. */
 const FAILING_S = 20;
+const NO_TRAFFIC = {
+  connections: 0,
+  unanswered: 0,
+  refused: 0,
+  failed_s: null,
+  sent_bytes: 0,
+  returned_bytes: 0,
+  bytes_per_s: 0,
+};
 /** Order of urgency. */
 export const RANK = { bad: 0, warn: 1, good: 2, plain: 3 };
 
@@ -64,6 +73,22 @@ function unit(id, containers, service) {
   return { id, ...parseId(id), containers, networks, ready, total, tone, service };
 }
 
+/** Adds each denial to its flow, or as a flow without traffic. @param {Api.FlowReport} [report] */
+function withDenials(report) {
+  /** @param {Api.Connection} connection */
+  const keyOf = ({ from, to, network, protocol, port }) =>
+    [from.kind, from.name, to.kind, to.name, network, protocol, port].join();
+  /** @type {Map<string, Api.Flow & {denial?: Api.Denial}>} */
+  const flows = new Map(report?.flows.map((flow) => [keyOf(flow), flow]));
+  for (const denial of report?.denials?.toSorted((a, b) => b.idle_s - a.idle_s) ?? []) {
+    const flow = flows.get(keyOf(denial)) ?? { ...NO_TRAFFIC, ...denial };
+    // Since the denial, a new policy has permitted the flow.
+    const isOutdated = flow.returned_bytes > 0 && denial.idle_s > flow.idle_s + FAILING_S;
+    if (!isOutdated) flows.set(keyOf(denial), { ...flow, denial });
+  }
+  return [...flows.values()];
+}
+
 /** @param {Api.Data} data @returns {Model} */
 export function buildModel(data) {
   const endpoints = (data.endpoints ?? []).filter(({ kind }) => kind.type !== "host");
@@ -86,12 +111,13 @@ export function buildModel(data) {
     const id = `${kind}:${name}`;
     return units.has(id) ? id : (owners.get(id) ?? id);
   };
-  const links = (data.flows?.flows ?? []).map((flow) => ({ ...flow, source: idOf(flow.from), target: idOf(flow.to) }));
+  const links = withDenials(data.flows).map((flow) => ({ ...flow, source: idOf(flow.from), target: idOf(flow.to) }));
   return { ...data, containers, units, links };
 }
 
-/** Whether a share of the recent attempts has failed, or all did. UDP needs no answer. @param {Api.Flow} flow */
-export function isFailing({ connections, unanswered, refused, failed_s }) {
+/** Whether a share of the recent attempts has failed, or all did. UDP needs no answer. @param {Link} flow */
+export function isFailing({ connections, unanswered, refused, failed_s, denial }) {
+  if (denial && !denial.audited) return true;
   return failed_s !== null && (failed_s < FAILING_S || unanswered + refused >= connections);
 }
 

@@ -77,7 +77,7 @@ function traffic({ links }, id) {
     const flows = links.filter((flow) => flow[own] === id).sort((a, b) => compare(flowKey(a), flowKey(b)));
     return flows.map((flow) => {
       const name = h("span", {}, link(flow[peer]), h("span.muted", {}, ` ${portOf(flow)}`));
-      const load = isFailing(flow) ? failureBadge(flow) : h("span.number", {}, rate(flow.bytes_per_s));
+      const load = isFailing(flow) || flow.denial ? failureBadge(flow) : h("span.number", {}, rate(flow.bytes_per_s));
       return h("li.spread", { "data-key": flowKey(flow) }, name, load, traceLink(flow));
     });
   };

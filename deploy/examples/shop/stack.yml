@@ -14,6 +14,10 @@ services:
       - source: proxy
         target: /etc/nginx/conf.d/default.conf
     deploy:
+      # Each service has only the connections that it needs; see docs/policy.md.
+      labels:
+        weft.allow-from: outside,port=80
+        weft.allow-to: service=app,port=80
       replicas: 3
       update_config:
         order: start-first
@@ -34,6 +38,10 @@ services:
         gid: "33"
         mode: 0400
     volumes: ["files:/var/www/html"]
+    deploy:
+      labels:
+        weft.allow-from: service=proxy,port=80
+        weft.deny-to: metadata
 
   db:
     image: mariadb:11
@@ -56,6 +64,9 @@ services:
     volumes: ["data:/var/lib/mysql"]
     stop_grace_period: 1m
     deploy:
+      labels:
+        weft.allow-from: service=app
+        weft.allow-to: none
       resources:
         reservations:
           memory: 256M

@@ -27,6 +27,14 @@ impl Family {
         }
     }
 
+    /// Returns the EtherType of its packets.
+    pub const fn ether_type(self) -> u16 {
+        match self {
+            Self::V4 => 0x0800,
+            Self::V6 => 0x86dd,
+        }
+    }
+
     /// Returns the length of an address in bytes.
     pub const fn address_len(self) -> u32 {
         match self {

@@ -4,6 +4,7 @@
 //! of an async runtime stay in the namespace in which the process started.
 
 mod background;
+pub mod connections;
 pub mod conntrack;
 pub mod engine;
 mod family;
@@ -28,6 +29,13 @@ pub use sysctl::{Sysctls, sysctls};
 
 /// Maximum length of an interface name in bytes (`IFNAMSIZ` without the terminating zero).
 pub const IFNAME_MAX: usize = libc::IFNAMSIZ - 1;
+
+/// Returns the 64-bit FNV-1a hash, which is as stable as [`fnv1a`].
+pub fn fnv1a_64(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
 
 /// Returns the 32-bit FNV-1a hash. Unlike std's hashers, it is stable across versions, so names and numbers of
 /// kernel objects can derive from it.

@@ -13,7 +13,9 @@ use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6};
 pub use netlink_packet_sock_diag::constants::{IPPROTO_TCP, IPPROTO_UDP};
 use netlink_packet_sock_diag::inet::nlas::Nla;
-use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use netlink_packet_sock_diag::inet::{
+    ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags,
+};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
@@ -37,64 +39,81 @@ pub struct ListeningSocket {
 /// # Errors
 /// If the kernel lacks `sock_diag` for the protocol, or rejects the request.
 pub fn listeners(protocol: u8) -> io::Result<Vec<ListeningSocket>> {
-    let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
-    socket.bind_auto()?;
+    // A UDP socket without a peer is in the state CLOSE.
+    let states = match protocol {
+        IPPROTO_TCP => StateFlags::LISTEN,
+        _ => StateFlags::CLOSE,
+    };
+    let sockets = dump(protocol, states)?.into_iter().map(|socket| {
+        let id = socket.header.socket_id;
+        ListeningSocket {
+            address: SocketAddr::new(id.source_address, id.source_port),
+            inode: socket.header.inode,
+            v6_only: socket.nlas.contains(&Nla::SkV6Only(true)),
+        }
+    });
+    Ok(sockets.collect())
+}
+
+/// Lists the sockets of both IP versions that are in one of these states.
+pub(crate) fn dump(protocol: u8, states: StateFlags) -> io::Result<Vec<InetResponse>> {
     let mut found = Vec::new();
     for (family, any) in [
         (AF_INET, SocketId::new_v4()),
         (AF_INET6, SocketId::new_v6()),
     ] {
-        // A UDP socket without a peer is in the state CLOSE.
-        let states = match protocol {
-            IPPROTO_TCP => StateFlags::LISTEN,
-            _ => StateFlags::CLOSE,
-        };
         let request = InetRequest {
             family,
             protocol,
             extensions: ExtensionFlags::empty(),
-            states,
+            states: states.clone(),
             socket_id: any,
         };
-        dump(&socket, request, &mut found)?;
+        found.extend(exchange(request, None, NLM_F_REQUEST | NLM_F_DUMP)?);
     }
     Ok(found)
 }
 
-fn dump(socket: &Socket, request: InetRequest, found: &mut Vec<ListeningSocket>) -> io::Result<()> {
+/// Sends a request, and returns the sockets of the response. `kind` replaces the type of the message.
+pub(crate) fn exchange(
+    request: InetRequest,
+    kind: Option<u16>,
+    flags: u16,
+) -> io::Result<Vec<InetResponse>> {
+    let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    socket.bind_auto()?;
     let mut header = NetlinkHeader::default();
-    header.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    header.flags = flags;
     let payload = SockDiagMessage::InetRequest(request).into();
     let mut message = NetlinkMessage::new(header, payload);
     message.finalize();
+    message.header.message_type = kind.unwrap_or(message.header.message_type);
     let mut bytes = vec![0; message.buffer_len()];
     message.serialize(&mut bytes);
     socket.send(&bytes, 0)?;
+
+    let mut found = Vec::new();
     let mut datagram = Vec::with_capacity(DATAGRAM_MAX);
     loop {
         datagram.clear();
         socket.recv(&mut datagram, 0)?;
-        if datagram.is_empty() || take(&datagram, found)? {
-            return Ok(());
+        if datagram.is_empty() || take(&datagram, &mut found)? {
+            return Ok(found);
         }
     }
 }
 
 /// Adds the sockets of one datagram. Returns whether the dump is complete.
-fn take(mut rest: &[u8], found: &mut Vec<ListeningSocket>) -> io::Result<bool> {
+fn take(mut rest: &[u8], found: &mut Vec<InetResponse>) -> io::Result<bool> {
     while !rest.is_empty() {
         let message = NetlinkMessage::<SockDiagMessage>::deserialize(rest)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
         match message.payload {
             NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(response)) => {
-                let id = response.header.socket_id;
-                found.push(ListeningSocket {
-                    address: SocketAddr::new(id.source_address, id.source_port),
-                    inode: response.header.inode,
-                    v6_only: response.nlas.contains(&Nla::SkV6Only(true)),
-                });
+                found.push(*response);
             }
             NetlinkPayload::Done(_) => return Ok(true),
+            NetlinkPayload::Error(error) if error.code.is_none() => return Ok(true),
             NetlinkPayload::Error(error) => return Err(error.to_io()),
             _ => {}
         }

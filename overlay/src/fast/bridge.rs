@@ -130,6 +130,10 @@ impl FastBridge {
         self.remotes.values().copied().collect()
     }
 
+    pub(super) fn mac_at(&self, port: &str) -> Option<Mac> {
+        self.ports.get(port).copied()
+    }
+
     pub(super) fn is_local(&self, mac: Mac) -> bool {
         self.locals.contains_key(&mac)
     }

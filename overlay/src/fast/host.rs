@@ -33,6 +33,8 @@ pub(super) struct FastHost {
     cleared: BTreeSet<String>,
     /// Number of pauses of each network.
     pauses: BTreeMap<String, usize>,
+    /// Ports of each network that stay on the ordinary path.
+    excluded: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl FastHost {
@@ -47,6 +49,7 @@ impl FastHost {
             failed: BTreeMap::new(),
             cleared: BTreeSet::new(),
             pauses: BTreeMap::new(),
+            excluded: BTreeMap::new(),
         }
     }
 
@@ -59,7 +62,13 @@ impl FastHost {
             if self.pauses.contains_key(id) {
                 return (id.clone(), inactive("trace, flows or capture watch it"));
             }
-            (id.clone(), bridge.state(&self.uplinks.routes))
+            let mut state = bridge.state(&self.uplinks.routes);
+            let excluded = self
+                .excluded
+                .get(id)
+                .map(|_| "not for endpoints with a policy".to_owned());
+            state.reason = state.reason.or(excluded);
+            (id.clone(), state)
         });
         let failed = { self.failed.iter() }.map(|(id, why)| (id.clone(), inactive(why)));
         bridges.chain(failed).collect()
@@ -131,10 +140,13 @@ impl FastHost {
             return Ok(0);
         };
         let (is_paused, mut ops) = (self.pauses.contains_key(id), 0);
+        let excluded = self.excluded.get(id).into_iter().flatten();
+        let excluded: BTreeSet<Mac> = excluded.filter_map(|port| bridge.mac_at(port)).collect();
         for mac in macs {
             // Every packet of the fast path has a local source or destination.
             let station = bridge.station(mac, &self.uplinks.routes);
-            let station = station.filter(|_| !(is_paused && bridge.is_local(mac)));
+            let station =
+                station.filter(|_| !(is_paused && bridge.is_local(mac) || excluded.contains(&mac)));
             let set = programs.set(bridge.key(mac), station.as_ref());
             ops += usize::from(set.map_err(|e| format!("cannot fill the map: {}", describe(e)))?);
         }
@@ -185,6 +197,17 @@ impl FastHost {
         }
         self.cleared.insert(id.to_owned());
         Ok(ops)
+    }
+
+    pub(super) fn exclude(&mut self, id: &str, ports: BTreeSet<String>) {
+        let before = self.excluded.remove(id).unwrap_or_default();
+        let has_changed = before != ports;
+        if !ports.is_empty() {
+            self.excluded.insert(id.to_owned(), ports);
+        }
+        if has_changed {
+            self.write_all(id);
+        }
     }
 
     pub(super) fn pause(&mut self, id: &str) {

@@ -10,7 +10,7 @@ mod sandbox;
 mod spec;
 mod uplinks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -79,6 +79,11 @@ impl FastPath {
             path: self.clone(),
             network,
         }
+    }
+
+    /// Keeps exactly these ports of a network on the ordinary path, where policies filter their packets. Blocks.
+    pub fn exclude(&self, network: &str, ports: BTreeSet<String>) {
+        self.with_host(|host| host.exclude(network, ports));
     }
 
     /// Follows a change of the host's links or routes.

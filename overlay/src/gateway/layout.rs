@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::Ipv6Net;
+use weft_netns::{NamespaceIdentity, fnv1a_64};
 
 pub use crate::names::{HOST_END, PROTOCOL};
 
@@ -118,9 +119,14 @@ pub const fn mark_mask(digits: u32) -> u32 {
     u32::MAX << (4 * digits)
 }
 
+/// Returns the key of a container's leg.
+pub fn leg_key(place: NamespaceIdentity) -> String {
+    format!("{:x}-{:x}", place.device, place.inode)
+}
+
 /// Returns the name of a leg's hub end.
 pub fn port(key: &str) -> String {
-    let hash = fnv1a(key.as_bytes()) >> 16;
+    let hash = fnv1a_64(key.as_bytes()) >> 16;
     format!("{PORT_PREFIX}{hash:0PORT_DIGITS$x}")
 }
 
@@ -137,13 +143,6 @@ pub fn is_port(name: &str) -> bool {
 pub fn link_local() -> ipnet::IpNet {
     let address = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
     ipnet::IpNet::new_assert(IpAddr::V6(address), 64)
-}
-
-/// 64-bit FNV-1a: stable across versions, unlike std's hashers.
-fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-    })
 }
 
 #[cfg(test)]

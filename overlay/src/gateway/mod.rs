@@ -67,6 +67,17 @@ pub struct Gateway {
     /// Whether this kernel can filter bridged frames.
     filters_sources: bool,
     fast_path: Option<FastPath>,
+    admission: Option<Admission>,
+}
+
+/// Runs when the source filter has the addresses of new legs, and before these legs exist. An error prevents them.
+#[derive(Clone)]
+pub struct Admission(pub Arc<dyn Fn() -> Result<(), String> + Send + Sync>);
+
+impl std::fmt::Debug for Admission {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Admission")
+    }
 }
 
 /// Result of a reconciliation.
@@ -106,6 +117,7 @@ impl Gateway {
             hub: Arc::from(hub),
             filters_sources,
             fast_path: None,
+            admission: None,
         }
     }
 
@@ -114,6 +126,13 @@ impl Gateway {
     pub fn with_fast_path(self, fast_path: FastPath) -> Self {
         let fast_path = Some(fast_path);
         Self { fast_path, ..self }
+    }
+
+    /// Lets packet rules precede new legs.
+    #[must_use]
+    pub fn with_admission(self, admission: Admission) -> Self {
+        let admission = Some(admission);
+        Self { admission, ..self }
     }
 
     /// Reconciles the gateway with `spec`, or removes it if there is none. A leg's failure does not
@@ -178,7 +197,7 @@ impl Gateway {
         limit: usize,
     ) -> (GatewayReport, bool) {
         let (host, hub) = (self.host.clone(), self.hub.clone());
-        let filters_sources = self.filters_sources;
+        let (filters_sources, admission) = (self.filters_sources, self.admission.clone());
         let fast_path = { self.fast_path.clone() }.filter(|_| !matches!(scope, Scope::Preparation));
         let keys = match &scope {
             Scope::Legs { keys, .. } => Some(keys.clone()),
@@ -188,6 +207,7 @@ impl Gateway {
             let hub = Hub {
                 path: &hub,
                 filters_sources,
+                admission: admission.as_ref(),
             };
             let (mut report, is_cut) = kernel::reconcile(&host, hub, (spec.as_ref(), scope), limit);
             let spec = spec.filter(|spec| spec.fast_path);

@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::Path;
 
 use weft_netns::engine::{Place, Session};
@@ -6,10 +7,10 @@ use weft_netns::nft::{
     Counter, MapData, MapElement, NftBatch, OwnedFamily, OwnedTable, TableContent, TableError,
     device_name,
 };
-use weft_netns::{EntryState, Netns};
+use weft_netns::{EntryState, Netns, from_octets};
 
 use super::layout::{self, FORGED};
-use super::{FilterStep, SourceFilter, SourceSet, Sources, TABLE, interface_of};
+use super::{FilterStep, INTERFACE_KEY_LEN, SourceFilter, SourceSet, Sources, TABLE, interface_of};
 use crate::spec::Mac;
 
 /// Number of frames that a source filter has dropped since its creation.
@@ -43,6 +44,31 @@ pub fn forged_in(path: &Path) -> Option<ForgedFrames> {
         )
     });
     counted.ok()?
+}
+
+/// Reads the addresses that each port of a namespace may send from. Blocks.
+///
+/// # Errors
+/// If the namespace exists, and its source filter cannot be read.
+pub fn addresses_in(path: &Path) -> Result<BTreeMap<String, Vec<IpAddr>>, String> {
+    let mut ports = BTreeMap::<_, Vec<_>>::new();
+    if weft_netns::entry_state(path).map_err(|error| error.to_string())? != EntryState::Namespace {
+        return Ok(ports);
+    }
+    let mut table = open(&Netns::open(path).map_err(|error| error.to_string())?)?;
+    for set in [SourceSet::Addresses4, SourceSet::Addresses6] {
+        let elements = table.socket().map_elements(TABLE, set.name());
+        for element in
+            elements.map_err(|error| format!("cannot read the source filter: {error}"))?
+        {
+            let address = element.key.get(INTERFACE_KEY_LEN..).and_then(from_octets);
+            ports
+                .entry(device_name(&element.key))
+                .or_default()
+                .extend(address);
+        }
+    }
+    Ok(ports)
 }
 
 fn count(netns: &Netns) -> Result<Option<ForgedFrames>, TableError> {

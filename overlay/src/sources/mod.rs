@@ -59,7 +59,7 @@ use crate::names;
 use crate::spec::{LocalEndpoint, Mac, SandboxSpec};
 
 pub(crate) use kernel::{FilterTable, probe};
-pub use kernel::{ForgedFrames, forged, forged_in};
+pub use kernel::{ForgedFrames, addresses_in, forged, forged_in};
 pub(crate) use plan::{FilterStep, SourceFilter};
 
 /// Name of the table.
@@ -129,6 +129,8 @@ pub(crate) fn of_port(port: &str, mac: Mac, addresses: impl Iterator<Item = IpAd
     sources.insert((SourceSet::Senders, device_key(port)));
     sources
 }
+
+const INTERFACE_KEY_LEN: usize = libc::IFNAMSIZ + 8;
 
 fn interface_key(port: &str, mac: Mac) -> Vec<u8> {
     [&device_key(port)[..], &mac.0, &[0; 2]].concat()

@@ -104,6 +104,8 @@ pub enum Cause {
     EspNarrow,
     /// Two hosts have no keys for their encrypted networks.
     NoKeys,
+    /// A policy is not enforced completely.
+    Policy,
     /// Only the message describes the cause. It has no position, because no [`Explanation`] contains it.
     #[default]
     #[serde(other)]

@@ -17,14 +17,15 @@ use serde::{Deserialize, Serialize};
 pub use self::outcome::{CommandResult, Object, Outcome, Refusal, RefusalKind};
 use crate::codec::{self, OLDEST_VERSION, since};
 use crate::protocol::{
-    ADDRESS_RANGES, HISTORIES, HOST_PORTS, REPLICAS, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
+    ADDRESS_RANGES, HISTORIES, HOST_PORTS, POLICIES, REPLICAS, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
 };
 use crate::rows::name::{is_alias, is_name, is_plain};
 use crate::rows::{
     Affinity, Attachment, Availability, BackendState, CaDigest, Cluster, Driver, EndpointId,
     EndpointKind, EndpointMode, HealthCheck, Hold, Labels, Listener, MacAddr, NetworkId,
-    NetworkSettings, NetworkSettingsChange, NodeCertificate, NodeId, NodeStatus, Notice,
-    PublishedPort, Revision, Role, Route, Scheduler, ServiceId, ServiceNetwork, SwarmNames, Vni,
+    NetworkSettings, NetworkSettingsChange, NodeCertificate, NodeId, NodeStatus, Notice, Policy,
+    PolicyId, PublishedPort, Revision, Role, Route, Scheduler, ServiceId, ServiceNetwork,
+    SwarmNames, Vni,
 };
 #[cfg(doc)]
 use crate::rows::{Endpoint, Network, Node, Service};
@@ -165,6 +166,10 @@ pub enum Command {
     RestoreHost(#[serde(serialize_with = "since::always::<12, _, _>")] Box<EndpointSpec>),
     /// Changes workloads, tasks, secrets or configs.
     Workload(#[serde(serialize_with = "since::always::<12, _, _>")] Box<workload::WorkloadCommand>),
+    /// Creates a policy if its revision is 0. Otherwise replaces the policy, unless that has another revision.
+    PutPolicy(#[serde(serialize_with = "since::always::<13, _, _>")] Box<Policy>),
+    /// Removes a policy.
+    RemovePolicy(#[serde(serialize_with = "since::always::<13, _, _>")] PolicyId),
 }
 
 impl Command {
@@ -199,6 +204,7 @@ impl Command {
         let forced = |ports: &[PublishedPort]| ports.iter().any(|port| port.force);
         let needs_host_ports = match self {
             Self::SetUnlockKey(_) => return 8,
+            Self::PutPolicy(_) | Self::RemovePolicy(_) => return POLICIES,
             Self::Workload(command) => return command.protocol(),
             Self::UpdateNode { change, .. } if change.swarm.is_some() => return SWARM_REPORTS,
             Self::UpdateNode { change, .. } if change.availability == Some(Availability::Pause) => {

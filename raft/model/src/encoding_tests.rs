@@ -18,8 +18,8 @@ use crate::rows::{
 use crate::state::State;
 use crate::state::strategies::any_command;
 use crate::state::testing::{
-    endpoint_id, endpoint_spec, init_cluster, network_id, network_spec, node_id, node_spec, port,
-    proposal, service_id, service_spec, settings, settings_change,
+    endpoint_id, endpoint_spec, init_cluster, network_id, network_spec, node_id, node_spec, policy,
+    port, proposal, service_id, service_spec, settings, settings_change,
 };
 
 /// Name and bytes in hexadecimal, one per line: a proposal with each command, then the changes and
@@ -294,6 +294,8 @@ fn commands() -> Vec<Command> {
                 files: [(crate::rows::FileId::MAX, 2)].into(),
             }),
         })),
+        Command::PutPolicy(Box::new(policy(1, "db"))),
+        Command::RemovePolicy(policy(1, "db").id),
     ]
 }
 
@@ -325,6 +327,8 @@ fn name(command: &Command) -> &'static str {
         Command::RestoreService(..) => "RestoreService",
         Command::RestoreHost(_) => "RestoreHost",
         Command::Workload(_) => "Workload",
+        Command::PutPolicy(_) => "PutPolicy",
+        Command::RemovePolicy(_) => "RemovePolicy",
     }
 }
 

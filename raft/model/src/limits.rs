@@ -166,3 +166,10 @@ pub const ENGINE_BYTES: usize = 96 << 10;
 pub const VOLUME_RECORDS: usize = 100_000;
 /// Largest list of a Swarm's networks and services: about 4,000 names.
 pub const SWARM_NAMES_BYTES: usize = 96 << 10;
+
+/// Policies of a cluster, without those of service labels.
+pub const POLICIES: usize = 4096;
+/// Selectors and peers of one policy.
+pub const POLICY_ENTRIES: usize = 256;
+/// Longest selector or peer.
+pub const POLICY_ENTRY_BYTES: usize = 512;

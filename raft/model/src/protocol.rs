@@ -52,3 +52,6 @@ pub const CAUSES: u16 = 13;
 
 /// Protocol version from which nodes test their tunnels continuously, and report their problems to the managers.
 pub const FINDINGS: u16 = 13;
+
+/// Protocol version from which the cluster has network policies.
+pub const POLICIES: u16 = 13;

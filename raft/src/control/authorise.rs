@@ -121,6 +121,8 @@ pub(super) fn command(
         }
         Command::RotateCa(_)
         | Command::SetUnlockKey(_)
+        | Command::PutPolicy(_)
+        | Command::RemovePolicy(_)
         | Command::RotateToken { .. }
         | Command::SetRole { .. }
         | Command::DismissNode { .. } => manager_by_name(role, view),

@@ -52,6 +52,7 @@ impl EndpointFilter {
             networks: whole.networks.clone(),
             endpoints: endpoints.map(|(id, row)| (*id, row.clone())).collect(),
             services: whole.services.clone(),
+            policies: whole.policies.clone(),
         }
     }
 

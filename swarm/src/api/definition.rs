@@ -1,5 +1,7 @@
 //! Resolves a spec against the cluster, and derives the service that it implies.
 
+mod policy;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use hyper::StatusCode;
@@ -12,8 +14,8 @@ use weft_model::name::is_alias;
 use weft_model::protocol::VOLUME_RECORDS;
 use weft_model::workload::{Definition, FileKind, Hidden};
 use weft_model::{
-    FileId, LABEL_WORKLOAD, NetworkId, Protocol, PublishMode, PublishedPort, Revision, ServiceId,
-    SourceMode, View, aliases_label, limits,
+    FileId, LABEL_WORKLOAD, NetworkId, POLICY_LABELS, Protocol, PublishMode, PublishedPort,
+    Revision, ServiceId, SourceMode, View, aliases_label, limits,
 };
 use weft_tasks::container::TASK_NETWORK;
 use weft_tasks::options::{self, Reschedule, TaskOptions, label};
@@ -51,6 +53,7 @@ pub(super) async fn define(
     check_reschedule(&cluster.view, &spec)?;
     check_counts(cluster, &spec, &service)?;
     check_host_ports(cluster, &spec, id)?;
+    warnings.extend(policy::add_labels(&cluster.view, &spec, &mut service)?);
     warnings.extend(Version::ignored_preferences(&spec).chain(unknown_labels(&spec)));
     warnings.extend(unknown_homes(&cluster.view, &spec));
     warnings.extend(volumes::start_first_warning(&spec));
@@ -69,6 +72,7 @@ fn unknown_labels(spec: &Spec) -> Option<String> {
     let known = [
         &[SCHEDULER, AFFINITY, DRAIN_TIMEOUT, IDLE_TIMEOUT, SOURCE][..],
         &options::LABELS,
+        &POLICY_LABELS,
     ]
     .concat();
     let unknown = spec

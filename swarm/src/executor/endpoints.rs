@@ -57,6 +57,7 @@ pub(super) async fn connections(
         service: assigned.task.service,
         task: assigned.task.id,
         name: assigned.name.clone(),
+        digest: Some(weft_policy::labels::digest(&spec.container().labels)),
     };
     let mut connections = Vec::new();
     for (mut name, mut options) in targets {

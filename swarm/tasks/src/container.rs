@@ -22,7 +22,7 @@ pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
 pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
 
 /// Label of a service, network, secret or config: the name of its stack.
-pub const STACK: &str = "com.docker.stack.namespace";
+pub const STACK: &str = weft_model::LABEL_STACK;
 
 /// The network of services that publish ports and have no other. In Swarm, the ingress network has that role.
 pub const TASK_NETWORK: &str = "weft-tasks";

@@ -24,6 +24,7 @@ pub mod ping;
 pub mod power;
 pub mod probe;
 pub mod random;
+pub mod reach;
 pub mod rogue;
 pub mod signals;
 pub mod slow;

@@ -98,6 +98,10 @@ fn dispatch(args: &[&str]) -> Result<()> {
             let to = SocketAddr::new(to.parse()?, port.parse()?);
             crate::backend::load(protocol, to, per_second.parse()?, from.parse()?)
         }
+        ["reach"] => crate::reach::main(),
+        ["serve-all", name] => crate::reach::serve(name),
+        ["push", port] => crate::reach::push(port.parse()?),
+        ["pull", to, port] => crate::reach::pull(to, port.parse()?),
         ["knock", to, port] => crate::backend::knock(to, port.parse()?),
         ["hold", to, port] => crate::backend::hold(to, port.parse()?),
         ["hold-many", to, port, count] => {

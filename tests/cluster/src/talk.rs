@@ -75,8 +75,13 @@ impl Talk {
 
     /// Sends an empty line: the signal to continue.
     pub fn tell(&mut self) -> Result<()> {
+        self.send("")
+    }
+
+    /// Sends a line.
+    pub fn send(&mut self, line: &str) -> Result<()> {
         let stdin = self.child.stdin.as_mut().context("no stdin")?;
-        stdin.write_all(b"\n")?;
+        stdin.write_all(format!("{line}\n").as_bytes())?;
         Ok(stdin.flush()?)
     }
 }

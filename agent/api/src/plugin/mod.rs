@@ -138,6 +138,8 @@ pub struct ContainerNames {
     pub aliases: Vec<String>,
     /// Containers on other workers that may have the same names, see [`weft_model::REPLICA_SET`].
     pub replica_set: Option<String>,
+    /// The value of [`weft_model::LABEL_DIGEST`], which follows all names.
+    pub digest: Option<String>,
 }
 
 /// A name that the cluster refuses, and the reason.

@@ -206,6 +206,31 @@ impl ApiBackend for Fake {
     fn history(&self, query: HistoryQuery) -> ApiFuture<'_, EventStream> {
         self.reply(format!("{query:?}"), stream::iter(some_events()).boxed())
     }
+    fn policies(&self) -> ApiFuture<'_, Vec<Policy>> {
+        self.reply("policies".to_owned(), vec![Policy::default()])
+    }
+    fn policy(&self, policy: String) -> ApiFuture<'_, Policy> {
+        self.reply(format!("policy {policy}"), Policy::default())
+    }
+    fn policy_create(&self, request: PolicyCreateRequest) -> ApiFuture<'_, PolicyAnswer> {
+        self.reply(format!("{request:?}"), PolicyAnswer::default())
+    }
+    fn policy_update(
+        &self,
+        policy: String,
+        request: PolicyUpdateRequest,
+    ) -> ApiFuture<'_, PolicyAnswer> {
+        self.reply(format!("{policy} {request:?}"), PolicyAnswer::default())
+    }
+    fn policy_remove(&self, policy: String, dry_run: bool) -> ApiFuture<'_, PolicyAnswer> {
+        self.reply(
+            format!("policy_remove {policy} {dry_run}"),
+            PolicyAnswer::default(),
+        )
+    }
+    fn policy_check(&self, request: PolicyCheckRequest) -> ApiFuture<'_, PolicyCheck> {
+        self.reply(format!("{request:?}"), PolicyCheck::default())
+    }
     fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace> {
         self.reply(format!("{request:?}"), Trace::default())
     }

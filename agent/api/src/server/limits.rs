@@ -89,6 +89,9 @@ fn rules() -> Vec<Rule> {
         (HEALTH, &["interval_ms"], range(limits::HEALTH_INTERVALS_MS)),
         (HEALTH, &["timeout_ms"], range(limits::HEALTH_TIMEOUTS_MS)),
         (HEALTH, &["retries"], range(limits::HEALTH_RETRIES)),
+        (&["PolicyCreateRequest"], &["name"], Name),
+        (&["PolicyRules", "PolicyUpdateRequest"], &["selectors", "allow_from", "allow_to", "deny_from", "deny_to"],
+            Count(limits::POLICY_ENTRIES)),
     ]
 }
 

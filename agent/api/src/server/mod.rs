@@ -6,6 +6,7 @@ pub(crate) mod fake;
 mod limits;
 mod nodes;
 mod observe;
+mod policies;
 mod recovery;
 mod routes;
 mod services;

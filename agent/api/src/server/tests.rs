@@ -42,6 +42,20 @@ fn operations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         ("GET", "/v1/nodes/h1", None),
         ("PATCH", "/v1/nodes/h1", Some(json!({"role": "worker"}))),
         ("DELETE", "/v1/nodes/h1?force=true", None),
+        ("GET", "/v1/policies", None),
+        (
+            "POST",
+            "/v1/policies",
+            Some(json!({"name": "db", "rules": {}})),
+        ),
+        ("GET", "/v1/policies/db", None),
+        ("PATCH", "/v1/policies/db", Some(json!({"audit": false}))),
+        ("DELETE", "/v1/policies/db?dry_run=true", None),
+        (
+            "POST",
+            "/v1/policy-check",
+            Some(json!({"source": "a", "destination": "b:1"})),
+        ),
         ("GET", "/v1/networks", None),
         ("POST", "/v1/networks", Some(json!({"name": "web"}))),
         ("GET", "/v1/networks/web", None),
@@ -281,6 +295,7 @@ fn template(path: &str) -> String {
         ["", "v1", "tokens", _] => "/v1/tokens/{role}".into(),
         ["", "v1", "tokens", _, "rotate"] => "/v1/tokens/{role}/rotate".into(),
         ["", "v1", "ca" | "unlock-key", _] => path.into(),
+        ["", "v1", "policies", _] => "/v1/policies/{policy}".into(),
         ["", "v1", list, _] => format!("/v1/{list}/{{{}}}", list.trim_end_matches('s')),
         _ => path.into(),
     }

@@ -156,7 +156,7 @@ impl Endpoint {
             error,
             notice: None,
             aliases: row.aliases.clone(),
-            labels: row.labels.clone(),
+            labels: weft_model::shown_labels(&row.labels),
             kind: row.kind.clone().into(),
             netns: match row.attachment.is_reserved() {
                 true => String::new(),

@@ -128,6 +128,7 @@ fn check_of(cause: Cause) -> &'static str {
         Cause::Resolver => "resolver",
         Cause::EngineHung | Cause::NetworkInSwarm => "docker",
         Cause::Task => "task",
+        Cause::Policy => "policy",
         Cause::PortInUse | Cause::PortInUseByDocker => "port",
         Cause::PublishedPort => "published-port",
         Cause::Firewall | Cause::UnmanagedFirewall => "firewall",

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Protocol, Warning};
+use super::{Denial, Protocol, Warning};
 
 /// Selects flows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -34,6 +34,9 @@ pub struct FlowReport {
     pub warnings: Vec<Warning>,
     /// The flows, those with failed attempts first, then by bytes.
     pub flows: Vec<Flow>,
+    /// Connections that policies have denied or audited in the last hour, also before the recording.
+    #[serde(default)]
+    pub denials: Vec<Denial>,
 }
 
 /// Traffic from one client to one port of a server.

@@ -15,6 +15,7 @@ mod health;
 mod network;
 mod node;
 mod node_request;
+mod policy;
 mod port;
 mod problem;
 mod request;
@@ -42,6 +43,10 @@ pub use health::{HealthCheck, HealthUpdate, Probe};
 pub use network::{Network, Route, Subnet};
 pub use node::{Listener, Node, Warning, host_wide};
 pub use node_request::{NodeRemoveQuery, NodeUpdateRequest};
+pub use policy::{
+    Denial, Policy, PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest,
+    PolicyOutcome, PolicyRemoveQuery, PolicyRules, PolicyUpdateRequest,
+};
 pub use port::{Port, PortKey};
 pub use problem::Problem;
 pub use request::{

@@ -184,7 +184,7 @@ impl Service {
             connections: endpoints.iter().map(|endpoint| endpoint.connections).sum(),
             totals: endpoints.iter().map(|endpoint| endpoint.totals).sum(),
             endpoints,
-            labels: row.labels.clone(),
+            labels: weft_model::shown_labels(&row.labels),
             ends_with_endpoints: row.ends_with_endpoints,
             revision: row.revision,
             warnings: port_warnings(row, view),

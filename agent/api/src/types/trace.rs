@@ -77,6 +77,9 @@ pub struct TraceVerdict {
     pub place: Option<String>,
     /// The rule that dropped the packet, if known.
     pub rule: Option<DropRule>,
+    /// Name of the policy that denies the connection.
+    #[serde(default)]
+    pub policy: Option<String>,
     /// The result in one line.
     pub message: String,
     /// `null` after a success.
@@ -101,6 +104,8 @@ pub enum TraceOutcome {
     HostDown,
     /// A packet filter has dropped the packet.
     Dropped,
+    /// A network policy denies the connection.
+    Denied,
     /// The reverse path filter has probably dropped the packet.
     ReversePath,
     /// There is no route.

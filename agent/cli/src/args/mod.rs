@@ -9,6 +9,7 @@ mod lab;
 mod network;
 mod node;
 mod observe;
+mod policy;
 mod service;
 pub(crate) mod value;
 
@@ -33,6 +34,10 @@ pub use lab::{LabCommand, LabDemoArgs, LabExecArgs, LabName, LabStatusArgs, LabU
 pub use network::{NetworkCommand, NetworkCreateArgs, NetworkUpdateArgs};
 pub use node::{NodeCommand, NodeUpdateArgs};
 pub use observe::{CaptureArgs, EventsArgs, FlowsArgs, Grouping, TraceArgs, UiArgs};
+pub use policy::{
+    PeerArgs, PeerList, PolicyCheckArgs, PolicyCommand, PolicyCreateArgs, PolicySuggestArgs,
+    PolicyUpdateArgs,
+};
 pub use service::{Publish, ServiceCommand, ServiceCreateArgs, ServiceUpdateArgs, Unpublish};
 pub use weft_runtimes::netavark::NetavarkCommand;
 
@@ -129,6 +134,9 @@ pub enum Verb {
     /// Virtual IP addresses and published ports; 'docker service' runs the containers
     #[command(subcommand)]
     Service(ServiceCommand),
+    /// Restrict the connections of containers
+    #[command(subcommand)]
+    Policy(PolicyCommand),
     /// Run a command in a new network namespace, attached to networks
     Run(RunArgs),
     /// Run a program of this host inside an endpoint's namespace

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_api::types::{Flow, FlowReport, FlowsRequest, Protocol};
+use weft_api::types::{Denial, Flow, FlowReport, FlowsRequest, Protocol};
 use weft_base::{duration, terminal};
 
 use super::read::{json, json_line, print_note};
@@ -74,14 +74,49 @@ fn failures(flow: &Flow) -> String {
         .unwrap_or_else(|| "-".to_owned())
 }
 
+fn time(seconds: u64) -> String {
+    if seconds < 120 {
+        format!("{seconds}s")
+    } else {
+        format!("{}m", seconds / 60)
+    }
+}
+
+fn last(idle_s: u64) -> String {
+    if idle_s < 3 {
+        "now".to_owned()
+    } else {
+        time(idle_s)
+    }
+}
+
+fn denials(denials: &[Denial], out: &mut dyn Write) -> io::Result<()> {
+    if denials.is_empty() {
+        return Ok(());
+    }
+    let mut table = Table::new(&[
+        "FROM", "TO", "PORT", "NETWORK", "POLICY", "VERDICT", "PACKETS", "LAST",
+    ]);
+    for denial in denials {
+        table.row(vec![
+            denial.from.name.clone(),
+            denial.to.name.clone(),
+            match denial.port {
+                0 => denial.protocol.clone(),
+                port => format!("{port}/{}", denial.protocol),
+            },
+            denial.network.as_deref().unwrap_or("-").to_owned(),
+            denial.policy.clone(),
+            if denial.audited { "audited" } else { "denied" }.to_owned(),
+            denial.packets.to_string(),
+            last(denial.idle_s),
+        ]);
+    }
+    writeln!(out)?;
+    table.write(out)
+}
+
 fn page(report: &FlowReport, out: &mut dyn Write) -> io::Result<()> {
-    let time = |seconds: u64| {
-        if seconds < 120 {
-            format!("{seconds}s")
-        } else {
-            format!("{}m", seconds / 60)
-        }
-    };
     let (shortest, longest) = (report.recorded_ms / 1000, report.longest_ms / 1000);
     let plural = if report.nodes == 1 { "" } else { "s" };
     write!(
@@ -123,14 +158,11 @@ fn page(report: &FlowReport, out: &mut dyn Write) -> io::Result<()> {
             failures(flow),
             size(flow.sent_bytes),
             size(flow.returned_bytes),
-            if flow.idle_s < 3 {
-                "now".to_owned()
-            } else {
-                time(flow.idle_s)
-            },
+            last(flow.idle_s),
         ]);
     }
     table.write(out)?;
+    denials(&report.denials, out)?;
     report
         .warnings
         .iter()

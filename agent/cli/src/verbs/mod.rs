@@ -9,6 +9,7 @@ mod flows;
 pub(crate) mod lab;
 mod network;
 mod node;
+pub(crate) mod policy;
 mod read;
 mod recovery;
 mod service;
@@ -79,6 +80,7 @@ pub(super) async fn run(verb: Verb, client: &Client, out: &mut dyn Write) -> Res
         | Verb::Run(_)
         | Verb::Exec(_)
         | Verb::Trace(_)
+        | Verb::Policy(_)
         | Verb::Lab(_)
         | Verb::Cni
         | Verb::Netavark(_)

@@ -9,7 +9,8 @@ use weft_api::types::{
     ApiError, Applied, AttachRequest, Ca, CaptureItem, CaptureRequest, Diagnosis, Endpoint,
     EndpointUpdateRequest, FlowReport, FlowsRequest, HistoryQuery, InitRequest, JoinRequest,
     Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest, NetworkUpdateRequest, Node,
-    NodeUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
+    NodeUpdateRequest, Policy, PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest,
+    PolicyUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
     ServiceUpdateRequest, Status, Token, Trace, TraceRequest, UnlockKey, UnlockRequest,
 };
 use weft_api::{ApiBackend, ApiFuture, WaitFor, lookup};
@@ -20,8 +21,8 @@ use weft_translate::EndpointIndex;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::{
-    attach, diagnosis, endpoint_update, idle_services, member, nodes, services, status, underlay,
-    wait,
+    attach, diagnosis, endpoint_update, idle_services, member, nodes, policies, services, status,
+    underlay, wait,
 };
 use crate::events;
 use crate::events::replay::replay;
@@ -268,6 +269,34 @@ impl ApiBackend for Daemon {
 
     fn history(&self, query: HistoryQuery) -> ApiFuture<'_, weft_api::EventStream> {
         Box::pin(replay(&self.events.history, &self.control, query))
+    }
+
+    fn policies(&self) -> ApiFuture<'_, Vec<Policy>> {
+        Box::pin(policies::list(self))
+    }
+
+    fn policy(&self, policy: String) -> ApiFuture<'_, Policy> {
+        Box::pin(async move { policies::one(self, &policy).await })
+    }
+
+    fn policy_create(&self, request: PolicyCreateRequest) -> ApiFuture<'_, PolicyAnswer> {
+        Box::pin(policies::create(self, request))
+    }
+
+    fn policy_update(
+        &self,
+        policy: String,
+        request: PolicyUpdateRequest,
+    ) -> ApiFuture<'_, PolicyAnswer> {
+        Box::pin(async move { policies::update(self, &policy, request).await })
+    }
+
+    fn policy_remove(&self, policy: String, dry_run: bool) -> ApiFuture<'_, PolicyAnswer> {
+        Box::pin(async move { policies::remove(self, &policy, dry_run).await })
+    }
+
+    fn policy_check(&self, request: PolicyCheckRequest) -> ApiFuture<'_, PolicyCheck> {
+        Box::pin(async { self.observer().check(request).await })
     }
 
     fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace> {

@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, watch};
 use weft_api::plugin::DockerReport;
 use weft_api::types::{ApiError, Feature};
 use weft_dataplane::DataplanePaths;
+use weft_enforcement::Enforcer;
 use weft_host::config::Config;
 use weft_host::files::GATEWAY_HUB;
 use weft_model::command::{Command, Object};
@@ -91,6 +92,7 @@ pub(crate) struct Daemon {
     pub(super) gatherings: Arc<Semaphore>,
     pub(super) observed: Arc<ObserverState>,
     pub(super) fast_path: FastPath,
+    pub(crate) enforcer: Enforcer,
     random: SystemRandom,
 }
 
@@ -118,6 +120,8 @@ pub(crate) struct DaemonParts {
     pub(crate) passes: Arc<Passes>,
     /// Fast path of this node's networks.
     pub(crate) fast_path: FastPath,
+    /// Enforces network policies.
+    pub(crate) enforcer: Enforcer,
     /// Event channel.
     pub(crate) events: EventBroadcaster,
     /// Reasons why backends are unhealthy.
@@ -156,7 +160,12 @@ impl Daemon {
             task_reader: TaskReader::default(),
             features: features.into(),
             gatherings: Arc::new(Semaphore::new(GATHERINGS)),
-            observed: Arc::new(ObserverState::new(config, parts.fast_path.clone())),
+            observed: Arc::new(ObserverState::new(
+                config,
+                parts.fast_path.clone(),
+                parts.enforcer.clone(),
+            )),
+            enforcer: parts.enforcer,
             fast_path: parts.fast_path,
             random: SystemRandom::new(),
         }

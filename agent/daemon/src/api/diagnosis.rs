@@ -97,6 +97,7 @@ async fn cheap(daemon: &Daemon) -> Diagnosis {
     let mut warnings: Vec<_> = daemon.docker.borrow().networks_in_swarm().collect();
     let own = daemon.member_view(|view, this| Ok(view.nodes.get(&this).cloned()));
     warnings.extend(own.iter().flatten().flat_map(|own| lost_addresses(own)));
+    warnings.extend(daemon.enforcer.warnings());
     Diagnosis {
         tunnels_error: daemon
             .tunnels

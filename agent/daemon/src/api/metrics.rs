@@ -2,6 +2,7 @@
 
 mod encryption;
 mod findings;
+mod policies;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -38,6 +39,8 @@ pub(crate) async fn page(daemon: Daemon) -> String {
     let drops = tokio::task::spawn_blocking(Drops::read).await;
     let drops = drops.unwrap_or_default();
     let forged = source_filter::forged(&daemon).await;
+    let enforcer = daemon.enforcer.clone();
+    let denials = tokio::task::spawn_blocking(move || enforcer.totals()).await;
     let status = daemon.status().await;
     let control = daemon.control.status();
     let kernel = daemon.kernel.borrow().clone();
@@ -62,6 +65,7 @@ pub(crate) async fn page(daemon: Daemon) -> String {
     own_kernel(&mut page, &daemon, &kernel);
     refusals(&mut page, &control);
     dropped(&mut page, &drops);
+    policies::page(&mut page, &denials.unwrap_or_default());
     let report = daemon.encryption.borrow().clone();
     daemon
         .control

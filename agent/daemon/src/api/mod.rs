@@ -25,6 +25,7 @@ mod numbers;
 mod observe;
 mod own_ports;
 mod plugin;
+mod policies;
 pub(super) mod portmap;
 mod reserve;
 pub(super) mod runtime_containers;

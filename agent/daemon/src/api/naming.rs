@@ -10,17 +10,13 @@ use weft_lb::dns::pod_name;
 use weft_model::command::{EndpointChange, EndpointSpec};
 use weft_model::name::is_alias;
 use weft_model::{
-    CONTAINER, Endpoint, EndpointId, EndpointIndex, EndpointKind, Labels, NetworkId, NodeId,
-    POD_NAMESPACE, REPLICA_SET, Role, ServiceId, View,
+    CONTAINER, CONTAINER_NAME, Endpoint, EndpointId, EndpointIndex, EndpointKind, LABEL_DIGEST,
+    Labels, NetworkId, NodeId, POD_NAMESPACE, REPLICA_SET, Role, ServiceId, View,
 };
 use weft_runtimes::container;
 
 use super::attach::{create, remove_predecessor};
 use super::daemon::Daemon;
-
-/// Label of an endpoint: the container's name from which its own name derives. Until the container is renamed, the
-/// endpoint keeps its name, even one that an operator chose.
-const CONTAINER_NAME: &str = "weft.container-name";
 
 /// The parts of a new or existing endpoint that its names depend on.
 struct Subject<'a> {
@@ -43,6 +39,7 @@ struct WantedNames {
     /// Its names that pods of other namespaces have.
     yielded: Vec<String>,
     replica_set: Option<String>,
+    digest: Option<String>,
 }
 
 impl Daemon {
@@ -228,6 +225,7 @@ impl WantedNames {
             all,
             yielded,
             replica_set: names.replica_set.clone(),
+            digest: names.digest.clone(),
         }
     }
 
@@ -254,6 +252,7 @@ impl WantedNames {
         let labels = [
             (CONTAINER_NAME, follows_name.then_some(&self.own)),
             (REPLICA_SET, self.replica_set.as_ref()),
+            (LABEL_DIGEST, self.digest.as_ref()),
         ];
         EndpointChange {
             name: Some(name).filter(|name| **name != row.name).cloned(),
@@ -281,7 +280,7 @@ mod tests {
         let names = ContainerNames {
             name: name.to_owned(),
             aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
-            replica_set: None,
+            ..ContainerNames::default()
         };
         let wanted = WantedNames::of(&view, &EndpointIndex::of(&view), row, &names);
         wanted.change(row, &wanted.candidates[0])

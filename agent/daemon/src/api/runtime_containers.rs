@@ -76,6 +76,7 @@ pub(super) async fn prepare(
         replica_set: namespace.map(|namespace| pod_replicas(namespace, &name)),
         name,
         aliases: container.aliases,
+        digest: None,
     })
 }
 

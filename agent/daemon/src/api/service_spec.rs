@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use weft_api::lookup;
 use weft_api::types::{ApiError, HealthCheck, Port, PortKey, ServiceUpdateRequest};
 use weft_model::command::ServiceChange;
-use weft_model::{NetworkId, PublishedPort, View};
+use weft_model::{Labels, NetworkId, PublishedPort, View};
+use weft_policy::labels::is_policy_key;
+use weft_policy::review;
 
 use super::daemon::Daemon;
 use super::own_ports;
@@ -53,6 +55,17 @@ pub(super) fn change(
             ));
         }
     };
+    if ports.is_some() || request.labels_add.keys().any(|key| is_policy_key(key)) {
+        let mut labels = row.labels.clone();
+        labels.retain(|key, _| !request.labels_rm.contains(key));
+        labels.extend(request.labels_add.clone());
+        check_policy(
+            daemon,
+            &row.name,
+            &labels,
+            ports.as_ref().unwrap_or(&row.ports),
+        )?;
+    }
     Ok(ServiceChange {
         // Ports and health check are replaced as a whole, computed from this revision.
         base: (ports.is_some() || health.is_some()).then_some(row.revision),
@@ -70,6 +83,19 @@ pub(super) fn change(
         labels_remove: request.labels_rm,
         mode: request.mode,
     })
+}
+
+/// Rejects labels that make an invalid policy.
+pub(super) fn check_policy(
+    daemon: &Daemon,
+    name: &str,
+    labels: &Labels,
+    ports: &[PublishedPort],
+) -> Result<(), ApiError> {
+    let checked = daemon
+        .control
+        .with_view(|view| review::admit_labels(view, name, labels, ports));
+    checked.map(drop).map_err(ApiError::invalid)
 }
 
 /// Returns the ports of a service after removals and additions.

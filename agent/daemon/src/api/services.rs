@@ -15,7 +15,7 @@ use weft_model::{BackendNumbers, NetworkId, NodeId, NumbersOf, PublishedPort, Se
 use weft_raft::control::ProposeError;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT, service_of};
-use super::service_spec::{change, check_ports, networks};
+use super::service_spec::{change, check_policy, check_ports, networks};
 use super::{idle_services, wait};
 use crate::node::host_ports::{self, HostPorts};
 
@@ -91,6 +91,7 @@ pub(super) async fn create(
         labels: request.labels,
         ends_with_endpoints: false,
     };
+    check_policy(&daemon, &spec.name, &spec.labels, &spec.ports)?;
     let before = PriorState::new(&daemon, &spec.ports).await;
     let created = daemon
         .propose(Command::CreateService(Box::new(spec)))

@@ -163,6 +163,12 @@ impl ChangeRecorder {
                     Change::ServiceGone,
                 ),
                 differences(
+                    &self.view.policies,
+                    &view.policies,
+                    Change::Policy,
+                    Change::PolicyGone,
+                ),
+                differences(
                     &self.view.endpoints,
                     &view.endpoints,
                     Change::Endpoint,

@@ -19,6 +19,8 @@ pub(crate) struct KernelState {
     pub(crate) endpoints_failed: BTreeMap<String, String>,
     /// Endpoints (by id) whose containers lack service addresses, with the error.
     pub(crate) services_failed: BTreeMap<String, String>,
+    /// Endpoints whose policies are not in force, with the error.
+    pub(crate) policies_failed: BTreeMap<EndpointId, String>,
     /// Endpoints (by id) whose containers have no name resolution, with the error.
     pub(crate) names_failed: BTreeMap<EndpointId, String>,
     /// Other notices about endpoints (by id).
@@ -53,6 +55,7 @@ impl KernelState {
             .get(&id)
             .or_else(|| self.failed.get(&row.network.to_string()))
             .or_else(|| self.services_failed.get(&id))
+            .or_else(|| self.policies_failed.get(&row.id))
     }
 
     /// Returns a notice about an endpoint of this node, if any.
@@ -72,6 +75,7 @@ impl KernelState {
     pub(super) fn is_all_applied(&self) -> bool {
         self.failed.is_empty()
             && self.services_failed.is_empty()
+            && self.policies_failed.is_empty()
             && self.ports_error.is_none()
             && self.guard_error.is_none()
             && self.router_error.is_none()

@@ -87,7 +87,12 @@ fn concerns(item: &WatchItem) -> bool {
     let WatchItem::Changes { changes, .. } = item else {
         return true;
     };
-    { changes.iter() }.any(|change| !matches!(change, Change::Service(_) | Change::ServiceGone(_)))
+    { changes.iter() }.any(|change| {
+        !matches!(
+            change,
+            Change::Service(_) | Change::ServiceGone(_) | Change::Policy(_) | Change::PolicyGone(_)
+        )
+    })
 }
 
 struct PathMtuTask {

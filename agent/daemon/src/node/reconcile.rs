@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
+use weft_enforcement::PolicyPlane;
 use weft_model::{Change, Endpoint, EndpointId, NodeId, WatchItem};
 use weft_overlay::NetworkPart;
 use weft_overlay::gateway::Forwarding;
@@ -68,6 +69,7 @@ pub(crate) struct Reconciler {
     encryption: EncryptionPlane,
     networks: NetworkPlane,
     services: ServicePlane,
+    policies: PolicyPlane,
     avoided: watch::Receiver<Avoided>,
     names: Names,
     /// Prevents the host from routing between its other networks.
@@ -92,6 +94,7 @@ impl Reconciler {
                 self.plugins.next_removal,
                 self.facts.wakeup(),
                 self.services.wakeup(),
+                self.policies.wakeup(),
             ]
             .into_iter()
             .flatten()
@@ -151,6 +154,7 @@ impl Reconciler {
                 self.desired.index = EndpointIndex::of(&view);
                 self.services.snapshot(&view);
                 self.names.snapshot();
+                self.policies.recheck_all();
                 self.desired.view = (*view).clone();
                 self.desired.dirty = Dirty::everything();
             }
@@ -164,6 +168,7 @@ impl Reconciler {
                     &changes,
                 ));
                 self.services.changes(&self.desired.view, local, &changes);
+                self.policies.changes(&self.desired.view, local, &changes);
                 self.desired.view.apply(revision, &changes);
             }
         }
@@ -175,8 +180,12 @@ impl Reconciler {
         self.plugins.next_removal = None;
         self.facts.woken(now);
         self.services.woken(now);
+        self.policies.woken(now);
         if self.schedule.take_retry(now) {
             self.networks.retry(&mut self.desired, &self.reports.last());
+            if !self.reports.last().policies_failed.is_empty() {
+                self.policies.recheck_all();
+            }
             if let Some(member) = self.control.membership() {
                 self.services.retry(member.node);
             }
@@ -210,6 +219,9 @@ impl Reconciler {
                 self.networks.recheck_encrypted(desired);
             }
         }
+        self.policies
+            .prepare((&desired.view, &desired.index), node, pass.full)
+            .await;
         self.networks
             .reconcile(desired, &self.encryption, &mut pass)
             .await;
@@ -221,6 +233,11 @@ impl Reconciler {
             pass.full || !desired.dirty.networks.is_empty() || self.services.ports_are_dirty();
         if pass.full || !self.services.is_clean() {
             self.services_pass(&mut pass).await;
+        }
+        if let Some(report) = self.policies.complete().await {
+            pass.next.ops += report.ops as u64;
+            pass.next.repairs += report.repairs as u64;
+            pass.next.policies_failed = report.failed;
         }
 
         let Desired { view, index, .. } = &self.desired;
@@ -275,6 +292,7 @@ impl Reconciler {
             },
             before,
         };
+        self.policies.recheck_networks(&drifted.networks);
         self.networks
             .recheck(&mut self.desired, drifted.networks, &NetworkPart::Sandbox);
         for endpoint in drifted.endpoints {
@@ -357,6 +375,7 @@ impl Reconciler {
             &NetworkPart::Endpoint(endpoint.to_string()),
         );
         self.services.schedule_check(endpoint);
+        self.policies.recheck_container(endpoint);
     }
 
     /// Whether the view is at least as recent as the kernel state. A manager may still be replaying its log,
@@ -390,6 +409,7 @@ impl Reconciler {
         self.services.clear().await;
         self.names.clear();
         let report = self.networks.clear().await;
+        self.policies.clear().await;
         self.encryption.clear(report.failed.is_empty()).await;
         self.networks.guard.remove();
         self.keep_forwarding();

@@ -329,6 +329,8 @@ fn concerns(item: &WatchItem) -> bool {
                 | Change::EndpointGone(_)
                 | Change::Service(_)
                 | Change::ServiceGone(_)
+                | Change::Policy(_)
+                | Change::PolicyGone(_)
         )
     };
     changes.iter().any(is_concerned)

@@ -27,7 +27,7 @@ use weft_overlay::plan::names;
 
 use super::Driver;
 use crate::call::Join;
-use crate::identity::{Identity, Settings, identity, needs_image};
+use crate::identity::{Identity, Settings, identity};
 use crate::membership::Applicant;
 use crate::networks::weft_network;
 use crate::state::check_addresses;
@@ -139,10 +139,10 @@ impl Driver {
             };
             applicant.join().await?;
         }
-        self.daemon
-            .name(row.id, &newcomer.identity.names(&[]))
-            .await
-            .map(drop)
+        let mut names = newcomer.identity.names(&[]);
+        // Docker reveals the aliases only after the start.
+        names.digest = names.digest.as_deref().map(weft_policy::labels::starting);
+        self.daemon.name(row.id, &names).await.map(drop)
     }
 
     /// Finds the container in Docker's lists, because inspecting it would block.
@@ -192,7 +192,7 @@ impl Driver {
         labels: &Labels,
         limit: Duration,
     ) -> Result<Labels, EngineError> {
-        if !needs_image(labels) {
+        if labels.is_empty() {
             return Ok(Labels::new());
         }
         self.engine.image_labels(image, limit).await

@@ -3,6 +3,7 @@
 mod interrupt;
 mod names;
 mod page;
+mod policy;
 mod service;
 mod steps;
 mod wire;

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use weft_api::types::{Endpoint, Network, Node, NodeStatus, Status};
 
 use super::super::cluster;
-use super::{DemoOutput, names, service, wire};
+use super::{DemoOutput, names, policy, service, wire};
 use crate::{Host, Lab, LabError, PingReport, PingSpec};
 
 /// Result of a step and its output; the first line is the headline.
@@ -99,6 +99,9 @@ impl<'a> Steps<'a> {
         self.page.command("h1", names::COMMAND);
         self.page
             .step("names", || names::found(hosts, &endpoints))?;
+        self.page.command("h1", policy::CREATE);
+        self.page
+            .step("policy", || policy::enforced(hosts, &endpoints))?;
         if self.encrypted {
             self.page.command("h1", "weft status");
             self.page.step("wire", || wire::sealed(hosts, &endpoints))?;

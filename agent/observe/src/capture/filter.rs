@@ -10,7 +10,7 @@ use socket2::SockFilter;
 use weft_api::types::{CaptureProtocol, CaptureRequest};
 use weft_netns::{Family, octets};
 
-use crate::headers::{IpLayout, ether_type};
+use crate::headers::IpLayout;
 
 /// Length of an Ethernet header.
 const LINK: u32 = 14;
@@ -69,7 +69,7 @@ pub(super) fn program(request: &CaptureRequest) -> Vec<SockFilter> {
 
 fn of_family(request: &CaptureRequest, family: Family) -> Alternatives {
     let ip = IpLayout::of(family);
-    let mut all = vec![vec![field(BPF_H, LINK - 2, ether_type(family).into())]];
+    let mut all = vec![vec![field(BPF_H, LINK - 2, family.ether_type().into())]];
     if let Some(host) = request.host.map(|ip| ip.to_canonical()) {
         if Family::of(host) != family {
             return Vec::new();

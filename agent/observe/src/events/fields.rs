@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use weft_api::types::{Event, EventAction, EventType, FieldChange, Task};
 use weft_model::{
-    BackendState, CaDigest, Change, Cluster, Endpoint, Labels, Network, Node, NodeStatus, Probe,
-    PublishMode, PublishedPort, Revision, Service, SourceMode, View,
+    BackendState, CaDigest, Change, Cluster, Endpoint, LABEL_DIGEST, Labels, Network, Node,
+    NodeStatus, Policy, PolicyId, Probe, PublishMode, PublishedPort, Revision, Service, SourceMode,
+    View,
 };
 
 /// General reason of a removal. The endpoint's node may know details.
@@ -51,6 +52,8 @@ pub fn event(view: &View, revision: Revision, change: &Change, all: &[Change]) -
         Change::EndpointGone(id) => of_row(view, &view.endpoints, *id, None),
         Change::Service(row) => of_row(view, &view.services, row.id, Some(row)),
         Change::ServiceGone(id) => of_row(view, &view.services, *id, None),
+        Change::Policy(row) => of_policy(view, row.id, Some(row)),
+        Change::PolicyGone(id) => of_policy(view, *id, None),
     };
     event.revision = revision;
     let has = |field| event.changes.iter().any(|it| it.field == field);
@@ -116,7 +119,8 @@ fn of_row<K: Ord + ToString, R: Row>(
                 let (old, new) = (old.identity().1, new.identity().1);
                 let keys = old
                     .keys()
-                    .chain(new.keys().filter(|key| !old.contains_key(*key)));
+                    .chain(new.keys().filter(|key| !old.contains_key(*key)))
+                    .filter(|key| *key != LABEL_DIGEST);
                 changes.extend(keys.filter_map(|key| {
                     difference(&format!("label {key}"), old.get(key), new.get(key))
                 }));
@@ -127,6 +131,27 @@ fn of_row<K: Ord + ToString, R: Row>(
         name: new.or(old).map(|row| row.identity().0.clone()),
         changes,
         ..Event::new(0, R::TYPE, action, id)
+    }
+}
+
+/// A policy appears as a change of the cluster, because the clients of earlier releases refuse a new type of event.
+fn of_policy(view: &View, id: PolicyId, new: Option<&Arc<Policy>>) -> Event {
+    let old = view.policies.get(&id);
+    // The peer `none` must differ from an absent list.
+    let bracketed =
+        |entries: &[String]| list(entries.first().map(|_| format!("[{}]", list(entries))));
+    let fields = |row: &Arc<Policy>| {
+        let lists = row
+            .rules
+            .lists()
+            .map(|(name, entries)| (name, bracketed(entries)));
+        let audit = ("audit", list(row.rules.audit.then_some(true)));
+        [&[("policy", row.name.clone())][..], &lists, &[audit]].concat()
+    };
+    Event {
+        name: new.or(old).map(|row| row.name.clone()),
+        changes: compare(old.map(fields), new.map(fields)),
+        ..Event::new(0, EventType::Cluster, EventAction::Changed, id)
     }
 }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use weft_api::types::Denial;
 use weft_base::mutex::lock;
 use weft_model::{Change, Endpoint, EndpointId, NetworkId, NodeId, Revision, WatchItem};
 use weft_overlay::fast::FastPathPause;
@@ -17,6 +18,7 @@ use weft_overlay::fast::FastPathPause;
 use super::counters::FlowCounters;
 use super::directory::Directory;
 use super::ledger::{self, Ledger, RETENTION, ROWS_MAX, SharedFlow};
+use super::merge_denials;
 use super::rules::{SET_SIZE, Tally};
 use super::{FlowQuery, INTERVAL};
 use crate::Observer;
@@ -44,6 +46,8 @@ pub(crate) struct NodeFlows {
     pub(super) longest_ms: u64,
     pub(super) warnings: Vec<String>,
     pub(super) flows: Vec<SharedFlow>,
+    #[serde(default)]
+    pub(super) denials: Vec<Denial>,
 }
 
 impl Observer {
@@ -126,6 +130,9 @@ impl Watcher {
     }
 
     pub(crate) fn read(&self, query: &FlowQuery) -> NodeFlows {
+        let enforcer = &self.observer.state.enforcer;
+        let (mut denials, overflow) = enforcer.denials(query.network, &query.request);
+        let shortened = merge_denials(&mut denials);
         let mut recorder = lock(&self.observer.state.recording.recorder);
         recorder.sample(&self.observer);
         let now = Instant::now();
@@ -154,8 +161,13 @@ impl Watcher {
         NodeFlows {
             recorded_ms: age(starts.clone().max()),
             longest_ms: age(starts.min()),
-            warnings: recorder.warnings().into_iter().chain(omitted).collect(),
+            warnings: recorder
+                .warnings()
+                .into_iter()
+                .chain([omitted, overflow, shortened].into_iter().flatten())
+                .collect(),
             flows,
+            denials,
         }
     }
 }

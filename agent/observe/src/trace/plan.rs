@@ -3,6 +3,7 @@
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 mod named;
+pub(super) mod policy;
 mod routed;
 
 use std::collections::BTreeMap;
@@ -64,6 +65,10 @@ pub(super) struct TracePlan {
     pub(super) endpoints: Vec<Arc<Endpoint>>,
     /// The backends of all meanings of the destination's name.
     pub(super) backends: Vec<Arc<Endpoint>>,
+    /// Endpoints of the source.
+    own: Vec<Arc<Endpoint>>,
+    /// The possible servers or routers, each with its network unless a published port leads to it.
+    servers: Vec<(Arc<Endpoint>, Option<NetworkId>)>,
     /// Whether a network on the path is encrypted.
     encrypted: bool,
     /// Target port and source mode of a published port.
@@ -90,6 +95,8 @@ impl TracePlan {
             places: BTreeMap::new(),
             endpoints: own.clone(),
             backends: Vec::new(),
+            own: own.clone(),
+            servers: Vec::new(),
             encrypted: false,
             published: None,
         };
@@ -312,6 +319,7 @@ impl TracePlan {
             self.add(row.node, Place::Container(row.id));
         }
         self.endpoints.push(row.clone());
+        self.servers.push((row.clone(), network));
     }
 
     fn add_network(&mut self, view: &View, node: NodeId, id: NetworkId) {

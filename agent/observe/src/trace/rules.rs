@@ -14,7 +14,7 @@ use weft_netns::nft::condition::{TCP, UDP, is_udp_to};
 use weft_netns::nft::{Chain, Expr, Hook, MetaKey, PayloadBase, Register, Rule, TableContent};
 use weft_netns::{Family, octets};
 
-use crate::headers::{ACK, ACKNOWLEDGEMENT, FLAGS, IpLayout, RST, SEQUENCE, SYN, ether_type};
+use crate::headers::{ACK, ACKNOWLEDGEMENT, FLAGS, IpLayout, RST, SEQUENCE, SYN};
 use crate::place::Place;
 
 const R: Register = Register::R1;
@@ -163,7 +163,7 @@ impl ProbeSpec {
             [&is_udp_to(port)[..], &field].concat()
         };
         for port in &self.tunnel_ports {
-            let outer = in_udp(*port, TUNNEL_HEADERS - 2, ether_type(family));
+            let outer = in_udp(*port, TUNNEL_HEADERS - 2, family.ether_type());
             add(
                 [PacketKind::TunnelProbe, PacketKind::TunnelAnswer],
                 &outer,

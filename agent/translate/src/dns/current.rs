@@ -81,7 +81,11 @@ impl ContainerDns {
                 Change::Service(row) => pending.service(before, row.id, Some(row)),
                 Change::ServiceGone(id) => pending.service(before, *id, None),
                 Change::Network(_) | Change::NetworkGone(_) => pending.all_containers = true,
-                Change::Node(_) | Change::NodeGone(_) | Change::Cluster(_) => {}
+                Change::Node(_)
+                | Change::NodeGone(_)
+                | Change::Cluster(_)
+                | Change::Policy(_)
+                | Change::PolicyGone(_) => {}
             }
             pending
                 .zones

@@ -132,7 +132,11 @@ impl ServiceIndex {
                     dirty.vips.extend(self.vips_on(row.id))
                 }
                 // The virtual IP addresses are in the rows of the services.
-                Change::Cluster(_) | Change::Network(_) | Change::NetworkGone(_) => {}
+                Change::Cluster(_)
+                | Change::Network(_)
+                | Change::NetworkGone(_)
+                | Change::Policy(_)
+                | Change::PolicyGone(_) => {}
             }
         }
         dirty

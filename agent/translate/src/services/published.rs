@@ -20,6 +20,7 @@ use weft_model::{
 };
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
+pub use weft_overlay::gateway::layout::leg_key;
 use weft_overlay::gateway::{LegAddresses, MeshEntry, MeshSpec, NODE_MAX, SUBNET6, host_addresses};
 use weft_overlay::{LocalEndpoint, NetnsRef, Remote, SandboxSpec, Tunnel};
 
@@ -102,11 +103,6 @@ pub fn egress(view: &View, row: &Endpoint) -> &'static [Family] {
         EndpointKind::Docker { .. } => &[],
         _ => &Family::ALL,
     }
-}
-
-/// Returns the key of a container's leg.
-pub fn leg_key(place: NamespaceIdentity) -> String {
-    format!("{:x}-{:x}", place.device, place.inode)
 }
 
 /// Containers of these local endpoints that need a gateway interface: for published ports, egress or host access.

@@ -1,8 +1,10 @@
 //! Conntrack entries and their netlink attributes (`enum ctattr_*`).
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::nfnetlink::attr::{Attr, AttrWriter, Attrs, Malformed};
+use crate::nft::condition::TCP;
+use crate::octets;
 
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
@@ -22,6 +24,9 @@ const FILTER_DESTINATION: u32 = 1 << 1;
 const FILTER_PROTOCOL: u32 = 1 << 3;
 const FILTER_SOURCE_PORT: u32 = 1 << 4;
 const FILTER_DESTINATION_PORT: u32 = 1 << 5;
+/// `TCP_CONNTRACK_ESTABLISHED`, and the default of its timeout.
+const TCP_ESTABLISHED: u8 = 3;
+const TCP_ESTABLISHED_S: u32 = 5 * 86_400;
 /// `TCP_CONNTRACK_LAST_ACK`, `TCP_CONNTRACK_TIME_WAIT`, `TCP_CONNTRACK_CLOSE`.
 const TCP_ENDING: [u8; 3] = [6, 7, 8];
 
@@ -126,13 +131,47 @@ impl Flow {
         attrs.u32(TIMEOUT, seconds);
     }
 
-    /// `AF_INET`, `AF_INET6`.
     pub(super) fn family(&self) -> u8 {
-        match self.original.destination.address {
-            IpAddr::V4(_) => 2,
-            IpAddr::V6(_) => 10,
-        }
+        family_of(self.original.destination.address)
     }
+
+    /// Whether it is a TCP connection that may still carry data.
+    pub fn is_open_tcp(&self) -> bool {
+        self.original.protocol == TCP && !self.ended
+    }
+}
+
+/// `AF_INET`, `AF_INET6`.
+pub(super) fn family_of(address: IpAddr) -> u8 {
+    match address {
+        IpAddr::V4(_) => 2,
+        IpAddr::V6(_) => 10,
+    }
+}
+
+/// Writes the entry of an established TCP connection.
+pub(super) fn write_established(client: SocketAddr, server: SocketAddr, attrs: &mut AttrWriter) {
+    for (kind, source, destination) in [
+        (TUPLE_ORIGINAL, client, server),
+        (TUPLE_REPLY, server, client),
+    ] {
+        attrs.nested(kind, |tuple| {
+            let first = if source.is_ipv4() { 1 } else { 3 };
+            tuple.nested(1, |ip| {
+                ip.bytes(first, &octets(source.ip()));
+                ip.bytes(first + 1, &octets(destination.ip()));
+            });
+            tuple.nested(2, |proto| {
+                proto.bytes(1, &[TCP]);
+                proto.bytes(2, &source.port().to_be_bytes());
+                proto.bytes(3, &destination.port().to_be_bytes());
+            });
+        });
+    }
+    attrs.u32(TIMEOUT, TCP_ESTABLISHED_S);
+    attrs.nested(PROTOCOL_INFO, |info| {
+        info.nested(1, |tcp| tcp.bytes(1, &[TCP_ESTABLISHED]))
+    });
 }
 
 impl Match {

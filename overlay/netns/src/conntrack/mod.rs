@@ -1,4 +1,4 @@
-//! Connection tracking over netlink (linux/netfilter/nfnetlink_conntrack.h): reads and deletes flows.
+//! Connection tracking over netlink (linux/netfilter/nfnetlink_conntrack.h): reads, adds and deletes flows.
 //!
 //! The kernel treats the next packet of a deleted flow as the first of a new one. This includes packets in the
 //! middle of a TCP connection while the sysctl `net.netfilter.nf_conntrack_tcp_loose` is on, which is the default.
@@ -7,7 +7,7 @@ mod flow;
 
 pub use flow::{Flow, FlowEndpoint, Match, Tuple};
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::Netns;
 use crate::nfnetlink::attr::Attrs;
@@ -151,7 +151,16 @@ impl Conntrack {
                 found.push(flow);
             }
         })?;
-        for flow in &found {
+        self.forget_flows(&found)?;
+        Ok(found.len())
+    }
+
+    /// Deletes these flows, as far as they still exist.
+    ///
+    /// # Errors
+    /// [`NftError`].
+    pub fn forget_flows(&mut self, flows: &[Flow]) -> Result<(), NftError> {
+        for flow in flows {
             let query = delete(flow.family());
             let content = |attrs: &mut _| flow.write_name(attrs);
             let outcome = self
@@ -159,7 +168,25 @@ impl Conntrack {
                 .query("forget a flow", query, content, |_, _| Ok(()));
             absent_is_done(outcome)?;
         }
-        Ok(found.len())
+        Ok(())
+    }
+
+    /// Tracks an established TCP connection whose start the kernel has not seen, unless it is tracked.
+    ///
+    /// # Errors
+    /// [`NftError`].
+    pub fn adopt(&mut self, client: SocketAddr, server: SocketAddr) -> Result<(), NftError> {
+        let query = NetfilterRequest {
+            subsystem: SUBSYSTEM,
+            kind: NEW,
+            family: flow::family_of(client.ip()),
+            dump: false,
+        };
+        let content = |attrs: &mut _| flow::write_established(client, server, attrs);
+        match self.link.create("add a flow", query, content) {
+            Err(error) if error.errno() == Some(libc::EEXIST) => Ok(()),
+            other => other,
+        }
     }
 }
 

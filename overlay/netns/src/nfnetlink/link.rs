@@ -10,7 +10,7 @@ use nix::sys::time::TimeVal;
 
 use super::attr::{AttrWriter, Attrs, Malformed};
 use super::error::NftError;
-use super::message::{ACK, DUMP, MessageBody, Messages, REQUEST, request};
+use super::message::{ACK, CREATE_EXCLUSIVE, DUMP, MessageBody, Messages, REQUEST, request};
 use crate::Netns;
 
 /// Send buffer in bytes: a transaction is one datagram and must fit. 300,000 elements take 12 MB.
@@ -103,10 +103,33 @@ impl NetfilterSocket {
         operation: &str,
         query: NetfilterRequest,
         content: impl FnOnce(&mut AttrWriter),
+        answer: impl FnMut(u16, Attrs<'_>) -> Result<(), Malformed>,
+    ) -> Result<(), NftError> {
+        let flags = if query.dump { DUMP } else { ACK };
+        self.exchange(operation, query, flags, content, answer)
+    }
+
+    /// Creates an object; fails if it exists.
+    pub(crate) fn create(
+        &mut self,
+        operation: &str,
+        query: NetfilterRequest,
+        content: impl FnOnce(&mut AttrWriter),
+    ) -> Result<(), NftError> {
+        self.exchange(operation, query, ACK | CREATE_EXCLUSIVE, content, |_, _| {
+            Ok(())
+        })
+    }
+
+    fn exchange(
+        &mut self,
+        operation: &str,
+        query: NetfilterRequest,
+        flags: u16,
+        content: impl FnOnce(&mut AttrWriter),
         mut answer: impl FnMut(u16, Attrs<'_>) -> Result<(), Malformed>,
     ) -> Result<(), NftError> {
         self.sequence = self.sequence.wrapping_add(1);
-        let flags = if query.dump { DUMP } else { ACK };
         let kind = query.subsystem << 8 | query.kind;
         let nfgenmsg = [query.family, 0, 0, 0];
         let bytes = request(kind, REQUEST | flags, self.sequence, nfgenmsg, content)

@@ -16,6 +16,8 @@ pub(crate) const REQUEST: u16 = 0x1;
 pub(crate) const ACK: u16 = 0x4;
 /// `NLM_F_ROOT | NLM_F_MATCH`.
 pub(crate) const DUMP: u16 = 0x300;
+/// `NLM_F_CREATE` and `NLM_F_EXCL`.
+pub(crate) const CREATE_EXCLUSIVE: u16 = 0x600;
 /// Lower types belong to netlink itself (`NLMSG_MIN_TYPE`).
 const TYPE_MIN: u16 = 16;
 /// `NLM_F_DUMP_INTR`: objects changed during the dump.

@@ -46,6 +46,14 @@ pub fn is_family(family: Family) -> [Expr; 2] {
     [R.meta(MetaKey::NFPROTO), R.is(&[protocol(family)])]
 }
 
+/// `meta protocol ip`, for the frames of a bridge.
+pub fn is_frame_of(family: Family) -> [Expr; 2] {
+    [
+        R.meta(MetaKey::PROTOCOL),
+        R.is(&family.ether_type().to_be_bytes()),
+    ]
+}
+
 /// `meta nfproto != ipv4`
 pub fn is_not_family(family: Family) -> [Expr; 2] {
     [R.meta(MetaKey::NFPROTO), R.is_not(&[protocol(family)])]

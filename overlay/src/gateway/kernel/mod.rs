@@ -15,8 +15,8 @@ use weft_netns::engine::{Place, Reconciler, Session, Step};
 pub(super) use self::sources::source_routes;
 use super::plan::{self, Assigned, GatewayStep};
 use super::spec::GatewaySpec;
-use super::{GatewayReport, forwarding};
-use crate::sources::FilterTable;
+use super::{Admission, GatewayReport, forwarding};
+use crate::sources::{FilterStep, FilterTable};
 use crate::{ApplyError, kernel};
 
 /// Namespace of the gateway's bridge.
@@ -26,6 +26,7 @@ pub(super) struct Hub<'a> {
     pub(super) path: &'a Path,
     /// Whether this kernel can filter bridged frames.
     pub(super) filters_sources: bool,
+    pub(super) admission: Option<&'a Admission>,
 }
 
 /// Part of the gateway that a reconciliation changes.
@@ -120,7 +121,14 @@ impl Reconciler for Gateway<'_> {
             GatewayStep::EnableForwarding(family) => {
                 forwarding::enable(&*session.netns(&Place::Host)?, *family)
             }
-            GatewayStep::Filter(step) => self.filter.perform(session, step),
+            GatewayStep::Filter(step) => {
+                self.filter.perform(session, step)?;
+                let admission = self
+                    .hub
+                    .admission
+                    .filter(|_| !matches!(step, FilterStep::Reject(_)));
+                admission.map_or(Ok(()), |admit| admit.0())
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ServiceSpec;
 use crate::codec::{self, since};
-use crate::protocol::{DEPLOYMENTS, TASKS};
+use crate::protocol::{DEPLOYMENTS, POLICIES, TASKS};
 use crate::rows::{FileId, Labels, NetworkId, NodeId, Revision, ServiceId, TaskId};
 
 pub use task::{Cause, Desired, Restarts, Slot, Task, TaskPlan, TaskState, TaskStatus};
@@ -300,6 +300,13 @@ pub enum WorkloadCommand {
     TakeFiles(#[serde(serialize_with = "since::always::<13, _, _>")] ServiceId),
     /// Removes a network, or [retires](crate::Network::is_retired) it if only stopping tasks use it.
     RetireNetwork(#[serde(serialize_with = "since::always::<13, _, _>")] NetworkId),
+    /// Adds labels to the service of a workload that an earlier release has defined, unless the service has changed since
+    /// this revision.
+    Describe(
+        #[serde(serialize_with = "since::always::<13, _, _>")] ServiceId,
+        Revision,
+        Labels,
+    ),
 }
 
 /// The planner's changes to one workload.
@@ -323,6 +330,7 @@ impl WorkloadCommand {
         match self {
             Self::Plan { .. } | Self::SetEngine(..) => codec::required_version(self).max(TASKS),
             Self::TakeFiles(_) | Self::RetireNetwork(_) => DEPLOYMENTS,
+            Self::Describe(..) => POLICIES,
             _ => TASKS,
         }
     }

@@ -209,3 +209,7 @@ pub enum EndpointKind {
 
 /// Label with the container's id in its runtime.
 pub const CONTAINER: &str = "weft.container";
+
+/// Label of an endpoint: the container's name from which its own name derives. Until the container is renamed, the
+/// endpoint keeps its name, even one that an operator chose.
+pub const CONTAINER_NAME: &str = "weft.container-name";

@@ -131,6 +131,8 @@ ids! {
     TaskId,
     /// Id of a secret or config.
     FileId,
+    /// Id of a network policy.
+    PolicyId,
 }
 
 #[cfg(test)]

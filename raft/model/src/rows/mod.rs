@@ -16,6 +16,7 @@ mod network;
 mod network_settings;
 mod node;
 mod numbers;
+mod policy;
 mod retired;
 mod route;
 mod service;
@@ -33,17 +34,22 @@ pub use backup::BackupFile;
 pub use ca_digest::CaDigest;
 pub use driver::{Driver, Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
 pub use endpoint::{
-    Attachment, CONTAINER, Endpoint, EndpointKind, Hold, LABEL_LISTED, LABEL_TASK, POD_NAMESPACE,
-    REPLICA_SET, pod_replicas,
+    Attachment, CONTAINER, CONTAINER_NAME, Endpoint, EndpointKind, Hold, LABEL_LISTED, LABEL_TASK,
+    POD_NAMESPACE, REPLICA_SET, pod_replicas,
 };
 pub use endpoint_index::EndpointIndex;
 pub use host_port::{HostPort, LABEL_HOST_PORTS};
-pub use id::{ClusterId, EndpointId, FileId, Id, IdError, NetworkId, NodeId, ServiceId, TaskId};
+pub use id::{
+    ClusterId, EndpointId, FileId, Id, IdError, NetworkId, NodeId, PolicyId, ServiceId, TaskId,
+};
 pub use mac::MacAddr;
 pub use network::{IpFamily, Network, Subnet, Vni};
 pub use network_settings::{NetworkSettings, NetworkSettingsChange};
 pub use node::{Availability, Listener, Node, NodeCertificate, NodeStatus, Notice, Role};
 pub use numbers::{BackendNumbers, NumbersOf};
+pub use policy::{
+    COMPOSE_PROJECT, LABEL_DIGEST, LABEL_STACK, POLICY_LABELS, Policy, PolicyRules, shown_labels,
+};
 pub use retired::{LABEL_RETIRED, retired_name};
 pub use route::Route;
 pub use service::{

@@ -72,6 +72,12 @@ impl Network {
         super::retired::is_retired(&self.name, self.id.0, &self.labels)
     }
 
+    /// Returns its name, or its former name if it is retired.
+    pub fn given_name(&self) -> &str {
+        let former = self.labels.get(super::LABEL_RETIRED);
+        former.filter(|_| self.is_retired()).unwrap_or(&self.name)
+    }
+
     /// Compares two networks by the order in which DNS searches them: by name, without case.
     pub fn search_order(&self, other: &Self) -> Ordering {
         let [own, other] =

@@ -55,6 +55,12 @@ impl Service {
         super::retired::is_retired(&self.name, self.id.0, &self.labels)
     }
 
+    /// Returns its name, or its former name if it is retired.
+    pub fn given_name(&self) -> &str {
+        let former = self.labels.get(super::LABEL_RETIRED);
+        former.filter(|_| self.is_retired()).unwrap_or(&self.name)
+    }
+
     /// Returns the published ports that nobody else may take.
     pub fn claimed_ports(&self) -> &[PublishedPort] {
         if self.is_retired() { &[] } else { &self.ports }

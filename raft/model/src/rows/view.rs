@@ -5,9 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CaDigest, Cluster, Endpoint, EndpointId, Network, NetworkId, Node, NodeId, NodeStatus,
-    Revision, Role, Service, ServiceId, ServiceNetwork,
+    CaDigest, Cluster, Endpoint, EndpointId, Network, NetworkId, Node, NodeId, NodeStatus, Policy,
+    PolicyId, Revision, Role, Service, ServiceId, ServiceNetwork,
 };
+use crate::codec::since;
 
 /// State of the cluster that every node may read, at one revision. Contains no secrets.
 ///
@@ -26,6 +27,12 @@ pub struct View {
     pub endpoints: BTreeMap<EndpointId, Arc<Endpoint>>,
     /// All services.
     pub services: BTreeMap<ServiceId, Arc<Service>>,
+    /// All stored policies.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub policies: BTreeMap<PolicyId, Arc<Policy>>,
 }
 
 /// One row of a [`View`] that a command changed. Applying a change twice is harmless.
@@ -49,6 +56,10 @@ pub enum Change {
     Service(Arc<Service>),
     /// A service was removed.
     ServiceGone(ServiceId),
+    /// A policy was added or changed.
+    Policy(#[serde(serialize_with = "since::always::<13, _, _>")] Arc<Policy>),
+    /// A policy was removed.
+    PolicyGone(#[serde(serialize_with = "since::always::<13, _, _>")] PolicyId),
 }
 
 impl View {
@@ -150,6 +161,12 @@ impl View {
             }
             Change::ServiceGone(id) => {
                 self.services.remove(id);
+            }
+            Change::Policy(policy) => {
+                self.policies.insert(policy.id, policy.clone());
+            }
+            Change::PolicyGone(id) => {
+                self.policies.remove(id);
             }
         }
     }

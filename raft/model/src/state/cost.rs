@@ -10,7 +10,7 @@ use crate::command::{Object, Outcome};
 use crate::limits;
 use crate::rows::{
     Change, Cluster, Endpoint, EndpointKind, Labels, Listener, Network, Node, NodeId, Notice,
-    Probe, PublishedPort, Revision, Service, ServiceId, Subnet,
+    Policy, Probe, PublishedPort, Revision, Service, ServiceId, Subnet,
 };
 
 // Overhead of a row: map entry, reference counts and the allocator's rounding.
@@ -36,10 +36,12 @@ pub fn of_change(change: &Change) -> usize {
             Change::Network(network) => of_network(network),
             Change::Endpoint(endpoint) => of_endpoint(endpoint),
             Change::Service(service) => of_service(service),
+            Change::Policy(policy) => of_policy(policy),
             Change::NodeGone(_)
             | Change::NetworkGone(_)
             | Change::EndpointGone(_)
-            | Change::ServiceGone(_) => 0,
+            | Change::ServiceGone(_)
+            | Change::PolicyGone(_) => 0,
         }
 }
 
@@ -118,6 +120,11 @@ pub(super) fn of_service(service: &Service) -> usize {
         + service.ports.iter().map(of_port).sum::<usize>()
         + of_labels(&service.labels)
         + probe
+}
+
+pub(super) fn of_policy(policy: &Policy) -> usize {
+    let lists = policy.rules.lists().map(|(_, list)| of_texts(list));
+    ROW + size_of::<Policy>() + policy.name.len() + lists.iter().sum::<usize>()
 }
 
 fn of_port(port: &PublishedPort) -> usize {

@@ -10,8 +10,8 @@ use super::ports::PortTable;
 use super::prefix::PrefixIndex;
 use super::{cost, subnet};
 use crate::rows::{
-    Attachment, Change, Endpoint, EndpointId, MacAddr, Network, NetworkId, Node, NodeId, Role,
-    Service, ServiceId, View, Vni,
+    Attachment, Change, Endpoint, EndpointId, MacAddr, Network, NetworkId, Node, NodeId, PolicyId,
+    Role, Service, ServiceId, View, Vni,
 };
 
 /// Indexes of the state's rows by their contents. Derived from the rows (and, for released addresses,
@@ -112,6 +112,11 @@ impl StateIndex {
         for service in view.services.values() {
             index.link_service(service);
         }
+        index.bytes += view
+            .policies
+            .values()
+            .map(|row| cost::of_policy(row))
+            .sum::<usize>();
         index
     }
 
@@ -148,6 +153,11 @@ impl StateIndex {
                 self.link_service(service);
             }
             Change::ServiceGone(id) => self.unlink_service(view.services.get(id), None),
+            Change::Policy(policy) => {
+                self.unlink_policy(view, policy.id);
+                self.bytes += cost::of_policy(policy);
+            }
+            Change::PolicyGone(id) => self.unlink_policy(view, *id),
         }
     }
 
@@ -340,6 +350,11 @@ impl StateIndex {
                 on.vips().for_each(|vip| self.free(on.network, vip));
             }
         }
+    }
+
+    fn unlink_policy(&mut self, view: &View, id: PolicyId) {
+        let bytes = view.policies.get(&id).map_or(0, |row| cost::of_policy(row));
+        self.bytes = self.bytes.saturating_sub(bytes);
     }
 
     fn take(&mut self, network: NetworkId, address: IpAddr, holder: AddressOwner) {

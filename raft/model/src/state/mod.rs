@@ -28,6 +28,7 @@ mod name_map;
 mod network;
 mod node;
 mod permissions;
+mod policy;
 mod pool;
 mod ports;
 mod prefix;
@@ -216,6 +217,8 @@ impl State {
             Command::Workload(command) => self.decide_workload(index, command),
             Command::RotateCa(new) => self.rotate_ca(cluster, new),
             Command::SetUnlockKey(key) => self.set_unlock_key(index, cluster, *key),
+            Command::PutPolicy(policy) => self.put_policy(index, policy),
+            Command::RemovePolicy(id) => self.remove_policy(*id),
         }
     }
 

@@ -10,10 +10,10 @@ use super::{NetworkId, State};
 use crate::command::{
     Command, EndpointChange, EndpointSpec, NetworkChange, Refusal, ServiceChange, ServiceSpec,
 };
-use crate::protocol::{REPLICAS, TASKS};
+use crate::protocol::{POLICIES, REPLICAS, TASKS};
 use crate::rows::{
-    Endpoint, EndpointId, LABEL_PORTS, Labels, Network, NodeId, PublishedPort, REPLICA_SET, Role,
-    Service, ServiceId, aliases_in,
+    Endpoint, EndpointId, LABEL_PORTS, Labels, Network, NodeId, POLICY_LABELS, PublishedPort,
+    REPLICA_SET, Role, Service, ServiceId, aliases_in,
 };
 
 impl State {
@@ -35,6 +35,9 @@ impl State {
                 .filter(|_| self.is_at(REPLICAS)),
         };
         match command {
+            _ if self.changes_policy(command) => {
+                Err(worker.refused("a worker may not change policies"))
+            }
             Command::CreateNetwork(spec) if spec.ingress => {
                 Err(worker.refused("a worker may not create the ingress network"))
             }
@@ -71,6 +74,28 @@ impl State {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether a command changes the policy that the labels of a service make.
+    fn changes_policy(&self, command: &Command) -> bool {
+        let is_policy = |key: &String| POLICY_LABELS.contains(&key.as_str());
+        let has_policy = |labels: &Labels| labels.keys().any(is_policy);
+        let changes = match command {
+            Command::CreateService(spec) => has_policy(&spec.labels),
+            Command::CreateEndpoint(spec) => {
+                spec.new_service.iter().any(|it| has_policy(&it.labels))
+            }
+            Command::UpdateService { change, .. } => {
+                has_policy(&change.labels_add) || change.labels_remove.iter().any(is_policy)
+            }
+            Command::RemoveService { id } => self
+                .view
+                .services
+                .get(id)
+                .is_some_and(|it| has_policy(&it.labels)),
+            _ => false,
+        };
+        changes && self.is_at(POLICIES)
     }
 
     fn is_worker(&self, id: NodeId) -> bool {

@@ -9,8 +9,8 @@ use super::{Change, CommandDecision, NetworkId, Object, Revision, State};
 use crate::command::Refusal;
 use crate::protocol::DEPLOYMENTS;
 use crate::rows::{
-    BackendState, Endpoint, EndpointKind, LABEL_RETIRED, LABEL_WORKLOAD, Network, Service,
-    ServiceId, retired_name,
+    BackendState, Endpoint, EndpointKind, LABEL_DIGEST, LABEL_RETIRED, LABEL_STACK, LABEL_WORKLOAD,
+    Network, POLICY_LABELS, Service, ServiceId, retired_name,
 };
 
 impl State {
@@ -38,7 +38,13 @@ impl State {
             revision: index,
             ..Service::clone(old)
         };
-        service.labels.retain(|key, _| key == LABEL_WORKLOAD);
+        // Policies keep selecting its tasks.
+        let kept = [
+            &[LABEL_WORKLOAD, LABEL_DIGEST, LABEL_STACK][..],
+            &POLICY_LABELS,
+        ]
+        .concat();
+        service.labels.retain(|key, _| kept.contains(&key.as_str()));
         service
             .labels
             .insert(LABEL_RETIRED.to_owned(), old.name.clone());

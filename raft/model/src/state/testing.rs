@@ -13,8 +13,8 @@ use crate::command::{
 };
 use crate::rows::{
     Attachment, Availability, Cluster, ClusterId, Driver, EndpointId, EndpointKind, EndpointMode,
-    Labels, NetworkId, NetworkSettings, NetworkSettingsChange, NodeId, Protocol, PublishMode,
-    PublishedPort, Role, Scheduler, ServiceId, SourceMode,
+    Labels, NetworkId, NetworkSettings, NetworkSettingsChange, NodeId, Policy, PolicyId,
+    PolicyRules, Protocol, PublishMode, PublishedPort, Role, Scheduler, ServiceId, SourceMode,
 };
 
 pub fn proposal(request: u64, command: Command) -> Proposal {
@@ -176,6 +176,20 @@ pub fn service_spec(number: u8, networks: &[u8], name: &str) -> ServiceSpec {
 }
 
 /// Returns a TCP port that is published on every node; 0 requests a free port.
+pub fn policy(number: u8, name: &str) -> Policy {
+    Policy {
+        id: PolicyId::new([number; 10]),
+        name: name.to_owned(),
+        rules: PolicyRules {
+            selectors: vec!["service=db".to_owned()],
+            allow_from: vec!["service=api,port=5432".to_owned()],
+            audit: true,
+            ..PolicyRules::default()
+        },
+        revision: 0,
+    }
+}
+
 pub fn port(published: u16, target: u16) -> PublishedPort {
     PublishedPort {
         published,

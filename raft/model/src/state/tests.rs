@@ -20,6 +20,7 @@ mod network;
 mod node;
 mod oracle;
 mod permissions;
+mod policy;
 mod pool;
 mod ports;
 mod properties;

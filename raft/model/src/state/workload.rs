@@ -56,6 +56,14 @@ impl State {
             }
             WorkloadCommand::Remove(id) => return self.retire_service(index, *id),
             WorkloadCommand::RetireNetwork(id) => return self.retire_network(index, *id),
+            WorkloadCommand::Describe(id, base, labels) => {
+                let change = ServiceChange {
+                    base: Some(*base),
+                    labels_add: labels.clone(),
+                    ..ServiceChange::default()
+                };
+                return self.update_service(index, *id, &change);
+            }
             WorkloadCommand::PutFile {
                 id,
                 base,

@@ -42,6 +42,7 @@ const SECTIONS: &[Section] = &[
     ("sessions", sessions::sessions),
     ("traffic", traffic::traffic),
     ("flows", traffic::flows),
+    ("policy", traffic::policy),
 ];
 
 fn main() -> ExitCode {

@@ -21,6 +21,7 @@ mod names;
 mod observe;
 mod operator;
 mod overlay;
+mod policy;
 mod services;
 mod tasks;
 
@@ -69,6 +70,7 @@ fn main() -> ExitCode {
         tasks::CASES,
         containers::CASES,
         control::CASES,
+        policy::CASES,
         observe::CASES,
         services::CASES,
         overlay::CASES,

@@ -37,6 +37,9 @@ impl Daemon {
         status
             .warnings
             .extend(weft_host::conntrack::conntrack_warning());
+        status
+            .warnings
+            .extend(self.enforcer.warnings().iter().map(ToString::to_string));
         self.add_findings(&mut status);
         status
     }

@@ -1,5 +1,7 @@
 //! Lists the problems of this node.
 
+use std::collections::BTreeSet;
+
 use weft_api::types::Problem;
 use weft_model::{View, Vni};
 use weft_raft::control::ControlStatus;
@@ -116,8 +118,16 @@ pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {
         .chain(networks)
         .chain(endpoints)
         .chain(services)
+        .chain(policy_problems(known))
         .chain(missing_names(control, view))
         .collect()
+}
+
+fn policy_problems<'a>(known: &LocalState<'a>) -> impl Iterator<Item = Problem> + use<'a> {
+    let errors = BTreeSet::from_iter(known.kernel.policies_failed.values());
+    errors
+        .into_iter()
+        .map(|error| Problem::new("policies", error))
 }
 
 fn missing_names(control: &ControlStatus, view: &View) -> impl Iterator<Item = Problem> {

@@ -7,8 +7,9 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use weft_enforcement::{Enforcer, PolicyPlane};
 use weft_host::files::GATEWAY_HUB;
-use weft_overlay::gateway::Forwarding;
+use weft_overlay::gateway::{Admission, Forwarding};
 use weft_overlay::host::HostMonitor;
 use weft_overlay::segment::SegmentReconciler;
 use weft_overlay::{IPV6, NetnsRef, Overlay};
@@ -58,6 +59,8 @@ pub(crate) struct ReconcilerParts {
     pub(crate) names: Names,
     /// Tests the tunnels to other nodes.
     pub(crate) tunnels: Tunnels,
+    /// Enforces network policies.
+    pub(crate) enforcer: Enforcer,
     /// The namespace of the underlay.
     pub(crate) host_netns: NetnsRef,
     /// `--node-name`.
@@ -80,6 +83,8 @@ impl Reconciler {
     /// Creates a reconciler and a receiver for its [`KernelState`].
     pub(crate) fn new(parts: ReconcilerParts) -> (Self, watch::Receiver<Arc<KernelState>>) {
         let (state, follow) = watch::channel(Arc::new(KernelState::default()));
+        let policies = PolicyPlane::new(parts.enforcer.clone(), parts.boot_id.clone());
+        let admission = Admission(Arc::new(move || parts.enforcer.close_new_legs()));
         let reconciler = Self {
             subscription: parts.control.subscribe(),
             facts: FactsKeeper::new(parts.control.clone(), parts.node_name, parts.gateway_subnet),
@@ -90,6 +95,7 @@ impl Reconciler {
                 &parts.overlay,
                 parts.gateway_subnet,
                 parts.dataplane,
+                admission,
             ),
             monitors: Monitors {
                 liveness: Liveness::start(),
@@ -116,6 +122,7 @@ impl Reconciler {
                 parts.overlay,
                 parts.segments,
             ),
+            policies,
             avoided: parts.tunnels.avoided(),
             names: parts.names,
             forwarding: Forwarding::default(),

@@ -31,6 +31,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use weft_model::{Change, Endpoint, EndpointId, NodeId, View};
 use weft_overlay::Overlay;
+use weft_overlay::gateway::Admission;
 use weft_overlay::gateway::Family;
 use weft_raft::control::ControlPlane;
 use weft_translate::services::{self, Avoided, LocalNode, ServiceIndex, ServicesDirty};
@@ -75,6 +76,7 @@ impl ServicePlane {
         overlay: &Overlay,
         gateway_subnet: Option<Ipv4Net>,
         dataplane: Dataplane,
+        admission: Admission,
     ) -> Self {
         Self {
             index: ServiceIndex::default(),
@@ -82,7 +84,7 @@ impl ServicePlane {
             containers: Containers::default(),
             counting: Counting::default(),
             has_caught_up: false,
-            ports: PublishedPorts::new(hub, overlay, gateway_subnet, dataplane),
+            ports: PublishedPorts::new(hub, overlay, gateway_subnet, dataplane, admission),
             ports_dirty: true,
             egress_dirty: true,
             ports_load_dirty: false,
@@ -362,5 +364,6 @@ fn concerns_ports(before: &View, local: Option<NodeId>, change: &Change) -> bool
         | Change::NetworkGone(_)
         | Change::Service(_)
         | Change::ServiceGone(_) => true,
+        Change::Policy(_) | Change::PolicyGone(_) => false,
     }
 }

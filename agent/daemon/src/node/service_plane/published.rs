@@ -17,7 +17,7 @@ use weft_lb::spec::{Scheduler, ServiceKey, Spec};
 use weft_model::View;
 use weft_netns::NamespaceIdentity;
 use weft_overlay::fast::FastPath;
-use weft_overlay::gateway::{Family, Gateway, GatewaySpec, LegAddresses, SourceRoutes};
+use weft_overlay::gateway::{Admission, Family, Gateway, GatewaySpec, LegAddresses, SourceRoutes};
 use weft_overlay::{Overlay, SOURCE_FILTER};
 use weft_translate::hosts;
 use weft_translate::services::published::{self, Published};
@@ -44,6 +44,7 @@ pub(super) struct PublishedPorts {
     /// Whether this kernel can filter the sources of bridged frames.
     filters_sources: bool,
     fast_path: FastPath,
+    admission: Admission,
     /// `None` before the first reconciliation, and after a read error.
     gateway: Option<Gateway>,
     tables: Option<PortTables>,
@@ -78,6 +79,7 @@ impl PublishedPorts {
         overlay: &Overlay,
         wanted4: Option<Ipv4Net>,
         dataplane: Dataplane,
+        admission: Admission,
     ) -> Self {
         Self {
             dataplane,
@@ -85,6 +87,7 @@ impl PublishedPorts {
             hub,
             filters_sources: overlay.features().has(SOURCE_FILTER),
             fast_path: overlay.fast_path().clone(),
+            admission,
             gateway: None,
             tables: None,
             made: None,

@@ -80,7 +80,7 @@ impl Workloads {
                 }
             }
             WorkloadCommand::TakeFiles(id) => self.take_files(*id),
-            WorkloadCommand::RetireNetwork(_) => {}
+            WorkloadCommand::RetireNetwork(_) | WorkloadCommand::Describe(..) => {}
             WorkloadCommand::RemoveFile(id) => drop(self.files.remove(id)),
             WorkloadCommand::Plan { plans, volumes, .. } => {
                 self.planned = index;

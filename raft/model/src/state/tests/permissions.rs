@@ -57,6 +57,17 @@ fn asked(pair: &mut ReplicatedState, by: NodeId, command: Command) -> Result<(),
     outcome.map(drop).map_err(|refusal| refusal.message)
 }
 
+#[test]
+fn only_managers_change_policy_labels() {
+    let labels = Labels::from([("weft.allow-to".to_owned(), "none".to_owned())]);
+    let spec = ServiceSpec {
+        labels,
+        ..service_spec(2, &[2], "jail")
+    };
+    let command = Command::CreateService(Box::new(spec));
+    only_managers(&mut cluster(), command, &["may not change policies"]);
+}
+
 /// Checks that a command is rejected for worker 2 with these words, and accepted for a manager.
 #[track_caller]
 fn only_managers(pair: &mut ReplicatedState, command: Command, says: &[&str]) {

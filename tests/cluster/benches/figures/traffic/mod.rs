@@ -6,6 +6,7 @@ mod chart;
 mod comparison;
 mod hosts;
 pub(crate) mod load;
+mod policy;
 mod sys;
 mod work;
 
@@ -18,6 +19,7 @@ use weft_cluster_tests::eventually;
 use self::comparison::{Comparison, Role};
 use self::hosts::{Hosts, Pair, Place};
 use self::load::Path;
+pub(crate) use self::policy::policy;
 use self::work::Work;
 use crate::table::Table;
 

@@ -6,7 +6,7 @@ use weft_cluster_tests::{conform, eventually};
 
 const DAEMON: &str = include_str!("docker/daemon.sh");
 /// Arguments that start a container on network `app`.
-pub(super) const RUN: &str = "run --pull never --detach --network app";
+pub(crate) const RUN: &str = "run --pull never --detach --network app";
 
 /// Starts Docker on these hosts, and waits until it offers the new network `app`.
 pub(super) fn with_app(cluster: Cluster, hosts: &[usize]) -> Result<Cluster> {
@@ -19,14 +19,14 @@ pub(super) fn with_app(cluster: Cluster, hosts: &[usize]) -> Result<Cluster> {
 }
 
 /// Starts the manager h1, and workers with Docker and the network `app`.
-pub(super) fn with_workers(hosts: usize) -> Result<Cluster> {
+pub(crate) fn with_workers(hosts: usize) -> Result<Cluster> {
     let mut options = options(hosts)?;
     options.managers = 1;
     with_app(Cluster::with(&options)?, &Vec::from_iter(2..=hosts))
 }
 
 /// Runs a line of shell commands on a host.
-pub(super) fn shell(cluster: &Cluster, host: usize, line: &str) -> Result<String> {
+pub(crate) fn shell(cluster: &Cluster, host: usize, line: &str) -> Result<String> {
     cluster.sh(host, &["sh", "-ec", line])
 }
 

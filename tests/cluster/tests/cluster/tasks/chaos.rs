@@ -70,7 +70,7 @@ fn random_faults(swarm: &Swarm) -> Result<()> {
         let step = format!(
             "{SEED_VARIABLE}={seed}, fault {number}: {fault:?} on h{host}, in an update: {is_updating}"
         );
-        let lost = lost_requests(swarm, || {
+        let lost = lost_requests(swarm, "/", || {
             if is_updating {
                 shop.deploy()?;
             }

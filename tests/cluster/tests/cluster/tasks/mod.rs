@@ -9,6 +9,7 @@ mod differential;
 mod endings;
 mod membership;
 mod placement;
+mod policy;
 mod recovery;
 mod secrets;
 mod sessions;
@@ -21,6 +22,7 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     chaos::CASES,
     traffic::CASES,
     placement::CASES,
+    policy::CASES,
     data::CASES,
     commands::CASES,
     secrets::CASES,

@@ -46,11 +46,21 @@ fn deploy(swarm: &Swarm) -> Result<()> {
     (1..=3).try_for_each(|host| swarm.until_serves(host, "8080/", "version1"))
 }
 
-/// Asks port 8080 of all hosts during `action`. Returns a line for each failure.
-pub(super) fn lost_requests(swarm: &Swarm, action: impl FnOnce() -> Result<()>) -> Result<String> {
+/// Asks port 8080 of all hosts for a page during `action`. Returns a line for each failure.
+pub(super) fn lost_requests(
+    swarm: &Swarm,
+    path: &str,
+    action: impl FnOnce() -> Result<()>,
+) -> Result<String> {
     let client = swarm.spawn(
         OUTSIDE,
-        &["/usr/bin/python3", "-c", include_str!("files/requests.py")],
+        &[
+            "/usr/bin/python3",
+            "-c",
+            include_str!("files/requests.py"),
+            &swarm.hosts()?.len().to_string(),
+            path,
+        ],
     )?;
     let asking = swarm.file(OUTSIDE, "/run/asking")?;
     eventually("the client runs", || Ok(asking.metadata()?))?;
@@ -64,7 +74,7 @@ pub(super) fn lost_requests(swarm: &Swarm, action: impl FnOnce() -> Result<()>) 
 /// Fails if `action` loses a request, or creates another number of tasks than `new_tasks`.
 fn under_traffic(swarm: &Swarm, new_tasks: usize, action: fn(&Swarm) -> Result<()>) -> Result<()> {
     let before = swarm.history("web")?;
-    let lost = lost_requests(swarm, || action(swarm))?;
+    let lost = lost_requests(swarm, "/", || action(swarm))?;
     ensure!(lost.is_empty(), "lost requests: {lost}");
     let created = swarm.history("web")?.difference(&before).count();
     ensure!(

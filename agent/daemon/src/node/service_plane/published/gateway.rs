@@ -176,6 +176,7 @@ impl PublishedPorts {
             Some(gateway) => Ok(gateway),
             None => Gateway::open(self.hub.clone(), self.filters_sources)
                 .map(|gateway| gateway.with_fast_path(self.fast_path.clone()))
+                .map(|gateway| gateway.with_admission(self.admission.clone()))
                 .map_err(|error| error.to_string()),
         }
     }

@@ -1,0 +1,140 @@
+//! Reads and ends the TCP connections of a container.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::Result;
+use tracing::debug;
+use weft_model::Endpoint;
+use weft_netns::connections::{self, TcpConnection};
+use weft_netns::conntrack::{Conntrack, Tuple};
+use weft_netns::listeners::{IPPROTO_TCP, listeners};
+use weft_netns::{NamespaceIdentity, Netns};
+use weft_policy::Port;
+
+/// Returns the identity of an endpoint's namespace; `None` if it is not known yet.
+pub(crate) fn identity(row: &Endpoint) -> Option<NamespaceIdentity> {
+    (!row.attachment.is_reserved()).then_some(NamespaceIdentity {
+        device: row.attachment.device,
+        inode: row.attachment.inode,
+    })
+}
+
+/// Opens the namespace of an endpoint; `None` unless its container runs.
+pub(crate) fn open(row: &Endpoint) -> Option<Netns> {
+    let wanted = identity(row)?;
+    let netns = Netns::open(Path::new(&row.attachment.path)).ok()?;
+    (netns.identity() == wanted).then_some(netns)
+}
+
+/// A connection as it appears outside its container.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) client: SocketAddr,
+    pub(crate) server: SocketAddr,
+    /// Whether the container is the server.
+    pub(crate) is_inbound: bool,
+    socket: TcpConnection,
+}
+
+impl Connection {
+    pub(crate) fn port(&self) -> Port {
+        Port {
+            protocol: IPPROTO_TCP,
+            number: self.server.port(),
+        }
+    }
+
+    /// Returns the container's end.
+    pub(crate) fn local(&self) -> SocketAddr {
+        self.socket.local
+    }
+
+    /// Whether neither side has closed it.
+    pub(crate) fn is_open(&self) -> bool {
+        self.socket.is_established
+    }
+
+    /// Makes the program see an error, and resets the peer. Without the kernel's support, the connection only falls silent.
+    pub(crate) fn abort(&self, netns: &Netns) {
+        // The program may not have read the last data of a closed connection yet.
+        if self.is_open()
+            && let Ok(Err(error)) = netns.visit(|| connections::destroy(&self.socket))
+        {
+            debug!(client = %self.client, server = %self.server, %error, "cannot reset a forbidden connection");
+        }
+    }
+}
+
+/// Lists the connections of a container. The side with a listener on its port is the server.
+pub(crate) fn connections(netns: &Netns) -> Result<Vec<Connection>> {
+    let mut sockets = netns.visit(connections::list)??;
+    sockets.retain(|socket| !socket.local.ip().is_loopback());
+    if sockets.is_empty() {
+        return Ok(Vec::new());
+    }
+    let listening = netns.visit(|| listeners(IPPROTO_TCP))??;
+    let listening: BTreeSet<u16> = listening.iter().map(|it| it.address.port()).collect();
+    // A client's socket names the virtual IP, and its packets the backend.
+    let mut backends = BTreeMap::new();
+    Conntrack::open_in(netns)?.flows(|flow| {
+        if flow.rewritten && flow.original.protocol == IPPROTO_TCP {
+            backends.insert(ends(&flow.original), ends(&flow.reply).0);
+        }
+    })?;
+    let describe = |socket: TcpConnection| {
+        let (local, remote) = (socket.local, socket.remote);
+        let is_inbound = listening.contains(&local.port());
+        let (client, server) = if is_inbound {
+            (remote, local)
+        } else {
+            (
+                local,
+                backends.get(&(local, remote)).copied().unwrap_or(remote),
+            )
+        };
+        Connection {
+            client,
+            server,
+            is_inbound,
+            socket,
+        }
+    };
+    Ok(sockets.into_iter().map(describe).collect())
+}
+
+/// Aborts the connections of an endpoint's container that have these clients and servers.
+pub(crate) fn abort(row: &Endpoint, forbidden: &BTreeSet<(SocketAddr, SocketAddr)>) {
+    let Some(netns) = open(row) else {
+        return;
+    };
+    match connections(&netns) {
+        Ok(all) => {
+            // A server may have closed its listener.
+            let is_forbidden = |it: &&Connection| {
+                forbidden.contains(&(it.client, it.server))
+                    || forbidden.contains(&(it.server, it.client))
+            };
+            all.iter()
+                .filter(is_forbidden)
+                .for_each(|it| it.abort(&netns));
+        }
+        Err(error) => debug!(endpoint = row.name, %error, "cannot read the sockets of a container"),
+    }
+}
+
+/// Returns source and destination.
+pub(crate) fn ends(tuple: &Tuple) -> (SocketAddr, SocketAddr) {
+    [tuple.source, tuple.destination]
+        .map(|end| SocketAddr::new(end.address, end.port))
+        .into()
+}
+
+/// Returns the destination's port.
+pub(crate) fn port_of(tuple: &Tuple) -> Port {
+    Port {
+        protocol: tuple.protocol,
+        number: tuple.destination.port,
+    }
+}

@@ -1,0 +1,154 @@
+//! Enforces network policy in this node's kernel, and records the denials.
+//!
+//! The reconciler calls its [`PolicyPlane`] before and after it changes networks and gateway. The first step gives new
+//! interfaces their rules before they exist. The second restricts running containers, and ends forbidden connections.
+
+mod container;
+mod denials;
+mod docker;
+mod examine;
+mod gateway;
+mod plane;
+mod sandbox;
+mod tracking;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use weft_api::types::{Advice, Denial, FlowsRequest};
+use weft_base::mutex::lock;
+use weft_host::config::Config;
+use weft_host::files::GATEWAY_HUB;
+use weft_lb::dns::ResolvConf;
+use weft_model::NetworkId;
+use weft_overlay::fast::FastPath;
+
+use self::denials::DenialLedger;
+pub use self::denials::DenialTotal;
+pub use self::examine::{closed_connections, gaps_of};
+use self::gateway::GatewayEnforcer;
+pub use self::plane::{PolicyPlane, PolicyReport};
+use self::sandbox::SandboxEnforcer;
+use self::tracking::Tracking;
+
+/// Interval between readings of the kernel's records while nothing asks for them.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Files from which Docker takes the name servers of containers.
+const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
+
+/// Handle of this node's enforcement. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Enforcer(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    netns_dir: PathBuf,
+    fast_path: FastPath,
+    kernel: Mutex<Enforced>,
+    /// Readers get these without waiting for the kernel.
+    gaps: Mutex<Vec<Advice>>,
+    full_tables: Mutex<Vec<Advice>>,
+}
+
+#[derive(Debug)]
+struct Enforced {
+    sandboxes: BTreeMap<NetworkId, SandboxEnforcer>,
+    gateway: GatewayEnforcer,
+    tracking: Tracking,
+    ledger: DenialLedger,
+}
+
+impl Enforcer {
+    /// Changes nothing in the kernel.
+    pub fn new(config: &Config, fast_path: FastPath) -> Self {
+        Self(Arc::new(Shared {
+            netns_dir: config.netns_dir(),
+            fast_path,
+            kernel: Mutex::new(Enforced {
+                sandboxes: BTreeMap::new(),
+                gateway: GatewayEnforcer::new(config.run_dir.join(GATEWAY_HUB)),
+                tracking: Tracking::default(),
+                ledger: DenialLedger::default(),
+            }),
+            gaps: Mutex::default(),
+            full_tables: Mutex::default(),
+        }))
+    }
+
+    /// Closes the new gateway interfaces of restricted containers. The gateway calls it before it creates them. Blocks.
+    ///
+    /// # Errors
+    /// If the rules cannot be changed.
+    pub fn close_new_legs(&self) -> Result<(), String> {
+        let closed = lock(&self.0.kernel).gateway.close_new_legs();
+        closed.map_err(|error| format!("cannot apply the policies: {error:#}"))
+    }
+
+    /// Returns what the policies cannot enforce on this node, and other warnings.
+    pub fn warnings(&self) -> Vec<Advice> {
+        let gaps = lock(&self.0.gaps).clone();
+        [gaps, lock(&self.0.full_tables).clone()].concat()
+    }
+
+    /// Returns the matching denials of the last hour, and a warning if some are missing. Blocks.
+    pub fn denials(
+        &self,
+        network: Option<NetworkId>,
+        request: &FlowsRequest,
+    ) -> (Vec<Denial>, Option<String>) {
+        self.sample();
+        let ledger = &lock(&self.0.kernel).ledger;
+        (
+            ledger.select(network, request, Instant::now()),
+            ledger.warning(),
+        )
+    }
+
+    /// Returns the counters of denials. Blocks.
+    pub fn totals(&self) -> Vec<DenialTotal> {
+        self.sample();
+        lock(&self.0.kernel).ledger.totals()
+    }
+
+    /// Reads the kernel's records before they expire. Never returns.
+    pub async fn keep_sampling(self) {
+        loop {
+            weft_base::tick::sleep(SAMPLE_INTERVAL).await;
+            let this = self.clone();
+            let _ = tokio::task::spawn_blocking(move || this.sample()).await;
+        }
+    }
+
+    fn sample(&self) {
+        let Enforced {
+            sandboxes,
+            gateway,
+            ledger,
+            ..
+        } = &mut *lock(&self.0.kernel);
+        gateway.sample(ledger);
+        let mut full = Vec::new();
+        for sandbox in sandboxes.values_mut() {
+            sandbox.sample(None, ledger);
+            full.extend(sandbox.full_table());
+        }
+        ledger.expire(Instant::now());
+        *lock(&self.0.full_tables) = full;
+    }
+}
+
+/// Returns the name servers that Docker's containers on this host query by default.
+pub fn name_servers() -> Vec<IpAddr> {
+    let files = RESOLV_CONFS.map(|path| std::fs::read(path).unwrap_or_default());
+    let servers = files
+        .iter()
+        .flat_map(|text| ResolvConf::parse(text).name_servers);
+    servers
+        .map(|server| server.address)
+        .filter(|it| !it.is_loopback())
+        .collect()
+}

@@ -1,0 +1,101 @@
+//! Owners of the addresses that an interface can reach.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use weft_model::{Endpoint, Network, View};
+use weft_overlay::Mac;
+
+use crate::{Identity, Party, Peer};
+
+/// Maps every address to its owner.
+#[derive(Clone, Debug)]
+pub struct Directory {
+    pub(crate) exact: BTreeMap<IpAddr, Party>,
+    /// The first that contains an address counts.
+    pub(crate) ranges: Vec<(IpNet, Party)>,
+    rest: Party,
+}
+
+impl Directory {
+    /// Assigns all addresses to one owner.
+    pub fn all(owner: Party) -> Self {
+        Self {
+            exact: BTreeMap::new(),
+            ranges: Vec::new(),
+            rest: owner,
+        }
+    }
+
+    /// Describes the destinations beyond a host: other nodes, and the outside.
+    pub fn beyond_host(view: &View) -> Self {
+        Self {
+            exact: nodes(view).collect(),
+            ..Self::all(Party::Outside)
+        }
+    }
+
+    /// Describes a network with these endpoints.
+    pub fn of_network<'a>(
+        view: &View,
+        network: &Arc<Network>,
+        endpoints: impl Iterator<Item = &'a Endpoint>,
+    ) -> Self {
+        // A container also accepts packets for its addresses on other networks, so only routes lead outside.
+        let unknown = Party::Unknown(network.clone());
+        let subnets = network.subnets.iter().map(|it| (it.cidr, unknown.clone()));
+        let routes = network
+            .routes
+            .iter()
+            .map(|it| (it.destination, Party::Outside));
+        let mut exact = BTreeMap::new();
+        if network.driver.has_hosts() {
+            exact.extend(nodes(view));
+        }
+        for row in endpoints {
+            let host = || Some(Party::Host(view.nodes.get(&row.node)?.name.clone()));
+            if let Some(owner) = Identity::of(view, row).map(Party::Container).or_else(host) {
+                let link_local = Mac(row.mac.0).link_local().into();
+                exact.extend(
+                    row.addresses()
+                        .chain([link_local])
+                        .map(|it| (it, owner.clone())),
+                );
+            }
+        }
+        // Every endpoint may send from these.
+        exact.retain(|address, _| !network.aux_addresses.values().any(|it| it == address));
+        Self {
+            exact,
+            ranges: subnets.chain(routes).collect(),
+            rest: unknown,
+        }
+    }
+
+    /// Returns the owner of an address, with the address.
+    pub fn peer(&self, address: IpAddr) -> Peer<'_> {
+        let exact = self.exact.get(&address);
+        Peer {
+            party: exact.unwrap_or_else(|| self.owner_of_range(address.into())),
+            address: Some(address),
+        }
+    }
+
+    pub(crate) fn owner_of_range(&self, subnet: IpNet) -> &Party {
+        let found = self
+            .ranges
+            .iter()
+            .find(|(range, _)| range.contains(&subnet));
+        found.map_or(&self.rest, |(_, owner)| owner)
+    }
+}
+
+fn nodes(view: &View) -> impl Iterator<Item = (IpAddr, Party)> {
+    view.nodes.values().flat_map(|node| {
+        let own = [node.addr.ip(), node.data_path_addr];
+        let addresses = node.addresses.iter().copied().chain(own);
+        addresses.map(|address| (address, Party::Host(node.name.clone())))
+    })
+}

@@ -1,0 +1,32 @@
+//! Network policy without I/O: its syntax, the [`verdict`] on a connection, and the packet rules that implement it.
+//!
+//! ```text
+//! View ─▶ PolicySet ─▶ Guard ─┬─▶ verdict   check, trace, dry runs, the end of connections
+//!   └───▶ Directory ─▶ Peer ──┴─▶ Permits ─▶ table
+//! ```
+//!
+//! A [`Guard`] holds the policies that select one interface. A [`Directory`] names the owner of each address that the
+//! interface can reach. Packet rules list the results of the verdict for all addresses and ports.
+#![deny(clippy::disallowed_methods, reason = "a pure crate")]
+
+mod directory;
+pub mod gateway;
+mod identity;
+pub mod labels;
+mod lists;
+mod permits;
+mod policy;
+pub mod review;
+pub mod sandbox;
+pub mod suggest;
+mod syntax;
+pub mod table;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+pub use directory::Directory;
+pub use identity::{Identity, Party, Peer};
+pub use policy::{Guard, Policy, PolicySet};
+pub use syntax::{PeerEntry, Selector};
+pub use verdict::{Direction, End, Outcome, Port, Verdict, verdict};

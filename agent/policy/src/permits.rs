@@ -1,0 +1,134 @@
+//! Lists the verdicts of a guard for all addresses and ports: prefixes, each with the ports that pass.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use weft_netns::Family;
+use weft_netns::nft::condition::{TCP, UDP};
+
+use crate::lists::{DNS_PORT, PeerRules};
+use crate::{Direction, Directory, Guard, Outcome, PeerEntry, Port};
+
+/// Protocols and ports that pass.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PortPermit {
+    pub(crate) protocols: RangeInclusive<u8>,
+    pub(crate) numbers: RangeInclusive<u16>,
+    pub(crate) is_audited: bool,
+}
+
+const EVERY_PORT: PortPermit = PortPermit {
+    protocols: 0..=u8::MAX,
+    numbers: 0..=u16::MAX,
+    is_audited: false,
+};
+
+/// The verdicts of one guard in one direction. The longest prefix of an address counts; without any, nothing passes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Permits(pub(crate) BTreeMap<IpNet, Arc<[PortPermit]>>);
+
+impl Permits {
+    pub(crate) fn new(guard: &Guard, direction: Direction, directory: &Directory) -> Self {
+        let lists = guard.lists(direction);
+        let exact = directory
+            .exact
+            .keys()
+            .chain(&guard.resolvers)
+            .map(|it| IpNet::from(*it));
+        let ranges = directory.ranges.iter().map(|(subnet, _)| *subnet);
+        let prefixes = lists
+            .subnets()
+            .chain(ranges)
+            .chain(exact)
+            .chain(Family::ALL.map(Family::everything));
+        let shortest_first = BTreeSet::from_iter(prefixes.map(|it| (it.prefix_len(), it.trunc())));
+        // Many peers meet the same entries.
+        let mut known = BTreeMap::<_, Arc<[PortPermit]>>::new();
+        let mut permits = Self::default();
+        for (_, prefix) in shortest_first {
+            let rules = if prefix.prefix_len() == prefix.max_prefix_len() {
+                lists.towards(directory.peer(prefix.addr()))
+            } else {
+                lists.towards_subnet(directory.owner_of_range(prefix), prefix)
+            };
+            let key = (
+                Vec::from_iter(entries(&rules).map(std::ptr::from_ref)),
+                rules.is_resolver,
+            );
+            let ports = known
+                .entry(key)
+                .or_insert_with(|| port_permits(&rules).into());
+            if **ports != *permits.of(prefix) {
+                permits.0.insert(prefix, ports.clone());
+            }
+        }
+        permits
+    }
+
+    /// Returns the ports of the longest prefix that contains a subnet.
+    pub(crate) fn of(&self, subnet: IpNet) -> &[PortPermit] {
+        let mut prefixes = std::iter::successors(Some(subnet.trunc()), IpNet::supernet);
+        prefixes
+            .find_map(|it| self.0.get(&it))
+            .map_or(&[], AsRef::as_ref)
+    }
+
+    /// Whether all connections with these subnets pass without a record.
+    pub(crate) fn is_open_within(&self, subnets: &[IpNet]) -> bool {
+        let inner = self
+            .0
+            .keys()
+            .filter(|prefix| subnets.iter().any(|it| it.contains(*prefix)));
+        subnets
+            .iter()
+            .chain(inner)
+            .all(|it| self.of(*it) == [EVERY_PORT])
+    }
+}
+
+fn entries<'a>(rules: &PeerRules<'a>) -> impl Iterator<Item = &'a PeerEntry> {
+    let all = rules.allowed.iter().chain(&rules.denied);
+    all.map(|(_, entry)| *entry)
+}
+
+fn port_permits(rules: &PeerRules<'_>) -> Vec<PortPermit> {
+    let outcome = |protocol, number| rules.decide(Port { protocol, number }).outcome;
+    let mut cells = Vec::new();
+    for protocol in [TCP, UDP] {
+        let ranges = entries(rules).flat_map(|entry| &entry.ports);
+        let bounds = ranges.flat_map(|(_, it)| [Some(*it.start()), it.end().checked_add(1)]);
+        let starts: BTreeSet<u16> = bounds
+            .flatten()
+            .chain([0, DNS_PORT, DNS_PORT + 1])
+            .collect();
+        let mut starts = Vec::from_iter(starts.into_iter().map(|it| (it, outcome(protocol, it))));
+        starts.dedup_by_key(|(_, outcome)| *outcome);
+        let ends = starts
+            .iter()
+            .skip(1)
+            .map(|(next, _)| next - 1)
+            .chain([u16::MAX]);
+        let ranges = starts.iter().zip(ends);
+        cells.extend(
+            ranges.map(|((first, outcome), last)| (protocol..=protocol, *first..=last, *outcome)),
+        );
+    }
+    let others = outcome(0, 0);
+    if cells.iter().all(|(.., outcome)| *outcome == others) {
+        cells = vec![(EVERY_PORT.protocols, EVERY_PORT.numbers, others)];
+    } else {
+        let protocols = [0..=TCP - 1, TCP + 1..=UDP - 1, UDP + 1..=u8::MAX];
+        cells.extend(protocols.map(|it| (it, EVERY_PORT.numbers, others)));
+    }
+    let passing = cells
+        .into_iter()
+        .filter(|(.., outcome)| *outcome != Outcome::Denied);
+    let permit = |(protocols, numbers, outcome)| PortPermit {
+        protocols,
+        numbers,
+        is_audited: outcome == Outcome::Audited,
+    };
+    passing.map(permit).collect()
+}

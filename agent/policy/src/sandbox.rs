@@ -1,0 +1,122 @@
+//! Policy of one network on one node. The sender's node enforces the `to` lists, the receiver's the `from` lists.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use weft_model::{EndpointIndex, Network, NodeId, View};
+use weft_netns::Family;
+use weft_overlay::names;
+
+use crate::table::Classes;
+use crate::{Direction, Directory, End, Guard, Identity, PolicySet, Port, Verdict, verdict};
+
+/// Addresses of every link: multicast, broadcast and link-local ones.
+const ON_EVERY_LINK: [IpNet; 2] = [
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 3),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe00, 0, 0, 0, 0, 0, 0, 0)), 7),
+];
+
+/// The restricted endpoints of a sandbox.
+#[derive(Debug)]
+pub struct SandboxPolicy {
+    /// The network.
+    pub network: Arc<Network>,
+    /// Owners of the network's addresses.
+    pub directory: Directory,
+    /// By the name of their bridge port.
+    pub restricted: BTreeMap<String, RestrictedEndpoint>,
+    pub(crate) classes: Classes,
+}
+
+/// A local endpoint whose policies concern its network.
+#[derive(Debug)]
+pub struct RestrictedEndpoint {
+    /// Its rows.
+    pub identity: Identity,
+    /// Its policies.
+    pub guard: Guard,
+    /// By [`Direction`].
+    pub(crate) classes: [u32; 2],
+}
+
+impl SandboxPolicy {
+    /// Returns `None` if no policy restricts the node's endpoints on this network.
+    pub fn new(
+        (view, index): (&View, &EndpointIndex),
+        policies: &PolicySet,
+        network: &Arc<Network>,
+        node: NodeId,
+    ) -> Option<Self> {
+        if network.driver.is_shared() || policies.all().is_empty() {
+            return None;
+        }
+        let local = index.endpoints(network.id).filter(|row| row.node == node);
+        let guarded = local.filter_map(|row| {
+            let identity = Identity::of(view, row)?;
+            let guard = policies.guard(std::slice::from_ref(&identity));
+            (!guard.is_open()).then_some((identity, guard))
+        });
+        let mut guarded = guarded.peekable();
+        guarded.peek()?;
+        let directory = Directory::of_network(view, network, index.endpoints(network.id));
+        let (mut classes, reachable) = (Classes::default(), reachable(network));
+        let mut restricted = BTreeMap::new();
+        for (identity, guard) in guarded {
+            let own = [Direction::From, Direction::To]
+                .map(|direction| classes.add(&guard, direction, (0, &directory)));
+            // A list such as `deny-to metadata` must cost a network nothing.
+            if own
+                .iter()
+                .all(|class| classes.permits(*class).is_open_within(&reachable))
+            {
+                continue;
+            }
+            let port = names::port(&identity.endpoint.id.to_string());
+            let classes = own;
+            restricted.insert(
+                port,
+                RestrictedEndpoint {
+                    identity,
+                    guard,
+                    classes,
+                },
+            );
+        }
+        (!restricted.is_empty()).then(|| Self {
+            network: network.clone(),
+            directory,
+            restricted,
+            classes,
+        })
+    }
+
+    /// Returns the owner of an address, with its policies if it is a restricted endpoint of this node.
+    pub fn end(&self, address: IpAddr) -> End<'_> {
+        let peer = self.directory.peer(address);
+        let guard = match peer.party {
+            crate::Party::Container(identity) => {
+                let port = names::port(&identity.endpoint.id.to_string());
+                self.restricted.get(&port).map(|local| &local.guard)
+            }
+            _ => None,
+        };
+        End { guard, peer }
+    }
+
+    /// Returns the verdict of this node's endpoints.
+    pub fn verdict(&self, client: IpAddr, server: IpAddr, port: Port) -> Verdict<'_> {
+        verdict(self.end(client), self.end(server), port)
+    }
+}
+
+/// Returns the addresses for which the network's endpoints may answer or forward.
+fn reachable(network: &Network) -> Vec<IpNet> {
+    if network.driver.has_hosts() {
+        return Family::ALL.map(Family::everything).into();
+    }
+    let subnets = network.subnets.iter().map(|subnet| subnet.cidr);
+    let routes = network.routes.iter().map(|route| route.destination);
+    subnets.chain(routes).chain(ON_EVERY_LINK).collect()
+}

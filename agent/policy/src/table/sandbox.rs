@@ -1,0 +1,142 @@
+//! Tables of a sandbox.
+//!
+//! Local endpoints are identified by their bridge port: an address would miss broadcasts, and the container's addresses on
+//! other networks. Peers are identified by their address, which the source filter of their node guarantees.
+
+use std::collections::BTreeSet;
+
+use weft_netns::nft::condition::{has_any, has_none, is_family, is_frame_of, state};
+use weft_netns::nft::{
+    CtKey, Expr, Hook, KeyType, MetaKey, TableContent, device_key, device_name, priority,
+};
+
+use super::{ARP, CLOSED, Check, R, TableBuilder, classify};
+use crate::Direction;
+use crate::sandbox::SandboxPolicy;
+
+const FORWARD: &str = "forward";
+/// `NF_BR_PRI_FILTER_BRIDGED`: before bridge netfilter.
+const PRIORITY: i32 = -200;
+
+/// Marks that pass the connection state from the `inet` table to the bridge.
+const MARK_KNOWN: u32 = 1;
+const MARK_NEW: u32 = 2;
+const KNOWN: u32 = state::ESTABLISHED | state::RELATED;
+
+/// How a bridge's rules get the state of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StateSource {
+    /// From the module `nf_conntrack_bridge`.
+    Bridge,
+    /// From `br_netfilter`, through [`state_table`]. Without that module no frame has a mark, so restricted endpoints are
+    /// closed.
+    Netfilter,
+}
+
+/// Ports in a table.
+#[derive(Debug, Default)]
+pub struct PortSelection {
+    /// Restricted endpoints whose policies apply.
+    pub enforced: BTreeSet<String>,
+    /// Ports of removed endpoints, which open no further connection.
+    pub closed: BTreeSet<String>,
+}
+
+/// Returns the ports in a table.
+pub fn ports_in(content: &TableContent) -> BTreeSet<String> {
+    let elements = content.elements.get(&Direction::From.to_string());
+    elements
+        .into_iter()
+        .flatten()
+        .map(|(key, _)| device_name(key))
+        .collect()
+}
+
+/// Returns the table of family `bridge`.
+pub fn bridge_table(
+    policy: Option<&SandboxPolicy>,
+    ports: &PortSelection,
+    source: StateSource,
+) -> TableContent {
+    let mut table = TableBuilder::new(is_frame_of).with_shared_sets();
+    let mut used = BTreeSet::new();
+    let restricted = policy.iter().flat_map(|policy| &policy.restricted);
+    let enforced = restricted.filter(|(port, _)| ports.enforced.contains(*port));
+    let enforced = enforced.map(|(port, local)| (port, local.classes));
+    for (port, classes) in enforced.chain(ports.closed.iter().map(|port| (port, [CLOSED; 2]))) {
+        for (direction, class) in [Direction::From, Direction::To].into_iter().zip(classes) {
+            table.class_element(&direction.to_string(), device_key(port), class);
+            if let Some(policy) = policy.filter(|_| class != CLOSED && used.insert(class)) {
+                table.permits(&policy.classes, class);
+            }
+        }
+    }
+    add_rules(&mut table, source);
+    table.content
+}
+
+fn add_rules(table: &mut TableBuilder, source: StateSource) {
+    let mark = || R.meta(MetaKey::MARK);
+    let (is_known, is_not_new, finish) = match source {
+        StateSource::Bridge => (
+            has_any(CtKey::STATE, KNOWN).into(),
+            has_none(CtKey::STATE, state::NEW).into(),
+            vec![Expr::ACCEPT],
+        ),
+        StateSource::Netfilter => (
+            vec![mark(), R.is(&MARK_KNOWN.to_ne_bytes())],
+            vec![mark(), R.is_not(&MARK_NEW.to_ne_bytes())],
+            // VXLAN would route by the mark in the host's namespace.
+            [&set_mark(0)[..], &[Expr::ACCEPT]].concat(),
+        ),
+    };
+    table.filter(FORWARD, Hook::FORWARD, PRIORITY);
+    table.rule(FORWARD, &[&is_known, &finish]);
+    table.rule(
+        FORWARD,
+        &[&[R.meta(MetaKey::PROTOCOL), R.is(&ARP), Expr::ACCEPT]],
+    );
+    table.accept_discovery(FORWARD);
+    for (direction, device) in [
+        (Direction::To, MetaKey::INPUT_NAME),
+        (Direction::From, MetaKey::OUTPUT_NAME),
+    ] {
+        let name = &direction.to_string();
+        table.class_map(name, KeyType::DEVICE);
+        table.rule(
+            FORWARD,
+            &[&classify(R.meta(device), name), &[Expr::jump(name)]],
+        );
+        table.rule(name, &[&is_not_new, &[Expr::DROP]]);
+        let check = Check {
+            chain: name,
+            direction,
+            tag: direction as u8,
+        };
+        // The bridge's forward hook cannot reject.
+        table.check(&check, &Expr::DROP);
+    }
+    table.rule(FORWARD, &[&finish]);
+}
+
+/// Returns the table of family `inet` for [`StateSource::Netfilter`].
+pub fn state_table() -> TableContent {
+    const STATE: &str = "state";
+    let mut table = TableBuilder::new(is_family);
+    table.filter(STATE, Hook::PREROUTING, priority::MANGLE);
+    for (states, mark) in [(KNOWN, MARK_KNOWN), (state::NEW, MARK_NEW)] {
+        table.rule(
+            STATE,
+            &[
+                &has_any(CtKey::STATE, states),
+                &set_mark(mark),
+                &[Expr::ACCEPT],
+            ],
+        );
+    }
+    table.content
+}
+
+pub(super) fn set_mark(mark: u32) -> [Expr; 2] {
+    [R.constant(mark.to_ne_bytes()), R.set_meta(MetaKey::MARK)]
+}

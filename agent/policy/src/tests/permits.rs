@@ -1,0 +1,131 @@
+use std::net::IpAddr;
+
+use weft_model::{EndpointIndex, NodeId};
+
+use super::{identity, view};
+use crate::permits::Permits;
+use crate::sandbox::SandboxPolicy;
+use crate::{Direction, Directory, Outcome, PolicySet, Port};
+
+const PEERS: [&str; 12] = [
+    "containers",
+    "service=s1",
+    "label=tier",
+    "name=e3",
+    "hosts",
+    "outside",
+    "metadata",
+    "10.0.1.0/30",
+    "10.0.0.0/8",
+    "0.0.0.0/0",
+    "255.255.255.255",
+    "fd00::/8",
+];
+const PORTS: [&str; 6] = [
+    "",
+    "",
+    ",port=80",
+    ",port=53/udp",
+    ",port=1-80,port=65535",
+    ",port=80-65535",
+];
+const ADDRESSES: [&str; 14] = [
+    "0.0.0.0",
+    "10.0.1.1",
+    "10.0.1.2",
+    "10.0.1.3",
+    "10.0.1.4",
+    "10.0.1.5",
+    "10.0.2.0",
+    "169.254.169.254",
+    "198.18.0.1",
+    "198.18.0.53",
+    "255.255.255.255",
+    "::",
+    "fd00:ec2::254",
+    "fe00::",
+];
+
+fn random_policy(random: &mut fastrand::Rng) -> String {
+    let mut text = "for:containers".to_owned();
+    for _ in 0..random.usize(1..4) {
+        let list = random.choice(["allow-to", "allow-to", "deny-to"]).unwrap();
+        text += &format!(
+            " {list}:{}{}",
+            random.choice(PEERS).unwrap(),
+            random.choice(PORTS).unwrap()
+        );
+    }
+    text + if random.u8(..4) == 0 { " audit" } else { "" }
+}
+
+/// Looks a packet up as the kernel does, which refuses ranges that overlap.
+fn look_up(permits: &Permits, address: IpAddr, port: Port) -> Outcome {
+    let ports = permits.of(address.into()).iter();
+    let ports = ports
+        .filter(|it| it.protocols.contains(&port.protocol) && it.numbers.contains(&port.number));
+    match Vec::from_iter(ports)[..] {
+        [] => Outcome::Denied,
+        [one] if one.is_audited => Outcome::Audited,
+        [_] => Outcome::Allowed,
+        _ => panic!("ranges overlap at {address} {port}"),
+    }
+}
+
+#[test]
+fn prefixes_agree_with_the_verdict() {
+    let mut random = fastrand::Rng::with_seed(1);
+    for _ in 0..300 {
+        let texts = Vec::from_iter((0..random.usize(1..4)).map(|_| random_policy(&mut random)));
+        let view = view(&Vec::from_iter(texts.iter().map(String::as_str)));
+        let own = identity(&view, 2);
+        let mut guard = PolicySet::of(&view).guard(std::slice::from_ref(&own));
+        guard
+            .resolvers
+            .extend(random.bool().then(|| IpAddr::from([198, 18, 0, 53])));
+        let directory = if random.bool() {
+            Directory::beyond_host(&view)
+        } else {
+            Directory::of_network(
+                &view,
+                &own.network,
+                view.endpoints.values().map(AsRef::as_ref),
+            )
+        };
+        let permits = Permits::new(&guard, Direction::To, &directory);
+        for address in ADDRESSES.map(|it| it.parse().unwrap()) {
+            let rules = guard.towards(Direction::To, directory.peer(address));
+            for protocol in [1, 6, 17, 132] {
+                for port in [0, 53, 79, 80, 81, 65535].map(|number| Port { protocol, number }) {
+                    let found = look_up(&permits, address, port);
+                    assert_eq!(
+                        found,
+                        rules.decide(port).outcome,
+                        "{texts:?} {address} {port}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn sandbox_has_rules_only_for_its_own_traffic() {
+    let restricted = |policy| {
+        let view = view(&[policy]);
+        let (index, network) = (EndpointIndex::of(&view), identity(&view, 2).network);
+        let sandbox = SandboxPolicy::new(
+            (&view, &index),
+            &PolicySet::of(&view),
+            &network,
+            NodeId::new([1; 10]),
+        );
+        sandbox.map(|it| it.restricted.len())
+    };
+    assert_eq!(
+        restricted("for:containers deny-to:metadata deny-from:hosts"),
+        None
+    );
+    assert_eq!(restricted("for:name=e3 allow-from:none"), None);
+    assert_eq!(restricted("for:label=tier allow-from:none"), Some(1));
+}

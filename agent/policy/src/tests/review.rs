@@ -1,0 +1,64 @@
+use std::sync::Arc;
+
+use weft_model::{Change, Service, SourceMode, samples};
+
+use super::{put_service, row, view};
+use crate::review::{admit, review};
+
+#[test]
+fn dry_run_names_endpoints_idle_selectors_and_closed_ports() {
+    let mut view = view(&[]);
+    let ports = vec![samples::PORT];
+    put_service(
+        &mut view,
+        Service {
+            ports,
+            ..samples::service(1, &[1])
+        },
+    );
+    let row = row(0, "for:service=s1 for:name=e3 allow-from:service=typo");
+    let found = review(view, row.id.0, Some(Change::Policy(Arc::new(row)))).unwrap();
+    assert_eq!(found.policy.endpoints, ["e2.n1", "e3.n1"]);
+    assert_eq!(found.nodes.len(), 2);
+    let warnings = Vec::from_iter(found.policy.warnings.iter().map(|it| &it.message));
+    assert!(
+        warnings[0].starts_with("service=typo matches no container"),
+        "{warnings:?}"
+    );
+    assert!(
+        warnings[1].starts_with("port 80/tcp of s1 is published"),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn unenforceable_policy_is_refused() {
+    let mut view = view(&[]);
+    let mut port = samples::PORT;
+    port.source = SourceMode::Snat;
+    put_service(
+        &mut view,
+        Service {
+            ports: vec![port],
+            ..samples::service(1, &[1])
+        },
+    );
+    let admitted =
+        |view: &_, peer: &str| admit(view, &row(0, &format!("for:service=s1 allow-from:{peer}")));
+    assert!(
+        admitted(&view, "192.0.2.0/24")
+            .unwrap_err()
+            .message
+            .contains("source=snat")
+    );
+    for peer in ["192.0.2.0/24,port=81", "10.0.1.0/25", "outside"] {
+        assert_eq!(admitted(&view, peer), Ok(()));
+    }
+    view.cluster.as_mut().unwrap().protocol -= 1;
+    assert!(
+        admitted(&view, "outside")
+            .unwrap_err()
+            .message
+            .contains("0.4.0 on all nodes")
+    );
+}

@@ -1,0 +1,60 @@
+//! Lists and aborts the TCP connections of the current network namespace.
+
+use std::io;
+use std::net::SocketAddr;
+
+use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST};
+use netlink_packet_sock_diag::constants::{IPPROTO_TCP, TCP_ESTABLISHED};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+
+use crate::listeners::{dump, exchange};
+
+/// Type of the request that aborts a socket (linux/sock_diag.h).
+const SOCK_DESTROY: u16 = 21;
+
+/// A TCP socket with a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TcpConnection {
+    /// Its own end.
+    pub local: SocketAddr,
+    /// Its peer.
+    pub remote: SocketAddr,
+    /// Whether the handshake is complete, and neither side has closed.
+    pub is_established: bool,
+    family: u8,
+    id: SocketId,
+}
+
+/// Lists the connections that may still carry data. Mapped IPv4 addresses appear as IPv4.
+///
+/// # Errors
+/// If the kernel lacks `sock_diag` for TCP.
+pub fn list() -> io::Result<Vec<TcpConnection>> {
+    let states = StateFlags::all() - StateFlags::LISTEN - StateFlags::TIME_WAIT - StateFlags::CLOSE;
+    let sockets = dump(IPPROTO_TCP, states)?.into_iter().map(|socket| {
+        let id = socket.header.socket_id;
+        TcpConnection {
+            local: SocketAddr::new(id.source_address.to_canonical(), id.source_port),
+            remote: SocketAddr::new(id.destination_address.to_canonical(), id.destination_port),
+            is_established: socket.header.state == TCP_ESTABLISHED,
+            family: socket.header.family,
+            id,
+        }
+    });
+    Ok(sockets.collect())
+}
+
+/// Aborts a connection: its program gets an error, and its peer a reset.
+///
+/// # Errors
+/// If the connection has ended, or the kernel lacks `CONFIG_INET_DIAG_DESTROY`.
+pub fn destroy(connection: &TcpConnection) -> io::Result<()> {
+    let request = InetRequest {
+        family: connection.family,
+        protocol: IPPROTO_TCP,
+        extensions: ExtensionFlags::empty(),
+        states: StateFlags::all(),
+        socket_id: connection.id.clone(),
+    };
+    exchange(request, Some(SOCK_DESTROY), NLM_F_REQUEST | NLM_F_ACK).map(drop)
+}
