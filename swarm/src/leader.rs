@@ -11,7 +11,7 @@ use weft_base::mutex::lock;
 use weft_model::protocol::{POLICIES, VOLUME_RECORDS};
 use weft_model::workload::{UpdatePhase, WorkloadCommand, WorkloadPlan, Workloads};
 use weft_model::{LABEL_DIGEST, LABEL_WORKLOAD, ServiceId};
-use weft_policy::labels;
+use weft_policy::{Policy, labels};
 use weft_tasks::plan::{Decisions, Input, plan};
 use weft_tasks::short_line;
 
@@ -73,7 +73,10 @@ async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
         }
     }
     for command in descriptions(shared) {
-        shared.backend.submit(command).await?;
+        // A lasting refusal must not make the planner spin.
+        if let Err(error) = shared.backend.submit(command).await {
+            debug!(%error, "cannot describe a service to policies yet");
+        }
     }
     Ok(decisions.again_in)
 }
@@ -98,7 +101,7 @@ fn descriptions(shared: &Shared) -> Vec<WorkloadCommand> {
     let describe = |(id, revision)| {
         let given = &versions.current(workloads.services.get(&id)?)?.spec.labels;
         let mut all = labels::descriptions(given);
-        all.extend(labels::checked(given).unwrap_or_default());
+        all.extend(Policy::checked_labels(given).unwrap_or_default());
         Some(WorkloadCommand::Describe(id, revision, all))
     };
     undescribed.into_iter().filter_map(describe).collect()

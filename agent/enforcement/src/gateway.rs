@@ -23,7 +23,7 @@ use crate::container;
 use crate::denials::{DenialLedger, RecordReader, Sighting};
 use crate::docker::{DockerGateway, OtherInterfaces};
 use crate::examine::{self, Gap};
-use crate::plane::PolicyReport;
+use crate::report::PolicyReport;
 
 /// Time for Docker to connect a started container to its gateway. It does so before the program runs.
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,6 +9,7 @@ mod docker;
 mod examine;
 mod gateway;
 mod plane;
+mod report;
 mod sandbox;
 mod tracking;
 
@@ -30,7 +31,8 @@ use self::denials::DenialLedger;
 pub use self::denials::DenialTotal;
 pub use self::examine::{closed_connections, gaps_of};
 use self::gateway::GatewayEnforcer;
-pub use self::plane::{PolicyPlane, PolicyReport};
+pub use self::plane::PolicyPlane;
+pub use self::report::PolicyReport;
 use self::sandbox::SandboxEnforcer;
 use self::tracking::Tracking;
 

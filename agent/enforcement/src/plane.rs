@@ -13,6 +13,7 @@ use weft_policy::PolicySet;
 use weft_policy::gateway::GatewayPolicy;
 use weft_policy::sandbox::SandboxPolicy;
 
+use crate::report::PolicyReport;
 use crate::sandbox::{SandboxEnforcer, Stage, WantedSandbox};
 use crate::{Enforced, Enforcer, examine, name_servers};
 
@@ -44,17 +45,6 @@ struct PolicyDirty {
     gateway: bool,
     /// Endpoints whose containers may have other interfaces.
     containers: BTreeSet<EndpointId>,
-}
-
-/// Result of a pass.
-#[derive(Debug, Default)]
-pub struct PolicyReport {
-    /// Changes of the kernel.
-    pub ops: usize,
-    /// The changes among them that have reverted external ones.
-    pub repairs: usize,
-    /// Endpoints whose policies are not in force, with the error.
-    pub failed: BTreeMap<EndpointId, String>,
 }
 
 impl PolicyPlane {

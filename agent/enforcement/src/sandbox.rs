@@ -22,7 +22,7 @@ use weft_policy::{End, Guard, Outcome, Party};
 
 use crate::container;
 use crate::denials::{DenialLedger, RecordReader, Sighting};
-use crate::plane::PolicyReport;
+use crate::report::PolicyReport;
 use crate::tracking::{Tracking, open_table, stop_netfilter};
 
 /// Desired state of a sandbox.

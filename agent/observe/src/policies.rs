@@ -51,17 +51,22 @@ impl Observer {
         let permitted = nodes.iter().filter(|node| scope.includes(**node));
         let asking = permitted.map(|node| async move {
             let mut peer = Peer::new(self, scope, *node);
-            peer.ask::<PolicyEffects>(query, NODE_TIMEOUT).await
+            (
+                peer.ask::<PolicyEffects>(query, NODE_TIMEOUT).await,
+                peer.is_silent,
+            )
         });
-        for answer in join_all(asking).await {
+        for (answer, is_silent) in join_all(asking).await {
             match answer {
                 Ok(effects) => {
                     all.warnings.extend(effects.warnings);
                     all.connections.extend(effects.connections);
                 }
                 Err(mut warning) => {
-                    warning.message +=
-                        "; it keeps its former rules until its agent reaches a manager";
+                    if is_silent {
+                        warning.message +=
+                            "; it keeps its former rules until its agent reaches a manager";
+                    }
                     all.warnings.push(warning);
                 }
             }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use weft_model::{CONTAINER_NAME, Endpoint, EndpointKind, LABEL_TASK, NodeId, SourceMode, View};
 
+use crate::classes::Classes;
 use crate::labels::ports_of_docker;
-use crate::table::Classes;
 use crate::{
     Direction, Directory, End, Guard, Identity, Party, Peer, PolicySet, Port, Verdict, verdict,
 };

@@ -8,8 +8,6 @@ use weft_model::{
 };
 use weft_netns::fnv1a_64;
 
-use crate::Policy;
-
 /// Labels in a digest, which then has 5 kB.
 pub const DIGEST_LABELS: usize = 192;
 
@@ -80,11 +78,8 @@ pub fn descriptions(labels: &Labels) -> Labels {
     stack.into_iter().chain([digest]).collect()
 }
 
-/// Returns the [`POLICY_LABELS`] among a service's labels, each on one line.
-///
-/// # Errors
-/// If they are invalid or misspelt.
-pub fn checked(labels: &Labels) -> Result<Labels, String> {
+/// Returns the [`POLICY_LABELS`] among a service's labels, each on one line. It does not parse their lists.
+pub(crate) fn policy_labels(labels: &Labels) -> Result<Labels, String> {
     let mut found = Labels::new();
     for (key, value) in labels.iter().filter(|(key, _)| is_policy_key(key)) {
         if !POLICY_LABELS.contains(&key.as_str()) {
@@ -113,9 +108,6 @@ pub fn checked(labels: &Labels) -> Result<Labels, String> {
             "label {mode}={} is invalid; use audit or enforce",
             value.escape_debug()
         ));
-    }
-    if let Some(rules) = rules("any", &found) {
-        Policy::check(&rules, "label weft.")?;
     }
     Ok(found)
 }

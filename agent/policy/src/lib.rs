@@ -9,6 +9,8 @@
 //! interface can reach. Packet rules list the results of the verdict for all addresses and ports.
 #![deny(clippy::disallowed_methods, reason = "a pure crate")]
 
+mod classes;
+mod connection;
 mod directory;
 pub mod gateway;
 mod identity;
@@ -25,8 +27,9 @@ pub mod table;
 mod tests;
 mod verdict;
 
+pub use connection::{Direction, Port};
 pub use directory::Directory;
 pub use identity::{Identity, Party, Peer};
 pub use policy::{Guard, Policy, PolicySet};
 pub use syntax::{PeerEntry, Selector};
-pub use verdict::{Direction, End, Outcome, Port, Verdict, verdict};
+pub use verdict::{End, Outcome, Verdict, verdict};

@@ -135,6 +135,18 @@ impl Policy {
         ParsedRules::new(rules, prefix).map(drop)
     }
 
+    /// Returns those labels of a service that make its policy.
+    ///
+    /// # Errors
+    /// If they are invalid or misspelt.
+    pub fn checked_labels(all: &Labels) -> Result<Labels, String> {
+        let found = labels::policy_labels(all)?;
+        if let Some(rules) = labels::rules("any", &found) {
+            Self::check(&rules, "label weft.")?;
+        }
+        Ok(found)
+    }
+
     /// Parses a stored policy.
     pub fn of_row(row: &weft_model::Policy) -> Self {
         Self::new(row.id.0, row.name.clone(), row.rules.clone(), row.revision)

@@ -121,7 +121,7 @@ pub fn admit_labels(
     labels: &Labels,
     ports: &[PublishedPort],
 ) -> Result<Option<Policy>, String> {
-    let Some(policy) = Policy::of_labels(service, &crate::labels::checked(labels)?) else {
+    let Some(policy) = Policy::of_labels(service, &Policy::checked_labels(labels)?) else {
         return Ok(None);
     };
     match refusal(view, &policy, ports.iter()) {

@@ -9,7 +9,7 @@ use weft_model::{EndpointIndex, Network, NodeId, View};
 use weft_netns::Family;
 use weft_overlay::names;
 
-use crate::table::Classes;
+use crate::classes::Classes;
 use crate::{Direction, Directory, End, Guard, Identity, PolicySet, Port, Verdict, verdict};
 
 /// Addresses of every link: multicast, broadcast and link-local ones.

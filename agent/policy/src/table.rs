@@ -26,7 +26,7 @@ mod records;
 pub mod sandbox;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -34,70 +34,20 @@ use weft_netns::nft::{
     Chain, Expr, KeyType, Map, MapData, MapTarget, MetaKey, PayloadBase, Register, Rule,
     TableContent, Verdict,
 };
-use weft_netns::{Family, fnv1a, octets};
+use weft_netns::{Family, octets};
 
 pub use self::records::{RECORDS_MAX, Record, record_sets};
-use crate::permits::{Permits, PortPermit};
-use crate::{Direction, Directory, Guard};
+use crate::Direction;
+use crate::classes::{CLOSED, Classes, Numbers};
+use crate::permits::PortPermit;
 
 /// Name of all tables.
 pub const TABLE: &str = "weft-policy";
-
-/// The class without any peer.
-const CLOSED: u32 = 0;
 
 /// EtherType.
 const ARP: [u8; 2] = [0x08, 0x06];
 
 const R: Register = Register::R1;
-
-/// Numbers values. A number depends only on its value, so that a change leaves the other elements in place.
-#[derive(Debug, Default)]
-struct Numbers {
-    by_value: BTreeMap<Vec<u8>, u32>,
-    used: BTreeSet<u32>,
-}
-
-impl Numbers {
-    fn of(&mut self, value: Vec<u8>) -> u32 {
-        *self.by_value.entry(value).or_insert_with_key(|value| {
-            let mut number = fnv1a(value);
-            while number == CLOSED || !self.used.insert(number) {
-                number = number.wrapping_add(1);
-            }
-            number
-        })
-    }
-}
-
-/// Compiled guards.
-#[derive(Debug, Default)]
-pub(crate) struct Classes {
-    numbers: Numbers,
-    permits: BTreeMap<u32, Permits>,
-}
-
-impl Classes {
-    /// Returns the class of a guard. Each directory has a number.
-    pub(crate) fn add(
-        &mut self,
-        guard: &Guard,
-        direction: Direction,
-        (number, directory): (u8, &Directory),
-    ) -> u32 {
-        let class = self
-            .numbers
-            .of([guard.key(), vec![direction as u8, number]].concat());
-        self.permits
-            .entry(class)
-            .or_insert_with(|| Permits::new(guard, direction, directory));
-        class
-    }
-
-    pub(crate) fn permits(&self, class: u32) -> &Permits {
-        &self.permits[&class]
-    }
-}
 
 fn named(name: &str, family: Family) -> String {
     let version = if family == Family::V4 { 4 } else { 6 };

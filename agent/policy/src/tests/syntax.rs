@@ -1,5 +1,4 @@
 use super::{labels, rules};
-use crate::labels::checked;
 use crate::{PeerEntry, Policy, Selector};
 
 #[test]
@@ -37,7 +36,7 @@ fn labels_are_checked_and_joined_on_one_line() {
         ("other", "x"),
     ]);
     assert_eq!(
-        checked(&given),
+        Policy::checked_labels(&given),
         Ok(labels(&[("weft.allow-from", "service=a,port=1 hosts")]))
     );
     for (label, words) in [
@@ -49,7 +48,7 @@ fn labels_are_checked_and_joined_on_one_line() {
             "label weft.allow-to `service=a,`",
         ),
     ] {
-        let error = checked(&labels(&[label])).unwrap_err();
+        let error = Policy::checked_labels(&labels(&[label])).unwrap_err();
         assert!(error.contains(words), "{error}");
     }
 }

@@ -2,7 +2,7 @@
 
 use weft_model::command::ServiceSpec;
 use weft_model::{PublishMode, View};
-use weft_policy::{Port, labels, review};
+use weft_policy::{Policy, Port, labels, review};
 use weft_tasks::spec::Spec;
 
 /// Adds the labels, and returns warnings. `service` has its networks.
@@ -23,7 +23,7 @@ pub(super) fn add_labels(
     service.labels.extend(labels::descriptions(&spec.labels));
     service
         .labels
-        .extend(labels::checked(&spec.labels).map_err(refused)?);
+        .extend(Policy::checked_labels(&spec.labels).map_err(refused)?);
     let policy = review::admit_labels(view, &service.name, &service.labels, &service.ports);
     let Some(policy) = policy.map_err(refused)? else {
         return Ok(Vec::new());

@@ -1,0 +1,59 @@
+//! Compiles each guard once, and gives it a number for the kernel's maps.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_netns::fnv1a;
+
+use crate::permits::Permits;
+use crate::{Direction, Directory, Guard};
+
+/// The class without any peer.
+pub(crate) const CLOSED: u32 = 0;
+
+/// Numbers values. A number depends only on its value, so that a change leaves the other elements in place.
+#[derive(Debug, Default)]
+pub(crate) struct Numbers {
+    by_value: BTreeMap<Vec<u8>, u32>,
+    used: BTreeSet<u32>,
+}
+
+impl Numbers {
+    pub(crate) fn of(&mut self, value: Vec<u8>) -> u32 {
+        *self.by_value.entry(value).or_insert_with_key(|value| {
+            let mut number = fnv1a(value);
+            while number == CLOSED || !self.used.insert(number) {
+                number = number.wrapping_add(1);
+            }
+            number
+        })
+    }
+}
+
+/// Compiled guards.
+#[derive(Debug, Default)]
+pub(crate) struct Classes {
+    numbers: Numbers,
+    permits: BTreeMap<u32, Permits>,
+}
+
+impl Classes {
+    /// Returns the class of a guard. Each directory has a number.
+    pub(crate) fn add(
+        &mut self,
+        guard: &Guard,
+        direction: Direction,
+        (number, directory): (u8, &Directory),
+    ) -> u32 {
+        let class = self
+            .numbers
+            .of([guard.key(), vec![direction as u8, number]].concat());
+        self.permits
+            .entry(class)
+            .or_insert_with(|| Permits::new(guard, direction, directory));
+        class
+    }
+
+    pub(crate) fn permits(&self, class: u32) -> &Permits {
+        &self.permits[&class]
+    }
+}
