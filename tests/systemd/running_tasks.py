@@ -1,5 +1,6 @@
 """Upgrades a cluster of protocol 12 whose tasks run."""
 
+import os
 from pathlib import Path
 
 import engines
@@ -28,6 +29,10 @@ def run(weft: Path) -> None:
     stacks.copy_example(h1)
     # 0.3.0 cannot execute the stack's health check from a /run with noexec.
     h1.sh("sed -i 's/test: .*/test: [CMD, sh, \\/usr\\/local\\/bin\\/db-ready]/' /root/stack.yml")
+    is_release = package.EARLIER in os.environ
+    if not is_release:
+        # 0.3.0 ignores policy labels, but this version refuses them at protocol 12.
+        h1.sh("sed -i -E 's/weft\\.(allow|deny)/example.\\1/' /root/stack.yml")
     h1.sh(f"{CONTEXT}; {CREATE}; {DEPLOY}; {PANEL}")
     eventually("the tasks run", lambda: engines.require_replicas(h1, "weft", stacks.REPLICAS))
     eventually("the ports answer", lambda: [engines.require_port(fresh, port) for port in (8080, 8000)])
@@ -52,6 +57,9 @@ def run(weft: Path) -> None:
     require_equal("tasks", (h1.sh(tasks), [containers(fresh, service) for service in stacks.REPLICAS]), before)
     require_equal("the secret", engines.inside(fresh, "shop_app", "cat /run/secrets/db_password"), stacks.PASSWORD)
     fresh.report("upgraded without a new task")
+    if is_release:
+        denied = "! weft policy check shop_db app:80"
+        eventually("the labels apply", lambda: h1.require(denied, "policy service/shop_db denies it"))
     require_socket(h1, "panel")
     require_equal("restarts", h1.sh("docker inspect --format {{.RestartCount}} panel").strip(), "0")
     survive_upgrade(fresh)
