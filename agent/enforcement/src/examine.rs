@@ -1,4 +1,4 @@
-//! Finds what policies cannot enforce on this node, and which open connections they would end.
+//! Finds the gaps of policies on this node, and the open connections that they would end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -106,7 +106,7 @@ fn local_policy(view: &View, policies: &PolicySet, node: NodeId) -> GatewayPolic
     )
 }
 
-/// Returns what one policy of a view cannot enforce on this node. Blocks.
+/// Returns the gaps of one policy of a view on this node. Blocks.
 ///
 /// # Errors
 /// If a container cannot be read.

@@ -189,7 +189,7 @@ impl GatewayEnforcer {
             .extend(identities.filter_map(|it| Some((it.endpoint.id, self.error.clone()?))));
     }
 
-    /// Returns what the policies cannot enforce.
+    /// Describes the traffic that the policies cannot filter.
     pub(crate) fn warnings(&self) -> Vec<Advice> {
         let restricted = self.wanted.iter().flat_map(|it| it.restricted());
         let foreign = restricted

@@ -90,7 +90,7 @@ impl Enforcer {
         closed.map_err(|error| format!("cannot apply the policies: {error:#}"))
     }
 
-    /// Returns what the policies cannot enforce on this node, and other warnings.
+    /// Returns warnings about unfiltered traffic and full connection tables.
     pub fn warnings(&self) -> Vec<Advice> {
         let gaps = lock(&self.0.gaps).clone();
         [gaps, lock(&self.0.full_tables).clone()].concat()

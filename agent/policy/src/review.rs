@@ -201,7 +201,7 @@ fn hidden_clients(view: &View, policy: &Policy, port: &PublishedPort) -> Option<
     (port.source != SourceMode::Preserve).then(|| Advice::new(Cause::Policy, reason, remedy))
 }
 
-/// Returns what a policy cannot enforce for an endpoint that it applies to.
+/// Returns the gaps of a policy for an endpoint that it applies to.
 pub fn gaps(view: &View, policy: &Policy, identity: &Identity) -> Vec<Advice> {
     let advice = |reason: &str, remedy: &str| Advice::new(Cause::Policy, reason, remedy);
     let mut gaps = Vec::new();

@@ -11,10 +11,6 @@ use super::socket::NftSocket;
 use super::table_error::TableError;
 use crate::nfnetlink::NftError;
 
-/// Removed ranges times the size of their set, above which a table is replaced. The kernel passes over the whole set for
-/// each removed range: 4,000 take seconds, and a new table a tenth of one.
-const RANGE_REMOVAL_MAX: usize = 1 << 18;
-
 /// Elements of a set or map: keys and values.
 pub type Elements = BTreeMap<Vec<u8>, MapData>;
 
@@ -92,17 +88,6 @@ impl TableContent {
         self.elements.get(map).unwrap_or(&NONE)
     }
 
-    fn is_cheap_to_change_to(&self, wanted: &Self) -> bool {
-        let mut ranged = self
-            .maps
-            .iter()
-            .filter(|map| map.target == MapTarget::RangeEnd);
-        ranged.all(|map| {
-            let removed = SetDifference::new(map, wanted, self).remove.len();
-            removed * self.elements(&map.name).len() <= RANGE_REMOVAL_MAX
-        })
-    }
-
     /// Number of objects in a table with this content, including the table.
     fn objects(&self) -> usize {
         let elements: usize = self.elements.values().map(BTreeMap::len).sum();
@@ -136,7 +121,7 @@ impl TableContent {
 
 impl OwnedTable {
     /// Makes the table's content match `wanted`: reads it back, and changes the differences in one
-    /// transaction. A table that is missing, has a different structure or loses many ranges is replaced; counters of
+    /// transaction. A missing table or one with a different structure is replaced as a whole; counters of
     /// elements and of [`TableContent::dropped`] keep their values. Elements that rules have added stay until
     /// the table is replaced.
     ///
@@ -159,9 +144,7 @@ impl OwnedTable {
         let standing = self.standing(table.as_ref())?;
         let before = before.unwrap_or_default();
         let ops = match standing {
-            TableOwnership::Kept | TableOwnership::Orphaned
-                if before.has_shape_of(wanted) && before.is_cheap_to_change_to(wanted) =>
-            {
+            TableOwnership::Kept | TableOwnership::Orphaned if before.has_shape_of(wanted) => {
                 self.change(wanted, &before, standing == TableOwnership::Orphaned)?
             }
             _ => {

@@ -25,7 +25,7 @@ pub(super) async fn run(
     let mut networks = BTreeSet::from([None]);
     if let Some(stack) = &args.stack {
         services.retain(|it| it.labels.get(LABEL_STACK) == Some(stack));
-        // A recording slows its network down, so the others stay untouched.
+        // A recording slows its network down, so other networks stay untouched.
         networks = services
             .iter()
             .flat_map(|it| &it.networks)
