@@ -16,6 +16,7 @@ declare namespace Api {
     peers: { name: string; rtt_us: number | null }[];
     encryption: { peers: { name: string; state: string; reason: string | null }[] } | null;
     tasks: { running: number; desired: number } | null;
+    floating_ips?: { address: string; holder: string | null }[];
     unexamined: { node: string; reason: string }[];
   };
   type Node = {

@@ -7,8 +7,10 @@
 mod change;
 mod checksum;
 pub mod diff;
+mod discovery;
 pub mod drift;
 pub mod fast;
+pub mod floating;
 pub mod gateway;
 pub mod guard;
 pub mod handover;

@@ -82,6 +82,8 @@ fn concerns_tasks(item: &WatchItem) -> bool {
                 | Change::ServiceGone(_)
                 | Change::Policy(_)
                 | Change::PolicyGone(_)
+                | Change::FloatingIp(_)
+                | Change::FloatingIpGone(_)
         )
     })
 }

@@ -8,6 +8,7 @@ import data
 import engines
 import failures
 import fast
+import floating
 import migration
 import package
 import readme
@@ -176,7 +177,15 @@ WITH_DOCKER = {
     "running_tasks": running_tasks.run,
 }
 # Cases that install their hosts themselves.
-OWN_HOSTS = {**WITH_DOCKER, **package.ALL, **bootstrap.ALL, **failures.ALL, **unusual.ALL, "fast_path": fast.run}
+OWN_HOSTS = {
+    **WITH_DOCKER,
+    **package.ALL,
+    **bootstrap.ALL,
+    **failures.ALL,
+    **unusual.ALL,
+    "fast_path": fast.run,
+    "floating_ip": floating.run,
+}
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
 
 

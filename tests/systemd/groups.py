@@ -6,7 +6,7 @@ ALL = {
     "hosts": ["docker", "tutorial"],
     "previous": ["running_tasks", "earlier"],
     "swarm": ["migration", "data"],
-    "lifecycle": [*cases.IN_CLUSTER, "fast_path"],
+    "lifecycle": ["floating_ip", *cases.IN_CLUSTER, "fast_path"],
 }
 # The remaining ones, so that no case is without a stage.
 ALL["install"] = [name for name in cases.ALL if not any(name in group for group in ALL.values())]

@@ -36,7 +36,7 @@ DEPLOY = """
 cd /root
 for host in h2 h3; do docker node update --label-add tier=front --label-add "note=it's a, \\$b" $host; done
 docker network create --driver overlay --attachable --label team=web edge
-docker network create --driver overlay --internal --opt encrypted vault
+docker network create --driver overlay --internal --opt encrypted --subnet 172.29.5.0/24 vault
 head -c 3000 /dev/urandom | docker secret create --label team=db key -
 printf 'name={{.Service.Name}}\\n\\n' | docker config create --template-driver golang settings -
 PLACE='== h3' docker stack deploy --compose-file stack.yml shop
@@ -131,6 +131,8 @@ def require_copied(host: Host) -> None:
         copied = host.sh(f"docker --host unix:///run/weft/docker.sock {command}")
         require_equal(command, copied, host.sh(f"docker {command}"))
     require_equal("encryption", host.json("network inspect vault")["encrypted"], True)
+    growth = [host.json(f"network inspect {name}")["grows"] for name in ("edge", "vault")]
+    require_equal("growth", growth, [True, False])
     # The user's image of that name remains.
     require_equal("leftovers", host.sh("docker images; docker ps --all; docker service ls").count("secret-reader"), 1)
     host.require("weft migrate", "No service is left to move")

@@ -1,3 +1,4 @@
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,11 +8,12 @@ use weft_model::BackupFile;
 
 use crate::types::{
     ApiError, Applied, AttachRequest, Ca, CaptureItem, CaptureRequest, Diagnosis, Endpoint,
-    EndpointUpdateRequest, Event, FlowReport, FlowsRequest, HistoryQuery, InitRequest, JoinRequest,
-    Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest, NetworkUpdateRequest, Node,
-    NodeUpdateRequest, Policy, PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest,
-    PolicyUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
-    ServiceUpdateRequest, Status, Token, Trace, TraceRequest, UnlockKey, UnlockRequest,
+    EndpointUpdateRequest, Event, FloatingIp, FloatingIpCreateRequest, FlowReport, FlowsRequest,
+    HistoryQuery, InitRequest, JoinRequest, Joined, KeyChange, LeaveRequest, Network,
+    NetworkCreateRequest, NetworkUpdateRequest, Node, NodeSelection, NodeUpdateRequest, Policy,
+    PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest, PolicyUpdateRequest,
+    RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, Status,
+    Token, Trace, TraceRequest, UnlockKey, UnlockRequest,
 };
 
 /// Result of an [`ApiBackend`] method.
@@ -134,6 +136,22 @@ pub trait ApiBackend: Send + Sync + 'static {
     fn policy_remove(&self, policy: String, dry_run: bool) -> ApiFuture<'_, PolicyAnswer>;
     /// Compares a connection with the policies.
     fn policy_check(&self, request: PolicyCheckRequest) -> ApiFuture<'_, PolicyCheck>;
+
+    /// Returns all floating IPs, sorted by address.
+    fn floating_ips(&self) -> ApiFuture<'_, Vec<FloatingIp>>;
+    /// Returns one floating IP.
+    fn floating_ip(&self, address: IpAddr) -> ApiFuture<'_, FloatingIp>;
+    /// Creates a floating IP unless another machine has the address. Like the other changes, it waits some seconds
+    /// for the election.
+    fn floating_ip_create(&self, request: FloatingIpCreateRequest) -> ApiFuture<'_, FloatingIp>;
+    /// Replaces the selection of a floating IP.
+    fn floating_ip_update(
+        &self,
+        address: IpAddr,
+        selection: NodeSelection,
+    ) -> ApiFuture<'_, FloatingIp>;
+    /// Removes a floating IP. Returns its last state.
+    fn floating_ip_remove(&self, address: IpAddr) -> ApiFuture<'_, FloatingIp>;
 
     /// Waits until every ready node's kernel reflects a change. Returns the log index.
     fn wait(&self, what: WaitFor, timeout: Duration) -> ApiFuture<'_, u64>;

@@ -1,5 +1,6 @@
 //! Client for an agent's Unix socket, with one connection per request.
 
+mod floating_ips;
 mod observe;
 mod policies;
 

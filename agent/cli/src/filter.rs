@@ -4,8 +4,8 @@ use std::fmt::Debug;
 
 use serde::de::DeserializeOwned;
 use weft_api::types::{
-    Availability, Endpoint, EndpointMode, EndpointState, Network, Node, NodeStatus, Policy, Role,
-    Service, has_label,
+    Availability, Endpoint, EndpointMode, EndpointState, FloatingIp, Network, Node, NodeStatus,
+    Policy, Role, Service, has_label,
 };
 
 /// An object whose list takes filters.
@@ -140,6 +140,13 @@ impl Filtered for Policy {
     const KEYS: &'static [Key<Self>] = &[
         Key::text("id", |row, start| row.id.starts_with(start)),
         Key::text("name", |row, part| contains(&row.name, part)),
+    ];
+}
+
+impl Filtered for FloatingIp {
+    const KEYS: &'static [Key<Self>] = &[
+        Key::text("address", |row, start| row.address.starts_with(start)),
+        Key::text("holder", |row, name| row.holder.as_deref() == Some(name)),
     ];
 }
 

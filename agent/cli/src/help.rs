@@ -10,7 +10,15 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Network",
         &[
-            "network", "service", "policy", "endpoint", "run", "exec", "attach", "detach",
+            "network",
+            "service",
+            "policy",
+            "floating-ip",
+            "endpoint",
+            "run",
+            "exec",
+            "attach",
+            "detach",
         ],
     ),
     (

@@ -5,13 +5,15 @@ mod tasks;
 mod warnings;
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use tokio::sync::{Mutex, broadcast};
 use weft_api::types::{
-    Endpoint, EndpointState, Event, EventAction, EventObject, EventType, Network, Node, Service,
+    Endpoint, EndpointState, Event, EventAction, EventObject, EventType, FieldChange, Network,
+    Node, Service,
 };
 use weft_api::{EventStream, lookup};
 use weft_base::mutex::lock;
@@ -172,6 +174,32 @@ impl EventBroadcaster {
             false => EventAction::Warning,
         };
         self.of_node(view, node, action, message.to_owned());
+    }
+
+    /// Reports the new holder of a floating IP, which is no part of the log.
+    pub(super) fn floating_ip_moved(
+        &self,
+        view: &View,
+        address: IpAddr,
+        old: Option<String>,
+        new: Option<String>,
+    ) {
+        let (action, message) = match &new {
+            Some(name) => (
+                EventAction::Changed,
+                format!("floating IP {address} is held by {name}"),
+            ),
+            None => (
+                EventAction::Warning,
+                format!("no node holds floating IP {address}"),
+            ),
+        };
+        let event = Event::new(view.revision, EventType::Cluster, action, address);
+        let mut event =
+            warnings::warning(event, Some(&address.to_string()), new.as_ref(), &message);
+        let field = "holder".to_owned();
+        event.changes.push(FieldChange { field, old, new });
+        self.send_own(event);
     }
 
     fn of_node(&self, view: &View, node: NodeId, action: EventAction, message: String) {

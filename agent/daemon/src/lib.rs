@@ -9,6 +9,7 @@ mod metrics;
 mod node;
 mod problem_events;
 mod removal;
+mod stop_signals;
 mod task_report;
 
 use std::fs::{self, DirBuilder};
@@ -18,7 +19,6 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use futures_util::FutureExt;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -28,6 +28,7 @@ use weft_base::limits::{self, raise_descriptor_limit};
 use weft_base::lock::DirLock;
 use weft_base::supervision::{self, Tasks};
 use weft_base::task::{self, Failures};
+use weft_dataplane::DataplanePaths;
 use weft_enforcement::Enforcer;
 use weft_host::config::Config;
 use weft_host::facts::features;
@@ -47,12 +48,14 @@ use self::metrics::PageSource;
 use self::node::dataplane::Dataplane;
 use self::node::dataplane::docker_sockets::DockerSockets;
 use self::node::encryption::Encryptor;
+use self::node::floating::FloatingIps;
 use self::node::health::Health;
 use self::node::names::Names;
 use self::node::reconcile::{Reconciler, ReconcilerParts};
 use self::node::this_host::host_netns;
 use self::node::tunnels::Tunnels;
 use self::node::{pmtu, port_obstacles};
+use self::stop_signals::StopSignals;
 
 /// Data directory in the run directory while weft is removed.
 const REMOVAL_DIR: &str = "removal";
@@ -142,8 +145,7 @@ async fn with_control(
     mut failures: Failures,
 ) -> Result<(), anyhow::Error> {
     // Install the handler before the socket exists: a client that sees the socket may already send a signal.
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut signals = StopSignals::new()?;
     let socket = ApiSocket::bind(&config.socket, config.socket_group)?;
     let (reconciler, daemon, docker_socket) = assemble(config, control, purpose).await?;
     let problem_tasks = [
@@ -158,7 +160,7 @@ async fn with_control(
         let publishing = problem_events::publish_problems(control.clone(), events, trouble, what);
         task::spawn_endless("problem events", publishing)
     });
-    let kernel = daemon.kernel.clone();
+    let (kernel, floating) = (daemon.kernel.clone(), daemon.floating.clone());
 
     let stop = CancellationToken::new();
     let mut tasks = Tasks::default();
@@ -186,8 +188,7 @@ async fn with_control(
     info!(socket = %config.socket.display(), version = env!("CARGO_PKG_VERSION"), "agent ready");
 
     let ended = tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        () = signals.wait(&floating) => Ok(()),
         removed = removal::finished(config, kernel), if purpose == Purpose::Remove => removed,
         failure = failures.next() => {
             error!(%failure, "the agent cannot continue; exiting");
@@ -220,6 +221,7 @@ async fn assemble(
     let (docker_sockets, docker_socket) =
         DockerSockets::open(config, &dataplane, purpose == Purpose::Serve).await?;
     let processes = dataplane.reports();
+    let floating = FloatingIps::new(&dataplane, DataplanePaths::new(&config.run_dir));
     let encryptor = Encryptor::start(config, control, &dataplane);
     let (protection, esp_tester) = (encryptor.reports(), encryptor.tester());
     let tunnels = Tunnels::new(&config.run_dir, protection.clone());
@@ -262,6 +264,7 @@ async fn assemble(
         passes: reconciler.passes(),
         fast_path,
         enforcer,
+        floating,
         events,
         reasons,
         probes,
@@ -324,10 +327,17 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
     let history = daemon.events.clone().record(control.clone()).boxed();
     let flows = daemon.observer().record(daemon.kernel.clone()).boxed();
     let findings = api::findings::keep(daemon.clone()).boxed();
+    let floating = daemon.floating.clone().keep(
+        control.clone(),
+        daemon.kernel.clone(),
+        daemon.tunnels.clone(),
+        daemon.events.clone(),
+    );
     for (name, task) in [
         ("event history", history),
         ("flows", flows),
         ("findings", findings),
+        ("floating IPs", floating.boxed()),
         ("denials", daemon.enforcer.clone().keep_sampling().boxed()),
     ] {
         tasks.spawn(name, stop.clone().run_until_cancelled_owned(task).map(drop));

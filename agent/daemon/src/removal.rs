@@ -12,7 +12,7 @@ use weft_host::config::Config;
 use weft_host::files::SEGMENTS;
 use weft_netns::EntryState;
 use weft_netns::nft::NftSocket;
-use weft_overlay::host::is_own_link;
+use weft_overlay::host::{self, is_own_link};
 use weft_runtimes::container;
 
 use crate::node::kernel_state::KernelState;
@@ -66,6 +66,8 @@ async fn leftovers(config: &Config) -> Result<Vec<String>, anyhow::Error> {
         let name = link.name().to_string_lossy();
         left.extend(is_own_link(&name).then(|| format!("device {name}")));
     }
+    let floating = host::facts().await?.floating.into_iter();
+    left.extend(floating.map(|(address, _)| format!("floating IP {address}")));
     let tables = NftSocket::open()?
         .tables()?
         .into_iter()

@@ -17,6 +17,7 @@ use tracing::warn;
 use weft_base::session::Session;
 use weft_encrypt::datapath::PathState;
 use weft_lb::relay::RelaySpec;
+use weft_overlay::floating::{FloatingSpec, FloatingState};
 
 use crate::descriptors;
 use crate::dns::{DnsHandedOver, DnsState, DnsUpdate};
@@ -282,6 +283,32 @@ impl DataplaneClient {
         timeout(ANSWER, descriptors::receive(&self.stream, count)).await?
     }
 
+    /// Replaces the floating IPs if there is a specification, and returns their state. The process must
+    /// [know them](Hello::knows_floating_ips).
+    ///
+    /// # Errors
+    /// As [`want`](Self::want).
+    pub async fn floating(&mut self, spec: Option<FloatingSpec>) -> io::Result<FloatingState> {
+        match call(&mut self.stream, &DataplaneRequest::Floating(spec)).await? {
+            DataplaneResponse::Floating(state) => Ok(state),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns the specification of the floating IPs.
+    ///
+    /// # Errors
+    /// As [`want`](Self::want).
+    pub(super) async fn hand_over_floating(&mut self) -> io::Result<FloatingSpec> {
+        if !self.hello.knows_floating_ips {
+            return Ok(FloatingSpec::new());
+        }
+        match call(&mut self.stream, &DataplaneRequest::HandOverFloating).await? {
+            DataplaneResponse::FloatingSpec(spec) => Ok(spec),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Reports that the successor listens.
     ///
     /// # Errors
@@ -346,6 +373,7 @@ mod tests {
         let mut link = DataplaneClient {
             stream: here,
             hello: Hello {
+                knows_floating_ips: true,
                 protocol: PROTOCOL,
                 build: String::new(),
                 version: String::new(),

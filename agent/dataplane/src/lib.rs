@@ -3,9 +3,10 @@
 //! The process has three tasks: it relays connections of published ports whose backends expect a PROXY
 //! protocol header ([`weft_lb::relay`]), answers DNS queries inside containers ([`weft_lb::dns`]), and
 //! carries encrypted networks where the kernel has no ESP ([`weft_encrypt::userspace`]). It receives its
-//! complete configuration, applies it and reports its state; it makes no other decisions and stores nothing
+//! complete configuration, applies it and reports its state; it stores nothing
 //! on disk. Its clients are the agent, including later agents after a restart, and its own successor.
-//! It also keeps the [`docker_sockets`] and their sessions open between two agents.
+//! It also keeps the [`docker_sockets`] and their sessions open between two agents, and elects the holders of
+//! floating IPs with the other hosts ([`weft_overlay::floating`]).
 //!
 //! # Upgrade
 //!
@@ -25,6 +26,7 @@ mod descriptors;
 pub mod dns;
 pub mod docker_sockets;
 mod esp;
+mod floating;
 mod identity;
 mod listening;
 mod paths;

@@ -25,6 +25,7 @@ use self::take_over::take_over;
 use crate::dns::{self, Dns, DnsSocket};
 use crate::docker_sockets::KeptSockets;
 use crate::esp::Esp;
+use crate::floating::FloatingIps;
 use crate::paths::DataplanePaths;
 use crate::relay::Relay;
 use crate::wire::{
@@ -79,6 +80,7 @@ struct ProcessTasks {
     esp: Esp,
     dns: Dns,
     docker: KeptSockets,
+    floating: FloatingIps,
     hello: Hello,
 }
 
@@ -91,19 +93,24 @@ impl ProcessTasks {
             pid: std::process::id(),
             has_task_socket: false,
             knows_sessions: true,
+            knows_floating_ips: true,
         };
         Ok(Self {
             relay: Arc::new(Relay::new(descriptors)),
             esp: Esp::new(paths.run_dir().to_owned()),
             dns: Dns::new(),
             docker: KeptSockets::new(),
+            floating: FloatingIps::default(),
             hello,
         })
     }
 
     /// Whether anything but the relay needs the process.
     fn is_needed(&self) -> bool {
-        self.esp.is_needed() || self.dns.is_needed() || self.docker.is_needed()
+        self.esp.is_needed()
+            || self.dns.is_needed()
+            || self.docker.is_needed()
+            || self.floating.is_needed()
     }
 
     /// Whether any client has configured it.
@@ -135,6 +142,8 @@ async fn serve(paths: DataplanePaths, descriptors: u64) -> anyhow::Result<()> {
         "Docker sockets",
         async move { kept.docker.stand_in().await },
     );
+    let electing = work.clone();
+    weft_base::task::spawn_endless("floating IPs", async move { electing.floating.run().await });
     let untold = Instant::now() + UNCONFIGURED_TIMEOUT;
     let mut looks = interval(dns::CHECK_INTERVAL);
     let mut done_at = None;
@@ -259,6 +268,7 @@ impl ProcessTasks {
                 // connections.
                 self.esp.succeeded();
                 self.dns.succeeded();
+                self.floating.succeeded();
                 self.docker.set(Vec::new());
                 self.relay.succeeded();
                 DataplaneResponse::State(self.relay.state())
@@ -290,6 +300,10 @@ impl ProcessTasks {
             }
             DataplaneRequest::HandOverDockerSockets => return self.hand_over_docker_sockets(),
             DataplaneRequest::HandOverTaskSocket => return self.hand_over_task_socket(),
+            DataplaneRequest::Floating(spec) => self.floating.answer(spec),
+            DataplaneRequest::HandOverFloating => {
+                DataplaneResponse::FloatingSpec(self.floating.spec())
+            }
             DataplaneRequest::RelaySession { marker } => {
                 let started = self.docker.relay(received, marker);
                 done(started.map_err(|error| error.to_string()))

@@ -18,6 +18,7 @@ use weft_encrypt::datapath::{PathState, SaName};
 use weft_encrypt::esp::Spi;
 use weft_encrypt::keys::SaKey;
 use weft_lb::relay::RelaySpec;
+use weft_overlay::floating::{FloatingSpec, FloatingState};
 use zeroize::Zeroizing;
 
 use self::esp_update::EspUpdate;
@@ -100,6 +101,10 @@ pub enum DataplaneRequest {
         /// Place of the marker, if there is one.
         marker: Option<PathBuf>,
     },
+    /// Replaces the floating IPs, if there is a specification. Answered by [`DataplaneResponse::Floating`].
+    Floating(Option<FloatingSpec>),
+    /// Requests their specification for a successor process. Answered by [`DataplaneResponse::FloatingSpec`].
+    HandOverFloating,
 }
 
 impl DataplaneRequest {
@@ -203,6 +208,10 @@ pub enum DataplaneResponse {
     TaskSocket(bool),
     /// Number of descriptors of Docker sockets that follow.
     DockerSockets(usize),
+    /// State of the floating IPs, which may precede the last specification.
+    Floating(FloatingState),
+    /// Their specification.
+    FloatingSpec(FloatingSpec),
 }
 
 /// Identity of a data-plane process.
@@ -222,6 +231,9 @@ pub struct Hello {
     /// Whether it understands the requests about both Docker sockets and about sessions.
     #[serde(default)]
     pub knows_sessions: bool,
+    /// Whether it understands the requests about floating IPs.
+    #[serde(default)]
+    pub knows_floating_ips: bool,
 }
 
 /// Snapshot of the relay.

@@ -93,9 +93,12 @@ impl Directory {
 }
 
 fn nodes(view: &View) -> impl Iterator<Item = (IpAddr, Party)> {
-    view.nodes.values().flat_map(|node| {
+    let own = view.nodes.values().flat_map(|node| {
         let own = [node.addr.ip(), node.data_path_addr];
         let addresses = node.addresses.iter().copied().chain(own);
         addresses.map(|address| (address, Party::Host(node.name.clone())))
-    })
+    });
+    // The programs of its holder answer at a floating IP.
+    let floating = view.floating_ips.keys();
+    own.chain(floating.map(|address| (*address, Party::Host(address.to_string()))))
 }

@@ -3,34 +3,83 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use weft_model::cause::{Advice, Cause};
 use weft_model::state::AddressUsage;
 use weft_model::{Change, IpFamily, Network, NetworkId, ServiceNetwork, View};
 
 /// Usage of a network's addresses, in percent, from which a warning is issued.
 const SHORT_PERCENT: u64 = 80;
+/// Usage from which the warning is among the cluster's problems.
+const FULL_PERCENT: u64 = 90;
 
 /// Returns a warning for each address family that is short of addresses while `held` are in use.
 pub fn shortage(network: &Network, held: &BTreeSet<IpAddr>) -> BTreeMap<IpFamily, String> {
     let mut found = BTreeMap::new();
     for family in [IpFamily::V4, IpFamily::V6] {
-        let (mut used, mut total) = (0u64, 0u64);
-        for subnet in network.subnets.iter().filter(|s| s.family() == family) {
-            let room = AddressUsage::of(network, subnet, held.iter().copied());
-            used = used.saturating_add(room.total.saturating_sub(room.free));
-            total = total.saturating_add(room.total);
-        }
-        if total == 0 || used.saturating_mul(100) < total.saturating_mul(SHORT_PERCENT) {
+        let Some((used, total)) = uses(network, family, held, SHORT_PERCENT) else {
             continue;
-        }
-        let name = &network.name;
-        let grow = match network.ingress {
-            true => "create it again with a larger --subnet".to_owned(),
-            false => format!("add a subnet with `weft network update --subnet-add CIDR {name}`"),
         };
+        let (name, grow) = (&network.name, remedy(network));
         let line = format!("network {name} uses {used} of {total} {family} addresses; {grow}");
         found.insert(family, line);
     }
     found
+}
+
+fn remedy(network: &Network) -> String {
+    if network.ingress {
+        return "create it again with a larger --subnet".to_owned();
+    }
+    format!(
+        "add a subnet with `weft network update --subnet-add CIDR {}`",
+        network.name
+    )
+}
+
+/// Returns the networks that are almost full, in one pass over a manager's view.
+pub fn full_networks(view: &View) -> Vec<Advice> {
+    let mut held: BTreeMap<NetworkId, Vec<IpAddr>> = BTreeMap::new();
+    for row in view.endpoints.values() {
+        held.entry(row.network).or_default().extend(row.addresses());
+    }
+    for on in view.services.values().flat_map(|row| &row.networks) {
+        held.entry(on.network).or_default().extend(on.vips());
+    }
+    for ingress in view.networks.values().filter(|row| row.ingress) {
+        let nodes = view.nodes.values().filter_map(|row| row.ingress);
+        held.insert(ingress.id, nodes.map(IpAddr::V4).collect());
+    }
+    let advice = |(id, held): (NetworkId, Vec<IpAddr>)| {
+        let network = view.networks.get(&id)?;
+        let is_full = |family| uses(network, family, &held, FULL_PERCENT).is_some();
+        let family = [IpFamily::V4, IpFamily::V6]
+            .into_iter()
+            .find(|it| is_full(*it))?;
+        // Without the figures, the problem stays the same while they change.
+        let reason = format!(
+            "network {} uses {FULL_PERCENT} % or more of its {family} addresses",
+            network.name
+        );
+        Some(Advice::new(Cause::NetworkFull, reason, remedy(network)))
+    };
+    held.into_iter().filter_map(advice).collect()
+}
+
+/// Returns the used and the total addresses of a family, if the usage has reached `percent`.
+fn uses<'a>(
+    network: &Network,
+    family: IpFamily,
+    held: impl IntoIterator<Item = &'a IpAddr> + Copy,
+    percent: u64,
+) -> Option<(u64, u64)> {
+    let (mut used, mut total) = (0u64, 0u64);
+    for subnet in network.subnets.iter().filter(|s| s.family() == family) {
+        let room = AddressUsage::of(network, subnet, held.into_iter().copied());
+        used = used.saturating_add(room.total.saturating_sub(room.free));
+        total = total.saturating_add(room.total);
+    }
+    (total > 0 && used.saturating_mul(100) >= total.saturating_mul(percent))
+        .then_some((used, total))
 }
 
 /// Returns the shortages that some changes have caused (`true`) or ended (`false`).

@@ -39,7 +39,9 @@ fn affected_networks(before: &View, index: &EndpointIndex, change: &Change) -> V
         | Change::ServiceGone(_)
         | Change::Cluster(_)
         | Change::Policy(_)
-        | Change::PolicyGone(_) => Vec::new(),
+        | Change::PolicyGone(_)
+        | Change::FloatingIp(_)
+        | Change::FloatingIpGone(_) => Vec::new(),
     }
 }
 

@@ -76,11 +76,13 @@ impl Dirty {
                         dirty.endpoints.insert(*id, Some(old.clone()));
                     }
                 }
-                // Tunnels do not depend on services and policies.
+                // Tunnels do not depend on services, policies and floating IPs.
                 Change::Service(_)
                 | Change::ServiceGone(_)
                 | Change::Policy(_)
-                | Change::PolicyGone(_) => {}
+                | Change::PolicyGone(_)
+                | Change::FloatingIp(_)
+                | Change::FloatingIpGone(_) => {}
             }
             dirty.networks.extend(index.apply(change));
         }

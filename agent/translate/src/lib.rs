@@ -6,6 +6,7 @@ mod address_usage;
 pub mod dns;
 mod encryption;
 mod endpoint_changes;
+pub mod floating;
 pub mod hosts;
 mod index;
 mod ranges;
@@ -28,7 +29,9 @@ use weft_overlay::handover::Handover;
 use weft_overlay::plan::names;
 use weft_overlay::{LocalEndpoint, Mac, Remote, SandboxSpec, StaticRoute, Tunnel, Vtep};
 
-pub use address_usage::{affected_networks, shortage, shortage_changes, shortage_news};
+pub use address_usage::{
+    affected_networks, full_networks, shortage, shortage_changes, shortage_news,
+};
 pub use encryption::{NodeEncryption, encryption, port};
 pub use endpoint_changes::endpoint_changes;
 pub use index::{Dirty, EndpointIndex};

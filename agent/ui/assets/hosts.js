@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { compare, count } from "./format.js";
-import { findingsOf, groupBy, toneOf } from "./model.js";
+import { findingsOf, floatingIpsOf, groupBy, toneOf } from "./model.js";
 import { route, selectHref } from "./route.js";
 import { badge, matches, noMatch, toolbar } from "./widgets.js";
 
@@ -15,7 +15,8 @@ export function hostsView(model) {
   const byHost = groupBy(containers, ({ node }) => node);
   const shown = nodes.filter((node) => {
     const names = byHost.get(node.name)?.map(({ name }) => name);
-    return matches([node.name, node.role, node.status, node.availability, node.addr, names].join(" "));
+    const addresses = [node.addr, ...floatingIpsOf(model, node.name)];
+    return matches([node.name, node.role, node.status, node.availability, addresses, names].join(" "));
   });
   shown.sort((a, b) => compare(a.status, b.status) || compare(a.role, b.role) || compare(a.name, b.name));
   const tiles = shown.map((node) => tile(model, node, byHost.get(node.name) ?? []));
@@ -55,6 +56,7 @@ function tile(model, node, containers) {
     { href: selectHref(id), class: toneOf(word), "data-key": id, "aria-current": id === select },
     h("div.spread", {}, h("b", {}, node.name), badge(word)),
     h("p.muted", {}, `${node.leader ? "leader" : node.role} · ${count(containers.length, "container")}`),
+    floatingIpsOf(model, node.name).map((address) => h("p.muted", {}, `holds ${address}`)),
     h("div.squares", { "aria-hidden": true }, squares),
   );
 }

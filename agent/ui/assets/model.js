@@ -138,3 +138,7 @@ export function idsInScope({ units, links }, scope) {
   const pairs = links.map(({ source, target }) => [source, target]);
   return new Set([scope, ...pairs.filter((pair) => pair.includes(scope)).flat()]);
 }
+
+/** Returns the floating IPs that a node holds. @param {Model} model @param {string} name */
+export const floatingIpsOf = ({ status }, name) =>
+  (status?.floating_ips ?? []).filter(({ holder }) => holder === name).map(({ address }) => address);

@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { compare, destination, image, portOf, published, rate, warningText } from "./format.js";
 import { failureBadge, flowKey, traceLink } from "./lists.js";
-import { findingsOf, isFailing, parseId, RANK, readiness, toneOf } from "./model.js";
+import { findingsOf, floatingIpsOf, isFailing, parseId, RANK, readiness, toneOf } from "./model.js";
 import { route, selectHref, traceHref, viewHref } from "./route.js";
 import { traceForm } from "./trace.js";
 import { badge, command, icon, link, networkLinks, note } from "./widgets.js";
@@ -143,6 +143,7 @@ function hostDetails(model, node) {
       Role: node.leader ? "manager, leader" : node.role,
       Availability: node.availability,
       Address: node.addr,
+      "Floating IPs": floatingIpsOf(model, node.name).join(", "),
       "Data path": `${node.data_path_addr}, MTU ${node.underlay_mtu}`,
       "Round trip": rtt ? `${(rtt / 1000).toFixed(1)} ms from ${status?.name}` : "",
       Encryption: keys && [badge(keys.state), " ", keys.reason],

@@ -35,6 +35,12 @@ pub(super) enum IngressSet {
     Restricted,
     /// Admitted pairs of port and source.
     Allowed(Family),
+    /// Like `Rewritten`, with the destination address after the port.
+    RewrittenAt(Family),
+    /// Like `Restricted`, likewise.
+    RestrictedAt(Family),
+    /// Like `Allowed`, likewise.
+    AllowedAt(Family),
     /// Pairs of source and chosen node that are the same host.
     Peers(Family),
     /// The host's devices in container networks.
@@ -58,10 +64,20 @@ impl IngressSet {
         Self::Zones,
     ];
 
+    /// Sets that exist only while a port needs one of them.
+    const BY_ADDRESS: [fn(Family) -> Self; 3] =
+        [Self::AllowedAt, Self::RestrictedAt, Self::RewrittenAt];
+
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Allowed(Family::V4) => "allowed4",
             Self::Allowed(Family::V6) => "allowed6",
+            Self::AllowedAt(Family::V4) => "allowed-at4",
+            Self::AllowedAt(Family::V6) => "allowed-at6",
+            Self::RestrictedAt(Family::V4) => "restricted-at4",
+            Self::RestrictedAt(Family::V6) => "restricted-at6",
+            Self::RewrittenAt(Family::V4) => "rewritten-at4",
+            Self::RewrittenAt(Family::V6) => "rewritten-at6",
             Self::Networks => "networks",
             Self::Peers(Family::V4) => "peers4",
             Self::Peers(Family::V6) => "peers6",
@@ -87,6 +103,19 @@ impl IngressSet {
                 &[KeyType::PROTOCOL, KeyType::PORT, KeyType::address(family)],
                 MapTarget::RangeEnd,
             ),
+            Self::RestrictedAt(family) | Self::RewrittenAt(family) => (
+                &[KeyType::PROTOCOL, KeyType::PORT, KeyType::address(family)],
+                nothing,
+            ),
+            Self::AllowedAt(family) => (
+                &[
+                    KeyType::PROTOCOL,
+                    KeyType::PORT,
+                    KeyType::address(family),
+                    KeyType::address(family),
+                ],
+                MapTarget::RangeEnd,
+            ),
             Self::Networks => (&[KeyType::DEVICE], nothing),
             Self::Peers(family) => (&[KeyType::address(family); 2], nothing),
         };
@@ -97,18 +126,28 @@ impl IngressSet {
 impl IngressLayout {
     /// Returns the whole table.
     pub(super) fn content(&self) -> TableContent {
-        let elements = IngressSet::ALL.map(|set| (set.name().to_owned(), self.elements(set)));
+        let elements = self
+            .sets()
+            .map(|set| (set.name().to_owned(), self.elements(set)));
         let rules = self.rules();
         TableContent {
             chains: self.chains(&rules),
             maps: self.maps(),
             rules,
-            elements: elements.into(),
+            elements: elements.collect(),
         }
     }
 
     fn maps(&self) -> Vec<Map> {
-        IngressSet::ALL.map(|set| set.object(&self.table)).to_vec()
+        self.sets().map(|set| set.object(&self.table)).collect()
+    }
+
+    fn sets(&self) -> impl Iterator<Item = IngressSet> {
+        let is_used = !self.spec.allowed_at.is_empty() || !self.spec.snat_at.is_empty();
+        let by_address = IngressSet::BY_ADDRESS.into_iter().filter(move |_| is_used);
+        IngressSet::ALL
+            .into_iter()
+            .chain(by_address.flat_map(|set| Family::ALL.map(set)))
     }
 
     fn elements(&self, set: IngressSet) -> Elements {
@@ -140,8 +179,21 @@ impl IngressLayout {
             IngressSet::Allowed(family) => {
                 let ports = spec.allowed.iter();
                 ports
-                    .flat_map(|(port, prefixes)| ranges(family, port, prefixes))
+                    .flat_map(|(port, prefixes)| ranges(family, port_key(port), prefixes))
                     .collect()
+            }
+            IngressSet::RewrittenAt(family) => {
+                set_elements(spec.snat_at.iter().filter_map(|at| key_at(family, at)))
+            }
+            IngressSet::RestrictedAt(family) => {
+                set_elements(spec.allowed_at.keys().filter_map(|at| key_at(family, at)))
+            }
+            IngressSet::AllowedAt(family) => {
+                let ports = spec.allowed_at.iter();
+                let ports = ports.filter_map(|(at, prefixes)| {
+                    Some(ranges(family, key_at(family, at)?, prefixes))
+                });
+                ports.flatten().collect()
             }
             IngressSet::Peers(family) => {
                 let peers = spec.peers.iter();
@@ -156,16 +208,20 @@ fn value(mark: u32) -> MapData {
     MapData::Value(mark.to_ne_bytes().to_vec())
 }
 
+/// Returns the key of a port on an address, if that has this family.
+fn key_at(family: Family, (port, address): &(ProtocolPort, IpAddr)) -> Option<Vec<u8>> {
+    (Family::of(*address) == family).then(|| [port_key(port), octets(*address)].concat())
+}
+
 /// Converts a family's prefixes to key ranges with this port. Aggregates them, because ranges must not
 /// overlap.
 fn ranges(
     family: Family,
-    port: &ProtocolPort,
+    port: Vec<u8>,
     prefixes: &BTreeSet<IpNet>,
 ) -> impl Iterator<Item = (Vec<u8>, MapData)> {
     let of_family = prefixes.iter().copied();
     let of_family = of_family.filter(|prefix| Family::of(prefix.addr()) == family);
-    let port = port_key(port);
     let key = move |address: IpAddr| [port.clone(), octets(address)].concat();
     let ranges = IpNet::aggregate(&of_family.collect());
     ranges.into_iter().map(move |prefix| {

@@ -93,6 +93,7 @@
 //!     set rewritten  { type inet_proto . inet_service }
 //!     set peers4     { type ipv4_addr . ipv4_addr }
 //!     set networks   { type ifname }
+//!     # for ports on one address also restricted-at4, allowed-at4 and rewritten-at4, with `ip daddr`
 //!     chain raw {
 //!         type filter hook prerouting priority raw; policy accept;
 //!         @nh,96,8 0x7f jump loopback         # ip saddr 127.0.0.0/8, and the same for daddr

@@ -10,7 +10,7 @@ mod outside;
 mod sessions;
 mod source;
 
-use weft_netns::nft::{Chain, CompareOp, Expr, Hook, Register, Rule, priority};
+use weft_netns::nft::{Chain, CompareOp, CtKey, Expr, Hook, Register, Rule, priority};
 
 use super::layout::IngressLayout;
 use crate::exprs::PRIORITY_MARK;
@@ -130,13 +130,21 @@ impl IngressLayout {
             rules.extend([FIRST_IN, FIRST_OUT].map(|chain| (chain, is_later())));
             rules.extend(Family::ALL.map(|family| (SESSIONS, sessions::keep(family))));
         }
-        if !spec.allowed.is_empty() {
+        if !spec.allowed.is_empty() || !spec.allowed_at.is_empty() {
             rules.extend(access::limits(spec));
         }
         rules.extend(forward::rules(spec));
         rules.extend(source::rules(spec));
         let rule = |(chain, exprs): ChainRule| Rule::new(&self.table, chain, exprs);
         rules.into_iter().map(rule).collect()
+    }
+}
+
+/// Returns the key of a connection's destination address.
+fn destination_key(family: Family) -> CtKey {
+    match family {
+        Family::V4 => CtKey::DESTINATION4,
+        Family::V6 => CtKey::DESTINATION6,
     }
 }
 

@@ -67,6 +67,10 @@ pub struct IngressSpec {
     pub snat_ports: BTreeSet<ProtocolPort>,
     /// Restricted ports with the prefixes that may connect. An empty set admits no client.
     pub allowed: BTreeMap<ProtocolPort, BTreeSet<IpNet>>,
+    /// Like [`snat_ports`](Self::snat_ports), for one destination address each.
+    pub snat_at: BTreeSet<(ProtocolPort, IpAddr)>,
+    /// Like [`allowed`](Self::allowed), for one destination address each.
+    pub allowed_at: BTreeMap<(ProtocolPort, IpAddr), BTreeSet<IpNet>>,
     /// Marks of replies from host addresses with separate routing rules.
     pub sources: BTreeMap<IpAddr, u32>,
     /// The host's devices in container networks. Containers cannot reach these networks through their legs.
@@ -152,18 +156,23 @@ impl IngressSpec {
         if let Some((&host, &mesh)) = self.peers.iter().find(mixed) {
             return Err(IngressSpecError::MixedFamilies { host, mesh });
         }
-        let prefixes = self.allowed.values().map(BTreeSet::len).sum();
+        let prefixes = self
+            .allowed
+            .values()
+            .chain(self.allowed_at.values())
+            .map(BTreeSet::len)
+            .sum();
         for (items, count, max) in [
             ("entry nodes", self.entries.len(), ENTRIES_MAX),
             ("node addresses", self.peers.len(), PEERS_MAX),
             (
                 "ports with source rewriting",
-                self.snat_ports.len(),
+                self.snat_ports.len() + self.snat_at.len(),
                 PORTS_MAX,
             ),
             (
                 "ports with client restrictions",
-                self.allowed.len(),
+                self.allowed.len() + self.allowed_at.len(),
                 PORTS_MAX,
             ),
             ("allowed prefixes", prefixes, PREFIXES_MAX),

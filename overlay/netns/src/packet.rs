@@ -6,7 +6,7 @@
 )]
 
 use std::io::{self, IoSliceMut};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -67,13 +67,31 @@ impl FrameReceiver {
     /// # Errors
     /// As for [`FrameSender::open`], and if the filter is invalid.
     pub fn open(interface: Option<u32>, filter: &[SockFilter], bytes: usize) -> io::Result<Self> {
+        Self::bound(
+            interface.unwrap_or(0),
+            libc::ETH_P_ALL as u16,
+            filter,
+            bytes,
+        )
+    }
+
+    /// Opens a socket for the incoming frames of one `EtherType`. Other frames and outgoing ones cost nothing.
+    ///
+    /// # Errors
+    /// As for [`open`](Self::open).
+    pub fn bound(
+        interface: u32,
+        protocol: u16,
+        filter: &[SockFilter],
+        bytes: usize,
+    ) -> io::Result<Self> {
         // The protocol comes last, so that no unfiltered frame is queued.
         let socket = Socket::new(Domain::PACKET, Type::RAW, None)?;
         socket.attach_filter(filter)?;
         setsockopt(&socket, sockopt::RcvBufForce, &bytes)
             .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &bytes))?;
         setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
-        bind(&socket, interface.unwrap_or(0), libc::ETH_P_ALL as u16)?;
+        bind(&socket, interface, protocol)?;
         Ok(Self(socket))
     }
 
@@ -132,6 +150,12 @@ impl FrameReceiver {
 impl AsFd for FrameReceiver {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
+    }
+}
+
+impl AsRawFd for FrameReceiver {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
     }
 }
 

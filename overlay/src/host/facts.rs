@@ -3,12 +3,15 @@ use std::io;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_netns::objects::Mac;
 
 /// Snapshot of the addresses, links and routes of one network namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostFacts {
-    /// Every address of every link, in the order of interface indices.
+    /// Every address of every link except floating IPs, in the order of interface indices.
     pub addresses: Vec<HostAddress>,
+    /// weft's floating IPs on this host, each with the index of its link.
+    pub floating: BTreeSet<(IpAddr, u32)>,
     /// Every link, in the order of interface indices.
     pub links: Vec<HostLink>,
     /// Smallest set of prefixes that covers the main table's routes, except default routes and routes
@@ -65,6 +68,8 @@ pub struct HostLink {
     pub kind: Option<String>,
     /// Index of the bridge or bond that it is a port of.
     pub controller: Option<u32>,
+    /// MAC address; `None` unless it is an Ethernet device that resolves neighbours.
+    pub mac: Option<Mac>,
 }
 
 impl HostFacts {
@@ -88,6 +93,13 @@ impl HostFacts {
         self.addresses
             .iter()
             .any(|a| a.address.addr() == address && !is_own_link(&a.ifname))
+    }
+
+    /// Returns the lasting addresses on Ethernet links of other programs, with their links.
+    pub fn on_ethernet(&self) -> impl Iterator<Item = (IpNet, &HostLink)> {
+        let lasting = self.addresses.iter().filter(|it| it.global && it.stable);
+        let placed = lasting.filter_map(|it| Some((it.address, self.link(it.ifindex)?)));
+        placed.filter(|(_, link)| link.mac.is_some() && !is_own_link(&link.name))
     }
 
     /// Returns the device with an index.

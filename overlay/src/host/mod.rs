@@ -24,6 +24,7 @@ pub(crate) use monitor::link_name;
 pub use monitor::{HostMonitor, monitor};
 pub use pick::{PickError, Purpose};
 pub use read::facts;
+pub(crate) use read::links_and_addresses;
 pub use route::{RejectingRoute, mtus_to, unrouted};
 pub(crate) use route::{route_device, route_mtu};
 pub use routes::ROUTES_MAX;

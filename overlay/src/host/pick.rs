@@ -246,7 +246,7 @@ impl HostFacts {
     /// Returns whether a link connects this host's containers or virtual machines (`docker0`, `virbr0`)
     /// or containers of other hosts (`flannel.1`): a tunnel of another overlay, or a bridge that has only
     /// virtual ports and no router behind it.
-    fn is_of_containers(&self, link: &HostLink) -> bool {
+    pub fn is_of_containers(&self, link: &HostLink) -> bool {
         match link.kind.as_deref() {
             Some("vxlan" | "geneve" | "ipip") => true,
             Some("bridge") => {

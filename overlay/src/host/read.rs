@@ -5,14 +5,14 @@ use std::net::IpAddr;
 use futures_util::{Stream, TryStreamExt};
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
-use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage};
 use netlink_packet_route::route::{
     RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType, RouteVia,
 };
 use rtnetlink::RouteMessageBuilder;
 use tokio::task::JoinHandle;
 use weft_netns::Family;
-use weft_netns::objects::{interface_address, route_address};
+use weft_netns::objects::{Mac, interface_address, is_floating, route_address};
 
 use super::facts::{HostAddress, HostError, HostFacts, HostLink, RouteNextHop, is_own_link};
 use super::routes::summarise;
@@ -28,26 +28,39 @@ const TEMPORARY: AddressFlags = AddressFlags::Secondary;
 /// # Errors
 /// When the netlink socket cannot be opened or a dump fails. Reading needs no privilege.
 pub async fn facts() -> Result<HostFacts, HostError> {
+    let mut facts = links_and_addresses().await?;
+    let prefixes;
+    (prefixes, facts.routers) = foreign_routes(&RouteSocket::open()?, &names(&facts.links)).await?;
+    (facts.routes, facts.routes_omitted) = summarise(prefixes);
+    Ok(facts)
+}
+
+/// Like [`facts`], without the routes, of which a host may have a million.
+pub(crate) async fn links_and_addresses() -> Result<HostFacts, HostError> {
     let route = RouteSocket::open()?;
     let links = collect("links", route.handle.link().get().execute()).await?;
     let mut links: Vec<HostLink> = links.iter().map(host_link).collect();
     links.sort_by_key(|link| link.index);
-    let names: BTreeMap<u32, &str> = links.iter().map(|l| (l.index, l.name.as_str())).collect();
+    let names = names(&links);
+
     let addresses = collect("addresses", route.handle.address().get().execute()).await?;
+    let (floating, addresses): (Vec<_>, Vec<_>) = addresses.into_iter().partition(is_floating);
+    let place = |it: &AddressMessage| Some((interface_address(it)?.addr(), it.header.index));
     let mut addresses: Vec<HostAddress> = addresses
         .iter()
         .filter_map(|message| host_address(message, &names))
         .collect();
     addresses.sort_by_key(|a| (a.ifindex, a.address));
-    let (prefixes, routers) = foreign_routes(&route, &names).await?;
-    let (routes, routes_omitted) = summarise(prefixes);
     Ok(HostFacts {
         addresses,
-        routes,
-        routes_omitted,
-        routers,
+        floating: floating.iter().filter_map(place).collect(),
         links,
+        ..HostFacts::default()
     })
+}
+
+fn names(links: &[HostLink]) -> BTreeMap<u32, &str> {
+    links.iter().map(|l| (l.index, l.name.as_str())).collect()
 }
 
 /// Returns the prefixes and routers of all relevant routes. Keeps nothing else, because the table may
@@ -125,10 +138,16 @@ fn host_link(message: &LinkMessage) -> HostLink {
         loopback: flags.contains(LinkFlags::Loopback),
         kind: None,
         controller: None,
+        mac: None,
     };
+    let is_ethernet =
+        message.header.link_layer_type == LinkLayerType::Ether && !flags.contains(LinkFlags::Noarp);
     for attribute in &message.attributes {
         match attribute {
             LinkAttribute::IfName(name) => link.name.clone_from(name),
+            LinkAttribute::Address(mac) if is_ethernet => {
+                link.mac = mac[..].try_into().ok().map(Mac)
+            }
             LinkAttribute::Mtu(mtu) => link.mtu = *mtu,
             LinkAttribute::Controller(index) => link.controller = Some(*index),
             LinkAttribute::LinkInfo(infos) => {

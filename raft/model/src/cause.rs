@@ -106,6 +106,12 @@ pub enum Cause {
     NoKeys,
     /// A policy is not enforced completely.
     Policy,
+    /// No node holds a floating IP, or its holder cannot keep it as configured.
+    FloatingIp,
+    /// Another machine answers for a floating IP.
+    AddressConflict,
+    /// A network has few free addresses.
+    NetworkFull,
     /// Only the message describes the cause. It has no position, because no [`Explanation`] contains it.
     #[default]
     #[serde(other)]

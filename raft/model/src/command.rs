@@ -17,15 +17,16 @@ use serde::{Deserialize, Serialize};
 pub use self::outcome::{CommandResult, Object, Outcome, Refusal, RefusalKind};
 use crate::codec::{self, OLDEST_VERSION, since};
 use crate::protocol::{
-    ADDRESS_RANGES, HISTORIES, HOST_PORTS, POLICIES, REPLICAS, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
+    ADDRESS_RANGES, FLOATING_IPS, GROWING_NETWORKS, HISTORIES, HOST_PORTS, POLICIES, REPLICAS,
+    SWARM_REPORTS, TASKS, WRITTEN_NAMES,
 };
 use crate::rows::name::{is_alias, is_name, is_plain};
 use crate::rows::{
     Affinity, Attachment, Availability, BackendState, CaDigest, Cluster, Driver, EndpointId,
-    EndpointKind, EndpointMode, HealthCheck, Hold, Labels, Listener, MacAddr, NetworkId,
-    NetworkSettings, NetworkSettingsChange, NodeCertificate, NodeId, NodeStatus, Notice, Policy,
-    PolicyId, PublishedPort, Revision, Role, Route, Scheduler, ServiceId, ServiceNetwork,
-    SwarmNames, Vni,
+    EndpointKind, EndpointMode, FloatingIp, HealthCheck, Hold, Labels, Listener, MacAddr,
+    NetworkId, NetworkSettings, NetworkSettingsChange, NodeCertificate, NodeId, NodeLinks,
+    NodeStatus, Notice, Policy, PolicyId, PublishedPort, Revision, Role, Route, Scheduler,
+    ServiceId, ServiceNetwork, SwarmNames, Vni,
 };
 #[cfg(doc)]
 use crate::rows::{Endpoint, Network, Node, Service};
@@ -170,6 +171,10 @@ pub enum Command {
     PutPolicy(#[serde(serialize_with = "since::always::<13, _, _>")] Box<Policy>),
     /// Removes a policy.
     RemovePolicy(#[serde(serialize_with = "since::always::<13, _, _>")] PolicyId),
+    /// Creates a floating IP if its revision is 0. Otherwise replaces it, unless it has another revision.
+    PutFloatingIp(#[serde(serialize_with = "since::always::<13, _, _>")] Box<FloatingIp>),
+    /// Removes a floating IP on which no service publishes a port.
+    RemoveFloatingIp(#[serde(serialize_with = "since::always::<13, _, _>")] IpAddr),
 }
 
 impl Command {
@@ -205,6 +210,9 @@ impl Command {
         let needs_host_ports = match self {
             Self::SetUnlockKey(_) => return 8,
             Self::PutPolicy(_) | Self::RemovePolicy(_) => return POLICIES,
+            Self::PutFloatingIp(_) | Self::RemoveFloatingIp(_) => return FLOATING_IPS,
+            Self::UpdateNode { change, .. } if change.links.is_some() => return FLOATING_IPS,
+            Self::CreateNetwork(spec) if spec.grows.is_some() => return GROWING_NETWORKS,
             Self::Workload(command) => return command.protocol(),
             Self::UpdateNode { change, .. } if change.swarm.is_some() => return SWARM_REPORTS,
             Self::UpdateNode { change, .. } if change.availability == Some(Availability::Pause) => {
@@ -399,6 +407,12 @@ pub struct NodeChange {
         deserialize_with = "since::read::<13, _, _>"
     )]
     pub swarm: Option<Arc<SwarmNames>>,
+    /// See [`Node::links`].
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub links: Option<Arc<NodeLinks>>,
 }
 
 /// Network to create.
@@ -434,6 +448,12 @@ pub struct NetworkSpec {
     /// Create the ingress network, which carries published ports and gives every node an address.
     /// Refused if there is one already.
     pub ingress: bool,
+    /// See [`Network::grows`]; `None`: only if the cluster assigns the IPv4 subnet.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub grows: Option<bool>,
 }
 
 /// Changes for [`Command::UpdateNetwork`].

@@ -18,8 +18,8 @@ use crate::rows::{
 use crate::state::State;
 use crate::state::strategies::any_command;
 use crate::state::testing::{
-    endpoint_id, endpoint_spec, init_cluster, network_id, network_spec, node_id, node_spec, policy,
-    port, proposal, service_id, service_spec, settings, settings_change,
+    endpoint_id, endpoint_spec, floating_ip, init_cluster, network_id, network_spec, node_id,
+    node_spec, policy, port, proposal, service_id, service_spec, settings, settings_change,
 };
 
 /// Name and bytes in hexadecimal, one per line: a proposal with each command, then the changes and
@@ -83,6 +83,7 @@ fn commands() -> Vec<Command> {
         Command::UpdateNode {
             id: node_id(2),
             change: Box::new(NodeChange {
+                links: None,
                 addr: Some("[2001:db8::2]:2377".parse().unwrap()),
                 data_path_addr: Some("198.18.0.22".parse().unwrap()),
                 underlay_mtu: Some(9000),
@@ -296,6 +297,8 @@ fn commands() -> Vec<Command> {
         })),
         Command::PutPolicy(Box::new(policy(1, "db"))),
         Command::RemovePolicy(policy(1, "db").id),
+        Command::PutFloatingIp(Box::new(floating_ip("192.0.2.100"))),
+        Command::RemoveFloatingIp([192, 0, 2, 100].into()),
     ]
 }
 
@@ -329,6 +332,8 @@ fn name(command: &Command) -> &'static str {
         Command::Workload(_) => "Workload",
         Command::PutPolicy(_) => "PutPolicy",
         Command::RemovePolicy(_) => "RemovePolicy",
+        Command::PutFloatingIp(_) => "PutFloatingIp",
+        Command::RemoveFloatingIp(_) => "RemoveFloatingIp",
     }
 }
 

@@ -173,3 +173,5 @@ pub const POLICIES: usize = 4096;
 pub const POLICY_ENTRIES: usize = 256;
 /// Longest selector or peer.
 pub const POLICY_ENTRY_BYTES: usize = 512;
+/// Floating IPs of a cluster.
+pub const FLOATING_IPS: usize = 256;

@@ -55,3 +55,9 @@ pub const FINDINGS: u16 = 13;
 
 /// Protocol version from which the cluster has network policies.
 pub const POLICIES: u16 = 13;
+
+/// Protocol version from which the cluster has floating IPs, and services with one port number have distinct mesh ports.
+pub const FLOATING_IPS: u16 = 13;
+
+/// Protocol version from which networks get further subnets from the pools.
+pub const GROWING_NETWORKS: u16 = 13;

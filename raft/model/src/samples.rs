@@ -33,6 +33,7 @@ pub fn node(number: u8, mtu: u32) -> Node {
         demoted: 0,
         created_ms: 0,
         updated_ms: 0,
+        links: Arc::default(),
         swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
@@ -56,6 +57,7 @@ pub fn network(number: u8) -> Network {
         settings: Default::default(),
         ingress: false,
         allow_overlap: false,
+        grows: None,
         created_ms: 0,
         labels: Labels::new(),
         revision: 1,
@@ -144,6 +146,7 @@ pub fn service(number: u8, networks: &[u8]) -> Service {
         labels: Labels::new(),
         revision: 1,
         ends_with_endpoints: false,
+        mesh_ports: Default::default(),
     }
 }
 

@@ -32,6 +32,8 @@ pub enum Topic {
     /// Like [`Self::TestTunnel`] for the plain or the encrypted tunnel, with the age of the receiver's device.
     /// It needs protocol 13.
     TestPath,
+    /// Asks the receiver's segment for an address that is to become a floating IP. It needs protocol 13.
+    ProbeAddress,
 }
 
 impl Topic {
@@ -44,7 +46,11 @@ impl Topic {
     pub fn is_rare(self) -> bool {
         matches!(
             self,
-            Self::ReportFindings | Self::OwnFindings | Self::TestTunnel | Self::TestPath
+            Self::ReportFindings
+                | Self::OwnFindings
+                | Self::TestTunnel
+                | Self::TestPath
+                | Self::ProbeAddress
         )
     }
 
@@ -55,6 +61,8 @@ impl Topic {
             Self::OwnNumbers | Self::EventReasons | Self::TaskContainers | Self::OwnFindings => {
                 false
             }
+            // Only managers create floating IPs.
+            Self::ProbeAddress => false,
             // Output and packets may contain secrets.
             Self::TaskLogs | Self::Observe => false,
             // The answers concern only the caller.

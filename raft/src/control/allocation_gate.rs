@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use weft_model::command::{Command, Proposal};
+use weft_model::command::{Command, NetworkChange, Proposal};
 use weft_model::workload::WorkloadCommand;
 use weft_model::{NodeId, NodeStatus};
 
@@ -78,6 +78,17 @@ fn only_encrypts(command: &Command) -> bool {
     matches!(command, Command::UpdateNetwork { change, .. } if **change == encryption())
 }
 
+fn only_adds_subnets(command: &Command) -> bool {
+    let Command::UpdateNetwork { change, .. } = command else {
+        return false;
+    };
+    let subnets = NetworkChange {
+        subnets_add: change.subnets_add.clone(),
+        ..NetworkChange::default()
+    };
+    **change == subnets
+}
+
 impl ActiveMembership {
     /// Returns whether the leader may assign addresses.
     pub(super) fn may_allocate(&self) -> bool {
@@ -111,10 +122,13 @@ impl ActiveMembership {
         is_open
     }
 
-    /// Lets a worker's claim encrypt a shared network again while the nodes return. Otherwise a restore would
-    /// send the traffic of running containers in clear.
-    pub(super) fn permit_encryption(&self, claim: &mut Arc<Proposal>) {
-        if only_encrypts(&claim.command) && self.is_leader() && !self.may_allocate() {
+    /// Lets a worker's claim encrypt or extend a shared network again while the nodes return. Otherwise a restore would
+    /// send the traffic of running containers in clear, or leave them without their subnet.
+    pub(super) fn permit_network_claim(&self, claim: &mut Arc<Proposal>) {
+        if (only_encrypts(&claim.command) || only_adds_subnets(&claim.command))
+            && self.is_leader()
+            && !self.may_allocate()
+        {
             Arc::make_mut(claim).by = None;
         }
     }

@@ -123,6 +123,8 @@ pub(super) fn command(
         | Command::SetUnlockKey(_)
         | Command::PutPolicy(_)
         | Command::RemovePolicy(_)
+        | Command::PutFloatingIp(_)
+        | Command::RemoveFloatingIp(_)
         | Command::RotateToken { .. }
         | Command::SetRole { .. }
         | Command::DismissNode { .. } => manager_by_name(role, view),

@@ -274,7 +274,7 @@ impl ActiveMembership {
         is_claim: bool,
     ) -> Response {
         if is_claim {
-            self.permit_encryption(&mut proposal);
+            self.permit_network_claim(&mut proposal);
         } else {
             self.await_allocation(&proposal.command).await;
         }

@@ -229,6 +229,7 @@ fn row(id: NodeId, addr: SocketAddr) -> Node {
         demoted: 0,
         created_ms: 0,
         updated_ms: 0,
+        links: Default::default(),
         swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),

@@ -53,6 +53,7 @@ impl EndpointFilter {
             endpoints: endpoints.map(|(id, row)| (*id, row.clone())).collect(),
             services: whole.services.clone(),
             policies: whole.policies.clone(),
+            floating_ips: whole.floating_ips.clone(),
         }
     }
 

@@ -205,7 +205,7 @@ impl<'a> Migration<'a> {
         for request in plan
             .networks
             .iter()
-            .map(|network| translate::network(network))
+            .map(|network| translate::network(network, swarm))
         {
             if let Err(error) = self.weft.create("network", &request).await {
                 refused.push((request, error));

@@ -104,6 +104,9 @@ pub(crate) struct Task {
     pub(crate) spec: Value,
     pub(crate) desired_state: TaskState,
     pub(crate) status: TaskStatus,
+    /// Its networks. Only here does Swarm show their specs.
+    #[serde(default)]
+    pub(crate) networks_attachments: Value,
 }
 
 #[derive(Clone, Debug, Deserialize)]

@@ -361,3 +361,21 @@ fn name_does_not_make_a_service_the_secret_reader() {
         &json!({"Spec": {"Name": "weft-secret-reader"}})
     ));
 }
+
+#[test]
+fn network_grows_unless_its_spec_names_the_subnet() {
+    let network = |subnet: &str| json!({"Id": "n", "IPAM": {"Config": [{"Subnet": subnet}]}});
+    let grows = |subnet: &str, spec: Option<Value>| {
+        let (mut swarm, _) = clusters();
+        let attached = spec
+            .map(|it| json!([{"Network": {"ID": "n", "Spec": {"IPAMOptions": {"Configs": it}}}}]));
+        swarm.tasks[0].networks_attachments = attached.unwrap_or_default();
+        translate::network(&network(subnet), &swarm)["IPAM"]["Options"]["weft.grows"] == "true"
+    };
+    assert!(grows("172.20.1.0/26", Some(Value::Null)));
+    assert!(!grows(
+        "10.0.1.0/24",
+        Some(json!([{"Subnet": "10.0.1.0/24"}]))
+    ));
+    assert!(grows("10.0.1.0/24", None) && !grows("172.20.0.0/16", None));
+}

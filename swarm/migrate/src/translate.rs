@@ -1,9 +1,10 @@
 //! Converts Swarm's objects to requests for weft.
 
 use serde_json::{Value, json};
+use weft_model::GROWS_OPTION;
 use weft_tasks::options::HOME;
 
-use crate::cluster::{Cluster, by_id, connections, constraints, name, text};
+use crate::cluster::{Cluster, by_id, connections, constraints, id, items, name, text};
 use crate::objects::{Availability, Node, NodeSpec};
 use crate::parking::Record;
 
@@ -84,8 +85,33 @@ fn constraint(rule: &str, swarm: &Cluster, weft: &Cluster) -> Option<String> {
     (new != (rule.key)(node)).then(|| format!("{}={new}", rule.head))
 }
 
-pub(crate) fn network(network: &Value) -> Value {
+/// Whether Swarm has chosen the subnet of a network. Without a task that shows the spec, a block of Swarm's default pool
+/// counts as chosen.
+fn has_assigned_subnet(network: &Value, swarm: &Cluster) -> bool {
+    let tasks = swarm.tasks.iter().chain(&swarm.attachments);
+    let mut attached = tasks
+        .flat_map(|task| items(&task.networks_attachments))
+        .map(|it| &it["Network"]);
+    let subnets = |configs| {
+        items(configs)
+            .iter()
+            .map(|it| text(&it["Subnet"]))
+            .filter(|it| it.contains('.'))
+    };
+    match attached.find(|it| it["ID"] == id(network)) {
+        Some(shown) => subnets(&shown["Spec"]["IPAMOptions"]["Configs"])
+            .next()
+            .is_none(),
+        None => subnets(&network["IPAM"]["Config"])
+            .all(|it| it.starts_with("10.") && it.ends_with("/24")),
+    }
+}
+
+pub(crate) fn network(network: &Value, swarm: &Cluster) -> Value {
     let mut request = json!({"IPAM": {"Config": network["IPAM"]["Config"]}});
+    if has_assigned_subnet(network, swarm) {
+        request["IPAM"]["Options"] = json!({GROWS_OPTION: "true"});
+    }
     for key in [
         "Name",
         "Driver",

@@ -3,6 +3,7 @@
 mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use hyper::StatusCode;
 use serde::de::DeserializeOwned;
@@ -19,7 +20,7 @@ use weft_model::{
 };
 use weft_tasks::container::TASK_NETWORK;
 use weft_tasks::options::{self, Reschedule, TaskOptions, label};
-use weft_tasks::spec::Spec;
+use weft_tasks::spec::{PortConfig, Spec};
 use weft_tasks::version::Version;
 use weft_tasks::{short_line, volumes};
 
@@ -33,6 +34,7 @@ const AFFINITY: &str = "weft.affinity";
 const DRAIN_TIMEOUT: &str = "weft.drain-timeout";
 const IDLE_TIMEOUT: &str = "weft.idle-timeout";
 const SOURCE: &str = "weft.source";
+const PUBLISH_IP: &str = "weft.publish-ip";
 
 pub(super) async fn define(
     shared: &Shared,
@@ -70,7 +72,14 @@ pub(super) async fn define(
 
 fn unknown_labels(spec: &Spec) -> Option<String> {
     let known = [
-        &[SCHEDULER, AFFINITY, DRAIN_TIMEOUT, IDLE_TIMEOUT, SOURCE][..],
+        &[
+            SCHEDULER,
+            AFFINITY,
+            DRAIN_TIMEOUT,
+            IDLE_TIMEOUT,
+            SOURCE,
+            PUBLISH_IP,
+        ][..],
         &options::LABELS,
         &POLICY_LABELS,
     ]
@@ -112,21 +121,41 @@ fn variant<T: DeserializeOwned>(text: &str) -> serde_json::Result<T> {
     serde_json::from_value(text.into())
 }
 
+/// Returns the addresses of the published ports; `None` stands for all.
+fn publish_ips(spec: &Spec) -> Result<Vec<Option<IpAddr>>, String> {
+    let parse = |text: &str| {
+        if spec.ports(PublishMode::Host).next().is_some() {
+            return Err(
+                "Docker publishes ports with mode host on all addresses; use mode ingress, or omit the label",
+            );
+        }
+        let addresses = text.split(',').map(|it| it.trim().parse().map(Some));
+        let addresses: Result<Vec<_>, _> = addresses.collect();
+        addresses.map_err(|_| "write floating IPs or addresses of nodes, separated by commas")
+    };
+    Ok(label(&spec.labels, PUBLISH_IP, parse)?.unwrap_or_else(|| vec![None]))
+}
+
 /// Returns the service without networks.
 fn service(id: ServiceId, spec: &Spec) -> Result<ServiceSpec, String> {
     let labels = &spec.labels;
     let source = label(labels, SOURCE, variant::<SourceMode>)?;
-    let ports = spec.ports(PublishMode::Ingress).map(|port| PublishedPort {
+    let published = |port: &PortConfig, ip| PublishedPort {
         published: port.published_port,
         target: port.target_port,
         protocol: port.protocol.unwrap_or_default(),
         mode: PublishMode::Ingress,
-        ip: None,
+        ip,
         source: source
             .filter(|source| *source != SourceMode::ProxyV2 || port.protocol != Some(Protocol::Udp))
             .unwrap_or_default(),
         allow_from: Vec::new(),
         force: false,
+    };
+    // The ports of the first address come first, where answers look for the assigned numbers.
+    let ports = publish_ips(spec)?.into_iter().flat_map(|ip| {
+        let ports = spec.ports(PublishMode::Ingress);
+        ports.map(move |port| published(port, ip))
     });
     let drain = label(labels, DRAIN_TIMEOUT, |text| {
         duration::millis(text, &limits::DRAIN_TIMEOUTS_MS)

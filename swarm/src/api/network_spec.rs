@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use weft_api::types::NetworkCreateRequest;
-use weft_model::{Labels, Network};
+use weft_model::{GROWS_OPTION, Labels, Network};
 use weft_tasks::decode::decode;
 use weft_tasks::short_line;
 
@@ -56,6 +56,7 @@ struct Body {
 struct Ipam {
     driver: String,
     config: Vec<Pool>,
+    options: Labels,
 }
 
 #[derive(Default, Deserialize)]
@@ -92,6 +93,12 @@ pub(super) fn is_for_cluster(body: &[u8]) -> bool {
     decode(body).is_ok_and(|(Kind { driver, scope }, _)| driver == "overlay" || scope == "swarm")
 }
 
+fn unknown_option(field: &str) -> String {
+    short_line(&format!(
+        "{field} is ignored: weft does not know this option"
+    ))
+}
+
 /// Returns the request, and warnings about ignored fields.
 pub(super) fn parse(body: &[u8]) -> Result<(NetworkCreateRequest, Vec<String>), String> {
     let (body, mut warnings): (Body, _) = decode(body)?;
@@ -103,6 +110,15 @@ pub(super) fn parse(body: &[u8]) -> Result<(NetworkCreateRequest, Vec<String>), 
     }
     if body.config_from.values().any(|network| !network.is_empty()) {
         return Err("ConfigFrom: not supported; pass subnet and parent directly, or use 'weft network create'".to_owned());
+    }
+    let mut grows = None;
+    for (key, value) in &body.ipam.options {
+        if key == GROWS_OPTION {
+            let refusal = |_| format!("IPAM.Options: {key}={value} is invalid; use true or false");
+            grows = Some(value.parse().map_err(refusal)?);
+        } else {
+            warnings.push(unknown_option(&format!("IPAM.Options.{key}")));
+        }
     }
     let pools = &body.ipam.config;
     let mut request = NetworkCreateRequest {
@@ -120,6 +136,7 @@ pub(super) fn parse(body: &[u8]) -> Result<(NetworkCreateRequest, Vec<String>), 
             .collect(),
         ipv6: body.enable_ipv6 && body.enable_ipv4 != Some(false),
         labels: body.labels,
+        grows,
         ingress: body.ingress,
         ..NetworkCreateRequest::default()
     };
@@ -144,9 +161,7 @@ pub(super) fn parse(body: &[u8]) -> Result<(NetworkCreateRequest, Vec<String>), 
             "macvlan_mode" | "ipvlan_mode" => {
                 _ = request.options.insert("mode".to_owned(), value.clone())
             }
-            _ => warnings.push(short_line(&format!(
-                "Options.{key} is ignored: weft does not know this option"
-            ))),
+            _ => warnings.push(unknown_option(&format!("Options.{key}"))),
         }
     }
     let settings = DockerSettings {

@@ -10,6 +10,7 @@ pub mod crowd;
 pub mod disk;
 pub mod echo;
 pub mod fast_path;
+pub mod floating;
 pub mod flows;
 pub mod forge;
 pub mod ghost;

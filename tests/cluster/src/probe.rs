@@ -98,6 +98,9 @@ fn dispatch(args: &[&str]) -> Result<()> {
             let to = SocketAddr::new(to.parse()?, port.parse()?);
             crate::backend::load(protocol, to, per_second.parse()?, from.parse()?)
         }
+        ["outage", to, port] => {
+            crate::floating::outage(SocketAddr::new(to.parse()?, port.parse()?))
+        }
         ["reach"] => crate::reach::main(),
         ["serve-all", name] => crate::reach::serve(name),
         ["push", port] => crate::reach::push(port.parse()?),

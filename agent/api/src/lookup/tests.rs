@@ -182,6 +182,7 @@ fn a_node(byte: u8, name: &str) -> Node {
         demoted: 0,
         created_ms: 0,
         updated_ms: 0,
+        links: Default::default(),
         swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
@@ -201,6 +202,7 @@ fn a_network(byte: u8, name: &str) -> Network {
         settings: Default::default(),
         ingress: false,
         allow_overlap: false,
+        grows: None,
         created_ms: 0,
         labels: BTreeMap::new(),
         revision: 1,
@@ -222,6 +224,7 @@ fn a_service(byte: u8, name: &str) -> Service {
         labels: BTreeMap::new(),
         revision: 1,
         ends_with_endpoints: false,
+        mesh_ports: Default::default(),
     }
 }
 

@@ -7,6 +7,7 @@
     reason = "test fixtures"
 )]
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -230,6 +231,28 @@ impl ApiBackend for Fake {
     }
     fn policy_check(&self, request: PolicyCheckRequest) -> ApiFuture<'_, PolicyCheck> {
         self.reply(format!("{request:?}"), PolicyCheck::default())
+    }
+    fn floating_ips(&self) -> ApiFuture<'_, Vec<FloatingIp>> {
+        self.reply("floating_ips".to_owned(), vec![FloatingIp::default()])
+    }
+    fn floating_ip(&self, address: IpAddr) -> ApiFuture<'_, FloatingIp> {
+        self.reply(format!("floating_ip {address}"), FloatingIp::default())
+    }
+    fn floating_ip_create(&self, request: FloatingIpCreateRequest) -> ApiFuture<'_, FloatingIp> {
+        self.reply(format!("{request:?}"), FloatingIp::default())
+    }
+    fn floating_ip_update(
+        &self,
+        address: IpAddr,
+        selection: NodeSelection,
+    ) -> ApiFuture<'_, FloatingIp> {
+        self.reply(format!("{address} {selection:?}"), FloatingIp::default())
+    }
+    fn floating_ip_remove(&self, address: IpAddr) -> ApiFuture<'_, FloatingIp> {
+        self.reply(
+            format!("floating_ip_remove {address}"),
+            FloatingIp::default(),
+        )
     }
     fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace> {
         self.reply(format!("{request:?}"), Trace::default())

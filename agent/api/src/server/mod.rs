@@ -3,6 +3,7 @@
 mod answer;
 #[cfg(test)]
 pub(crate) mod fake;
+mod floating_ips;
 mod limits;
 mod nodes;
 mod observe;

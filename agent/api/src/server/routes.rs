@@ -12,8 +12,8 @@ use utoipa_axum::routes;
 
 use super::answer::{ApiResult, ErrorResponse, JsonBody, PathParams, QueryString};
 use super::{
-    Api, limits, nodes, observe, policies, recovery, services, timeout_error, too_many_requests,
-    unlock,
+    Api, floating_ips, limits, nodes, observe, policies, recovery, services, timeout_error,
+    too_many_requests, unlock,
 };
 use crate::types::{
     ApiError, Applied, AttachRequest, Ca, DetachQuery, Diagnosis, Endpoint, EndpointUpdateRequest,
@@ -46,6 +46,7 @@ const WAIT_MARGIN: Duration = Duration::from_secs(5);
         (name = "endpoints", description = "Attachments of containers"),
         (name = "services", description = "Groups of endpoints with a common name, virtual IPs and published ports"),
         (name = "policies", description = "Restrictions on the connections of containers"),
+        (name = "floating-ips", description = "Addresses that move to another node when their holder fails"),
         (name = "traffic", description = "Traces, flows and captures"),
         (name = "changes", description = "Events, and the progress of changes"),
     )
@@ -95,6 +96,7 @@ fn documented() -> OpenApiRouter<Api> {
         .routes(routes!(endpoint, endpoint_update, detach))
         .merge(services::documented())
         .merge(policies::documented())
+        .merge(floating_ips::documented())
         .merge(recovery::documented())
         .merge(unlock::documented())
         .routes(routes!(wait))

@@ -42,6 +42,19 @@ fn operations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         ("GET", "/v1/nodes/h1", None),
         ("PATCH", "/v1/nodes/h1", Some(json!({"role": "worker"}))),
         ("DELETE", "/v1/nodes/h1?force=true", None),
+        ("GET", "/v1/floating-ips", None),
+        (
+            "POST",
+            "/v1/floating-ips",
+            Some(json!({"address": "192.0.2.9"})),
+        ),
+        ("GET", "/v1/floating-ips/192.0.2.9", None),
+        (
+            "PATCH",
+            "/v1/floating-ips/192.0.2.9",
+            Some(json!({"nodes": ["h1"]})),
+        ),
+        ("DELETE", "/v1/floating-ips/2001:db8::9", None),
         ("GET", "/v1/policies", None),
         (
             "POST",
@@ -295,6 +308,7 @@ fn template(path: &str) -> String {
         ["", "v1", "tokens", _] => "/v1/tokens/{role}".into(),
         ["", "v1", "tokens", _, "rotate"] => "/v1/tokens/{role}/rotate".into(),
         ["", "v1", "ca" | "unlock-key", _] => path.into(),
+        ["", "v1", "floating-ips", _] => "/v1/floating-ips/{address}".into(),
         ["", "v1", "policies", _] => "/v1/policies/{policy}".into(),
         ["", "v1", list, _] => format!("/v1/{list}/{{{}}}", list.trim_end_matches('s')),
         _ => path.into(),

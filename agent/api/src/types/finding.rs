@@ -129,6 +129,8 @@ fn check_of(cause: Cause) -> &'static str {
         Cause::EngineHung | Cause::NetworkInSwarm => "docker",
         Cause::Task => "task",
         Cause::Policy => "policy",
+        Cause::FloatingIp | Cause::AddressConflict => "floating-ip",
+        Cause::NetworkFull => "network-full",
         Cause::PortInUse | Cause::PortInUseByDocker => "port",
         Cause::PublishedPort => "published-port",
         Cause::Firewall | Cause::UnmanagedFirewall => "firewall",

@@ -10,6 +10,7 @@ mod endpoint;
 mod event;
 mod finding;
 pub(crate) mod flattened;
+mod floating_ip;
 mod flow;
 mod health;
 mod network;
@@ -38,6 +39,7 @@ pub use event::{
     Event, EventAction, EventObject, EventType, EventsQuery, FieldChange, HistoryQuery,
 };
 pub use finding::{Finding, Severity, Unexamined};
+pub use floating_ip::{FloatingIp, FloatingIpCreateRequest, NodeSelection};
 pub use flow::{Flow, FlowPeer, FlowReport, FlowsRequest, PeerKind};
 pub use health::{HealthCheck, HealthUpdate, Probe};
 pub use network::{Network, Route, Subnet};

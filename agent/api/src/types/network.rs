@@ -5,6 +5,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use weft_model::NetworkSettings;
+use weft_model::protocol::GROWING_NETWORKS;
 use weft_model::state::AddressUsage;
 
 /// An isolated layer-2 segment.
@@ -38,6 +39,9 @@ pub struct Network {
     pub ingress: bool,
     /// Whether its subnets may overlap another network's.
     pub allow_overlap: bool,
+    /// Whether it gets further subnets from the cluster's pools before it is full.
+    #[serde(default)]
+    pub grows: bool,
     /// Operator annotations.
     pub labels: BTreeMap<String, String>,
     /// Why it does not work on the responding node, in one line; `null` if it does.
@@ -118,6 +122,8 @@ impl Network {
             settings: row.settings,
             ingress: row.ingress,
             allow_overlap: row.allow_overlap,
+            grows: view.is_at(GROWING_NETWORKS)
+                && view.cluster.as_ref().is_some_and(|it| row.may_grow(it)),
             labels: row.labels.clone(),
             error: None,
             warnings: Vec::new(),

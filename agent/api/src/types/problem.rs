@@ -52,7 +52,11 @@ impl Problem {
 
     /// Creates a problem whose message ends with this remedy.
     pub fn with_remedy(object: &str, reason: &str, remedy: &str) -> Self {
-        let advice = Advice::new(usual(object).0, reason, remedy);
+        Self::advised(object, Advice::new(usual(object).0, reason, remedy))
+    }
+
+    /// Creates a problem with its own cause and remedy.
+    pub fn advised(object: &str, advice: Advice) -> Self {
         Self {
             object: object.to_owned(),
             message: advice.to_string(),

@@ -148,6 +148,9 @@ pub struct NetworkCreateRequest {
     /// Use this network for published ports. At most one network can be used; every node gets an address from
     /// it.
     pub ingress: bool,
+    /// Add subnets from the cluster's pools before it is full. Default: only if `subnets` has none of IPv4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grows: Option<bool>,
 }
 
 /// Changes a network. Omitted fields keep their value.

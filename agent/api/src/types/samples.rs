@@ -58,6 +58,7 @@ pub fn a_network() -> Network {
         settings: Default::default(),
         ingress: false,
         allow_overlap: false,
+        grows: true,
         labels: [].into(),
         error: None,
         warnings: vec!["MTU 1450 does not fit".into()],
@@ -215,6 +216,7 @@ pub fn a_status() -> Status {
         tasks: None,
         fast_path: Vec::new(),
         findings: Vec::new(),
+        floating_ips: Vec::new(),
         unexamined: Vec::new(),
         dns: Some(DnsStatus {
             serving: 2,

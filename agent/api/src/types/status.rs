@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Finding, NodeStatus, Problem, Role, TasksStatus, Unexamined};
+use super::{Finding, FloatingIp, NodeStatus, Problem, Role, TasksStatus, Unexamined};
 
 /// State of an agent and its view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -61,6 +61,9 @@ pub struct Status {
     /// Networks with `fast_path`, by name.
     #[serde(default)]
     pub fast_path: Vec<FastPathStatus>,
+    /// All floating IPs, by address.
+    #[serde(default)]
+    pub floating_ips: Vec<FloatingIp>,
     /// Problems of the whole cluster, the most severe first. A worker lacks those that only other nodes know.
     #[serde(default)]
     pub findings: Vec<Finding>,

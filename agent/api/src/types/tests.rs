@@ -42,7 +42,7 @@ fn network_has_documented_fields() {
             "routes": [{"destination": "172.16.0.0/12", "via": "10.0.1.9"}],
             "aux_addresses": {}, "mtu": 1450, "encrypted": false, "internal": false, "multicast": false, "attachable": true,
             "flows": false, "fast_path": false,
-            "ingress": false, "allow_overlap": false, "labels": {}, "error": null,
+            "ingress": false, "allow_overlap": false, "grows": true, "labels": {}, "error": null,
             "warnings": ["MTU 1450 does not fit"], "revision": 8,
         }),
     );
@@ -206,7 +206,7 @@ fn status_has_documented_fields() {
         },
     });
     // The macro has reached its limit of fields.
-    for list in ["hung_engines", "findings", "unexamined"] {
+    for list in ["hung_engines", "floating_ips", "findings", "unexamined"] {
         expected[list] = json!([]);
     }
     expected["data_path_port"] = json!(4789);

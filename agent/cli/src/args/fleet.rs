@@ -1,4 +1,5 @@
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -46,6 +47,9 @@ pub struct BootstrapArgs {
     /// Where hosts reach each other [default: a private network]
     #[arg(long, value_name = "IFACE|CIDR", value_parser = value::advertise)]
     pub advertise_addr: Option<Advertise>,
+    /// Free address that survives its host; repeatable
+    #[arg(long, value_name = "ADDRESS", value_parser = value::ip)]
+    pub floating_ip: Vec<IpAddr>,
     /// Explains how to give the port of `ssh`.
     #[arg(short, long, hide = true, value_parser = value::ssh_port)]
     pub port: Option<u16>,

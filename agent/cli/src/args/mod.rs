@@ -3,6 +3,7 @@
 mod cluster;
 mod container;
 mod fleet;
+mod floating_ip;
 mod health;
 mod install;
 mod lab;
@@ -28,6 +29,7 @@ pub use container::{
     AttachArgs, DetachArgs, EndpointCommand, EndpointUpdateArgs, ExecArgs, RunArgs,
 };
 pub use fleet::{Advertise, BootstrapArgs, MigrateArgs, UpgradeArgs};
+pub use floating_ip::{FloatingIpCommand, SelectionArgs};
 pub use health::{HealthTimingArgs, ProbeOrNone};
 pub use install::{InstallArgs, ManArgs, UninstallArgs};
 pub use lab::{LabCommand, LabDemoArgs, LabExecArgs, LabName, LabStatusArgs, LabUpArgs};
@@ -137,6 +139,9 @@ pub enum Verb {
     /// Restrict the connections of containers
     #[command(subcommand)]
     Policy(PolicyCommand),
+    /// Manage addresses that move to another host when theirs fails
+    #[command(subcommand)]
+    FloatingIp(FloatingIpCommand),
     /// Run a command in a new network namespace, attached to networks
     Run(RunArgs),
     /// Run a program of this host inside an endpoint's namespace

@@ -6,8 +6,7 @@ use std::net::IpAddr;
 
 use futures_util::future::join_all;
 use weft_api::exit::CliError;
-use weft_api::types::Finding;
-use weft_api::types::Node;
+use weft_api::types::{Finding, Node};
 use weft_base::terminal;
 
 use super::enrol::{Task, enrol};
@@ -20,7 +19,7 @@ use super::request::Request;
 use super::ssh::Ssh;
 use super::step::Step;
 use super::verify::{self, Expected};
-use super::{Work, addresses, problems};
+use super::{Work, addresses, floating, problems};
 use crate::args::BootstrapArgs;
 use crate::docker_context;
 use crate::doctor::HostReport;
@@ -101,6 +100,7 @@ impl Work for Request {
         let (Some(first), Some(last)) = (members.first(), members.last()) else {
             return Ok(());
         };
+        floating::set_up(first, &self.args.floating_ip, out).await?;
         if self.args.migrate {
             preview.migrate(first, out).await?;
         } else {
@@ -152,6 +152,7 @@ async fn make_plan<'a>(
         .collect();
     let network =
         network::select(member, &surveys, request).map_err(|found| problems.extend(found));
+    problems.extend(floating::check(hosts, &request.args.floating_ip).await);
     let (Ok(mut actions), Ok(mut network), true) = (actions, network, problems.is_empty()) else {
         return Err(problems);
     };

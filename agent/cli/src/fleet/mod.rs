@@ -12,6 +12,7 @@
 mod addresses;
 mod bootstrap;
 mod enrol;
+mod floating;
 mod host;
 mod migration;
 mod network;

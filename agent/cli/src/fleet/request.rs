@@ -36,7 +36,9 @@ impl Request {
         ];
         let pools = args.default_addr_pool.iter();
         let pools = pools.map(|pool| ("--default-addr-pool", Some(pool.to_string())));
-        let options = options.into_iter().chain(pools);
+        let floating = args.floating_ip.iter();
+        let floating = floating.map(|address| ("--floating-ip", Some(address.to_string())));
+        let options = options.into_iter().chain(pools).chain(floating);
         let options = options.filter_map(|(flag, value)| Some([flag.to_owned(), value?]));
         let words = [self.program.clone(), "bootstrap".to_owned()].into_iter();
         let words = words.chain(args.hosts).chain(options.flatten());

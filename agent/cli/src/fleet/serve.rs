@@ -20,7 +20,7 @@ use weft_host::config::Config;
 use weft_raft::control::DataDir;
 
 use super::step::{Answer, Explained, LINE_MAX, READY, SILENCE, Step};
-use super::{RETRY, VERIFY};
+use super::{RETRY, VERIFY, floating};
 use crate::args::MigrateArgs;
 use crate::doctor::{HostReport, Survey};
 use crate::install::{self, Change, InstallLock, Installed, Program, settings};
@@ -169,6 +169,12 @@ impl Server {
                 let mut out = Vec::new();
                 let planned = migrate::preview(&self.config, &hosts, &mut out).await;
                 return outcome(&out, planned.err());
+            }
+            Step::SurveyAddress(address) => {
+                return json(&floating::survey(&self.client, address).await);
+            }
+            Step::CreateFloatingIp(address) => {
+                return json(&floating::create(&self.client, address).await?);
             }
             Step::Activate => {
                 self.fetch_key().await?;

@@ -85,6 +85,10 @@ pub(super) enum Step {
     SurveyTasks,
     /// Like `Migrate`, but only prints the plan, given the answers of all hosts to `SurveyTasks`.
     PreviewMigration(Vec<(String, TaskContainers)>),
+    /// Returns an [`AddressSurvey`](super::floating::AddressSurvey).
+    SurveyAddress(IpAddr),
+    /// Creates a floating IP unless it exists. Returns its [`FloatingIp`](weft_api::types::FloatingIp).
+    CreateFloatingIp(IpAddr),
 }
 
 impl Step {

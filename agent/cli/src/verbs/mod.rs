@@ -4,7 +4,9 @@ mod ca;
 pub(crate) mod capture;
 mod cluster;
 pub(crate) mod container;
+mod each;
 mod endpoint;
+mod floating_ip;
 mod flows;
 pub(crate) mod lab;
 mod network;
@@ -65,6 +67,7 @@ pub(super) async fn run(verb: Verb, client: &Client, out: &mut dyn Write) -> Res
         }
         Verb::Endpoint(EndpointCommand::Update(args)) => endpoint::update(client, args, out).await,
         Verb::Service(command) => service::run(client, command, out).await,
+        Verb::FloatingIp(command) => floating_ip::run(client, command, out).await,
         Verb::Status(args) => status::status(client, args, out).await,
         Verb::Doctor(args) => crate::doctor::run(client, args.output.format, out).await,
         Verb::Bootstrap(args) => crate::fleet::bootstrap(args, out).await,

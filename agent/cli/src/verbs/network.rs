@@ -12,6 +12,7 @@ use weft_base::files::replace_with;
 use weft_host::config;
 use weft_model::{Driver, NetworkSettings};
 
+use super::each::remove_each;
 use super::read;
 use crate::args::{Format, InspectArgs, NetworkCreateArgs, NetworkUpdateArgs};
 
@@ -35,6 +36,7 @@ pub(super) async fn create(
         ipv6: args.ipv6,
         mtu: args.mtu,
         vni: args.vni,
+        grows: None,
         settings: NetworkSettings {
             internal: args.internal,
             multicast: args.multicast,
@@ -187,19 +189,17 @@ pub(super) async fn cni(
     .map_err(|error| CliError::failed(format!("cannot write {}: {error}", file.display())))
 }
 
-/// Continues after an error, like `rm`; the first error determines the exit status.
 pub(super) async fn remove(
     client: &Client,
     networks: Vec<String>,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let mut first = Ok(());
-    for network in networks {
-        match client.network_remove(&network).await {
-            Ok(removed) => writeln!(out, "{}", removed.name)?,
-            Err(error) if first.is_ok() => first = Err(error),
-            Err(error) => crate::print_error(&error),
-        }
-    }
-    first
+    let remove = async |network: String| {
+        Ok(writeln!(
+            out,
+            "{}",
+            client.network_remove(&network).await?.name
+        )?)
+    };
+    remove_each(networks, remove).await
 }

@@ -4,6 +4,7 @@ use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{Node, NodeUpdateRequest, Role};
 
+use super::each::remove_each;
 use super::read;
 use crate::args::{NodeCommand, NodeUpdateArgs};
 
@@ -81,22 +82,20 @@ async fn set_role(
     Ok(())
 }
 
-/// Continues after an error, like `rm`; the first error determines the exit status.
 async fn remove(
     client: &Client,
     nodes: Vec<String>,
     force: bool,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let mut first = Ok(());
-    for node in nodes {
-        match client.node_remove(&node, force).await {
-            Ok(removed) => writeln!(out, "{}", removed.name)?,
-            Err(error) if first.is_ok() => first = Err(error),
-            Err(error) => crate::print_error(&error),
-        }
-    }
-    first
+    let remove = async |node: String| {
+        Ok(writeln!(
+            out,
+            "{}",
+            client.node_remove(&node, force).await?.name
+        )?)
+    };
+    remove_each(nodes, remove).await
 }
 
 #[cfg(test)]

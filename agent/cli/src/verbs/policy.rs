@@ -13,6 +13,7 @@ use weft_api::types::{
 };
 use weft_base::terminal;
 
+use super::each::remove_each;
 use super::read::{self, Listed, print_note};
 use crate::args::{
     Format, PeerList, PolicyCheckArgs, PolicyCommand, PolicyCreateArgs, PolicyUpdateArgs,
@@ -92,22 +93,17 @@ async fn update(
     Ok(print(&answer, &answer.policy.name, args.dry_run, out)?)
 }
 
-/// Continues after an error, like `rm`; the first error determines the exit status.
 async fn remove(
     client: &Client,
     policies: &[String],
     dry_run: bool,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let mut first = Ok(());
-    for policy in policies {
-        match client.policy_remove(policy, dry_run).await {
-            Ok(answer) => print(&answer, &answer.policy.name, dry_run, out)?,
-            Err(error) if first.is_ok() => first = Err(error),
-            Err(error) => crate::print_error(&error),
-        }
-    }
-    first
+    let remove = async |policy: &String| {
+        let answer = client.policy_remove(policy, dry_run).await?;
+        Ok(print(&answer, &answer.policy.name, dry_run, out)?)
+    };
+    remove_each(policies, remove).await
 }
 
 /// Prints `result`, or the effects of a dry run.

@@ -10,6 +10,7 @@ use weft_api::types::{
 };
 use weft_model::LABEL_WORKLOAD;
 
+use super::each::remove_each;
 use super::read;
 use crate::args::{
     Format, HealthTimingArgs, InspectArgs, ProbeOrNone, ServiceCommand, ServiceCreateArgs,
@@ -271,21 +272,19 @@ fn volume(packets: u64, bytes: u64) -> String {
     format!("{packets} ({})", size(bytes))
 }
 
-/// Continues after an error, like `network rm`; the first error determines the exit status.
 async fn remove(
     client: &Client,
     services: Vec<String>,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let mut first = Ok(());
-    for service in services {
-        match client.service_remove(&service).await {
-            Ok(removed) => writeln!(out, "{}", removed.name)?,
-            Err(error) if first.is_ok() => first = Err(error),
-            Err(error) => crate::print_error(&error),
-        }
-    }
-    first
+    let remove = async |service: String| {
+        Ok(writeln!(
+            out,
+            "{}",
+            client.service_remove(&service).await?.name
+        )?)
+    };
+    remove_each(services, remove).await
 }
 
 #[cfg(test)]

@@ -50,6 +50,11 @@ fn page(status: &Status, out: &mut dyn Write) -> io::Result<()> {
     }
     section(
         out,
+        "Floating IPs:",
+        status.floating_ips.iter().map(ToString::to_string),
+    )?;
+    section(
+        out,
         "Fast path on this host:",
         status.fast_path.iter().map(fast_path),
     )?;

@@ -1,5 +1,6 @@
 //! Implements the local API: starts the work of each request.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,11 +8,12 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use weft_api::types::{
     ApiError, Applied, AttachRequest, Ca, CaptureItem, CaptureRequest, Diagnosis, Endpoint,
-    EndpointUpdateRequest, FlowReport, FlowsRequest, HistoryQuery, InitRequest, JoinRequest,
-    Joined, KeyChange, LeaveRequest, Network, NetworkCreateRequest, NetworkUpdateRequest, Node,
-    NodeUpdateRequest, Policy, PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest,
-    PolicyUpdateRequest, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
-    ServiceUpdateRequest, Status, Token, Trace, TraceRequest, UnlockKey, UnlockRequest,
+    EndpointUpdateRequest, FloatingIp, FloatingIpCreateRequest, FlowReport, FlowsRequest,
+    HistoryQuery, InitRequest, JoinRequest, Joined, KeyChange, LeaveRequest, Network,
+    NetworkCreateRequest, NetworkUpdateRequest, Node, NodeSelection, NodeUpdateRequest, Policy,
+    PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest, PolicyUpdateRequest,
+    RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, Status,
+    Token, Trace, TraceRequest, UnlockKey, UnlockRequest,
 };
 use weft_api::{ApiBackend, ApiFuture, WaitFor, lookup};
 use weft_model::BackupFile;
@@ -297,6 +299,30 @@ impl ApiBackend for Daemon {
 
     fn policy_check(&self, request: PolicyCheckRequest) -> ApiFuture<'_, PolicyCheck> {
         Box::pin(async { self.observer().check(request).await })
+    }
+
+    fn floating_ips(&self) -> ApiFuture<'_, Vec<FloatingIp>> {
+        Box::pin(async { self.list_floating_ips() })
+    }
+
+    fn floating_ip(&self, address: IpAddr) -> ApiFuture<'_, FloatingIp> {
+        Box::pin(async move { self.describe_floating_ip(address) })
+    }
+
+    fn floating_ip_create(&self, request: FloatingIpCreateRequest) -> ApiFuture<'_, FloatingIp> {
+        Box::pin(self.create_floating_ip(request))
+    }
+
+    fn floating_ip_update(
+        &self,
+        address: IpAddr,
+        selection: NodeSelection,
+    ) -> ApiFuture<'_, FloatingIp> {
+        Box::pin(self.update_floating_ip(address, selection))
+    }
+
+    fn floating_ip_remove(&self, address: IpAddr) -> ApiFuture<'_, FloatingIp> {
+        Box::pin(self.remove_floating_ip(address))
     }
 
     fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace> {

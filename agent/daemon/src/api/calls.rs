@@ -6,6 +6,7 @@ use futures_util::{StreamExt, TryFutureExt};
 use weft_model::codec::{decode, encode};
 use weft_model::topic::Topic;
 use weft_model::{NodeId, Role, View};
+use weft_overlay::floating::find_user;
 use weft_raft::control::{NodeHandler, StreamTask};
 use weft_swarm::Swarm;
 
@@ -92,6 +93,11 @@ impl Callees {
             Topic::TestTunnel => encode(&test(false).map(|(arrives, _)| arrives))?,
             Topic::TestPath => encode(&test(decode(&body)?))?,
             Topic::OwnFindings => daemon.own_report().await?,
+            Topic::ProbeAddress => encode(
+                &find_user(decode(&body)?)
+                    .await
+                    .map_err(anyhow::Error::msg)?,
+            )?,
             Topic::ReportFindings => daemon.take_report(caller, &body).map(|()| Vec::new())?,
         })
     }

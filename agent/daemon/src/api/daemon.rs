@@ -33,6 +33,7 @@ use crate::node::dataplane::DataplaneReport;
 use crate::node::dataplane::docker_sockets::DockerSockets;
 use crate::node::encryption::EncryptionReport;
 use crate::node::encryption::esp_test::EspTester;
+use crate::node::floating::FloatingIps;
 use crate::node::kernel_state::KernelState;
 use crate::node::names::NamesReport;
 use crate::node::reconcile_stats::Passes;
@@ -92,6 +93,7 @@ pub(crate) struct Daemon {
     pub(super) gatherings: Arc<Semaphore>,
     pub(super) observed: Arc<ObserverState>,
     pub(super) fast_path: FastPath,
+    pub(crate) floating: FloatingIps,
     pub(crate) enforcer: Enforcer,
     random: SystemRandom,
 }
@@ -122,6 +124,8 @@ pub(crate) struct DaemonParts {
     pub(crate) fast_path: FastPath,
     /// Enforces network policies.
     pub(crate) enforcer: Enforcer,
+    /// Elections of floating IPs.
+    pub(crate) floating: FloatingIps,
     /// Event channel.
     pub(crate) events: EventBroadcaster,
     /// Reasons why backends are unhealthy.
@@ -167,6 +171,7 @@ impl Daemon {
             )),
             enforcer: parts.enforcer,
             fast_path: parts.fast_path,
+            floating: parts.floating,
             random: SystemRandom::new(),
         }
     }

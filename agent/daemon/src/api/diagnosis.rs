@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft_api::types::{
-    Diagnosis, EspReport, MissingRoute, PathReport, Protocol, TunnelReport, Warning,
+    Diagnosis, EspReport, MissingRoute, PathReport, Protocol, Role, TunnelReport, Warning,
 };
 use weft_dataplane::client::DataplaneClient;
 use weft_encrypt::datapath::ESP_PORT;
@@ -98,6 +98,9 @@ async fn cheap(daemon: &Daemon) -> Diagnosis {
     let own = daemon.member_view(|view, this| Ok(view.nodes.get(&this).cloned()));
     warnings.extend(own.iter().flatten().flat_map(|own| lost_addresses(own)));
     warnings.extend(daemon.enforcer.warnings());
+    if own.iter().flatten().any(|own| own.role == Role::Manager) {
+        warnings.extend(daemon.control.with_view(weft_translate::full_networks));
+    }
     Diagnosis {
         tunnels_error: daemon
             .tunnels

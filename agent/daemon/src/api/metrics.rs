@@ -2,6 +2,7 @@
 
 mod encryption;
 mod findings;
+mod floating_ips;
 mod policies;
 mod tasks;
 
@@ -65,6 +66,7 @@ pub(crate) async fn page(daemon: Daemon) -> String {
     own_kernel(&mut page, &daemon, &kernel);
     refusals(&mut page, &control);
     dropped(&mut page, &drops);
+    floating_ips::page(&mut page, &daemon.list_floating_ips().unwrap_or_default());
     policies::page(&mut page, &denials.unwrap_or_default());
     let report = daemon.encryption.borrow().clone();
     daemon

@@ -12,6 +12,7 @@ mod endpoint_update;
 mod endpoints;
 pub(super) mod fast_path;
 pub(crate) mod findings;
+mod floating_ips;
 mod former;
 mod host_ports;
 pub(crate) mod idle_services;

@@ -39,6 +39,7 @@ pub(super) fn spec(id: NetworkId, request: NetworkCreateRequest) -> Result<Netwo
         allow_overlap: request.allow_overlap,
         labels: request.labels,
         ingress: request.ingress,
+        grows: request.grows,
     })
 }
 

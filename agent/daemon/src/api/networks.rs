@@ -6,6 +6,7 @@ use std::time::Duration;
 use weft_api::lookup;
 use weft_api::types::{ApiError, Network, NetworkCreateRequest, NetworkUpdateRequest};
 use weft_model::command::{Command, Object};
+use weft_model::protocol::GROWING_NETWORKS;
 use weft_model::{Driver, NetworkId, NodeId, Revision, View};
 use weft_overlay::segment;
 use weft_translate::EndpointIndex;
@@ -24,7 +25,10 @@ impl Daemon {
     ) -> Result<Network, ApiError> {
         self.this()?;
         let id = NetworkId(self.random_id()?);
-        let spec = network_spec::spec(id, request)?;
+        let mut spec = network_spec::spec(id, request)?;
+        // Such a network later grows like those of earlier releases.
+        spec.grows
+            .take_if(|_| !self.control.with_view(|view| view.is_at(GROWING_NETWORKS)));
         if spec.settings.encrypted {
             self.control.with_view(own_ports::check_encryption)?;
         }

@@ -153,6 +153,6 @@ fn check_address(view: &View, here: &[IpAddr], port: &Port) -> Result<(), ApiErr
         _ => format!("{}, ..", known[..EXAMPLES].join(", ")),
     };
     Err(ApiError::invalid(format!(
-        "no node has the address {ip}; use one that 'weft node inspect' shows ({known})"
+        "no node has the address {ip}; use one that 'weft node inspect' shows ({known}), or create it with 'weft floating-ip create'"
     )))
 }

@@ -277,13 +277,14 @@ pub(super) async fn new_warnings(
     before: &PriorState,
 ) -> Result<Vec<Warning>, ApiError> {
     let new = row.ports.iter().filter(|port| !before.ports.contains(port));
-    let new: Vec<Port> = new.map(Port::from).collect();
+    let mut new: Vec<Port> = new.map(Port::from).collect();
     if new.is_empty() {
         return Ok(Vec::new());
     }
     wait_for_port_reports(daemon, row.revision).await;
     let this = daemon.this()?;
     let (name, own) = daemon.control.with_view(|view| {
+        new.retain(|port| !view.is_floating(port.ip));
         let node = view.nodes.get(&this);
         let own = Vec::from_iter(node.into_iter().flat_map(|node| host_wide(node)));
         (node.map(|node| node.name.clone()), own)

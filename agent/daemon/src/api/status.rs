@@ -85,6 +85,7 @@ pub(super) fn status(known: &LocalState<'_>, view: &View) -> Status {
         dns: dns_status(names),
         tasks: None,
         fast_path: super::fast_path::status(known.fast_path, view),
+        floating_ips: Vec::new(),
         findings: Vec::new(),
         unexamined: Vec::new(),
     }

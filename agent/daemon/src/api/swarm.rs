@@ -127,16 +127,18 @@ impl SwarmBackend for Daemon {
 }
 
 impl Daemon {
-    /// Leaves the cluster. Its tasks stop first, while they still have their networks.
+    /// Leaves the cluster. Its floating IPs move first, and its tasks stop while they still have their networks.
     pub(super) async fn depart(self, force: bool) -> Result<(), ApiError> {
         let is_permitted = |role| force || (role == Role::Worker && self.leader().is_some());
         if self.control.member().is_ok_and(|it| is_permitted(it.role)) {
+            self.floating.hand_over().await;
             self.departure.send_replace(Departure::Stopping);
             let mut changes = self.departure.subscribe();
             let _ = changes.wait_for(|now| *now != Departure::Stopping).await;
         }
         let left = self.control.leave(force).await;
         self.departure.send_replace(Departure::Staying);
+        self.floating.resume();
         Ok(left?)
     }
 

@@ -169,6 +169,12 @@ impl ChangeRecorder {
                     Change::PolicyGone,
                 ),
                 differences(
+                    &self.view.floating_ips,
+                    &view.floating_ips,
+                    Change::FloatingIp,
+                    Change::FloatingIpGone,
+                ),
+                differences(
                     &self.view.endpoints,
                     &view.endpoints,
                     Change::Endpoint,

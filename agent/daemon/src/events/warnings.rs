@@ -95,7 +95,9 @@ fn addresses(
     let has = |row: Option<&Node>, ip| row.is_some_and(|row| weft_model::has_address(row, ip));
     let others = |ip: IpAddr| {
         let mut others = view.nodes.values().filter(|node| node.id != id);
-        ip.is_loopback() || others.any(|node| weft_model::has_address(node, ip))
+        ip.is_loopback()
+            || view.floating_ips.contains_key(&ip)
+            || others.any(|node| weft_model::has_address(node, ip))
     };
     let mut events = Vec::new();
     for service in view.services.values() {

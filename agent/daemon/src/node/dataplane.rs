@@ -52,6 +52,8 @@ struct DataplaneConfig {
     esp: Option<bool>,
     /// Whether name resolution inside containers needs the process, once known.
     dns: Option<bool>,
+    /// Whether floating IPs need the process, once known.
+    floating: Option<bool>,
     /// Whether the process must keep `docker_sockets`, once known.
     docker: Option<bool>,
     docker_sockets: Option<Arc<[UnixListener; 2]>>,
@@ -63,7 +65,7 @@ impl DataplaneConfig {
     }
 
     fn is_nothing(&self) -> bool {
-        let needed = [self.esp, self.dns, self.docker].contains(&Some(true));
+        let needed = [self.esp, self.dns, self.floating, self.docker].contains(&Some(true));
         self.relay().is_none_or(RelaySpec::is_empty) && !needed
     }
 }
@@ -112,6 +114,11 @@ impl Dataplane {
     /// Returns the switch for name resolution inside containers.
     pub(super) fn dns_need(&self) -> ProcessNeed {
         self.need(|wanted| &mut wanted.dns)
+    }
+
+    /// Returns the switch for floating IPs.
+    pub(super) fn floating_need(&self) -> ProcessNeed {
+        self.need(|wanted| &mut wanted.floating)
     }
 
     fn need(&self, what: fn(&mut DataplaneConfig) -> &mut Option<bool>) -> ProcessNeed {

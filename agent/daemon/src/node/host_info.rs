@@ -1,4 +1,5 @@
 mod addresses;
+mod links;
 pub(crate) mod moved;
 mod name;
 pub(crate) mod other_overlay;
@@ -6,14 +7,15 @@ pub(crate) mod surroundings;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 use weft_model::command::{Command, NodeChange};
-use weft_model::protocol::ADDRESS_RANGES;
-use weft_model::{Node, NodeId, View, codec};
+use weft_model::protocol::{ADDRESS_RANGES, FLOATING_IPS};
+use weft_model::{Node, NodeId, NodeLinks, View, codec};
 use weft_overlay::host::{self, HostFacts};
 use weft_raft::control::ControlPlane;
 
@@ -39,7 +41,8 @@ pub(super) struct FactsKeeper {
     due: Instant,
     /// Time of the next periodic check, while the row is outdated.
     wakeup: Option<Instant>,
-    reported_at: Option<Instant>,
+    /// Time of the pending update, and the links in it.
+    reported: Option<(Instant, Option<Arc<NodeLinks>>)>,
 }
 
 impl FactsKeeper {
@@ -56,7 +59,7 @@ impl FactsKeeper {
             moves: AddressTracker::default(),
             due: Instant::now(),
             wakeup: None,
-            reported_at: None,
+            reported: None,
         }
     }
 
@@ -102,21 +105,21 @@ impl FactsKeeper {
             .follow((row, view), (&facts, &here), now, &mut change);
         let surroundings = surroundings::of(&facts, self.gateway_subnet);
         let Some(change) = difference(row, (&facts, &here), surroundings, view, change) else {
-            self.reported_at = None;
+            self.reported = None;
             if let Some(at) = self.addresses.due() {
                 self.due = at.min(self.due);
                 self.wakeup = Some(self.due);
             }
             return;
         };
-        if self
-            .reported_at
-            .is_some_and(|at| now.duration_since(at) < UPDATE_TIMEOUT)
-        {
+        // The move of a floating IP must not wait for an earlier update.
+        let is_pending =
+            |(at, links): &(Instant, _)| now < *at + UPDATE_TIMEOUT && *links == change.links;
+        if self.reported.as_ref().is_some_and(is_pending) {
             self.schedule_check(now);
             return;
         }
-        self.reported_at = Some(now);
+        self.reported = Some((now, change.links.clone()));
         self.schedule_check(now);
         let control = self.control.clone();
         weft_base::task::spawn(async move {
@@ -167,6 +170,10 @@ fn difference(
     let interfaces = moved::interfaces(row, facts, own);
     if are_known && interfaces != row.interfaces {
         change.interfaces = Some(interfaces);
+    }
+    let links = links::of(facts, own);
+    if view.is_at(FLOATING_IPS) && links != *row.links {
+        change.links = Some(Arc::new(links));
     }
     let version = env!("CARGO_PKG_VERSION");
     if row.version != version {

@@ -4,6 +4,7 @@ pub(super) mod applied_revision;
 pub(super) mod dataplane;
 mod drift;
 pub(super) mod encryption;
+pub(super) mod floating;
 pub(super) mod health;
 pub(super) mod host_info;
 pub(super) mod host_ports;

@@ -90,7 +90,12 @@ fn concerns(item: &WatchItem) -> bool {
     { changes.iter() }.any(|change| {
         !matches!(
             change,
-            Change::Service(_) | Change::ServiceGone(_) | Change::Policy(_) | Change::PolicyGone(_)
+            Change::Service(_)
+                | Change::ServiceGone(_)
+                | Change::Policy(_)
+                | Change::PolicyGone(_)
+                | Change::FloatingIp(_)
+                | Change::FloatingIpGone(_)
         )
     })
 }

@@ -273,7 +273,7 @@ fn notices(
 
 /// Returns the ports of a service at which the node answers.
 fn served(view: &View, row: &Node, service: &Service) -> Vec<Port> {
-    let is_here = |ip| weft_model::has_address(row, ip);
+    let is_here = |ip| weft_model::has_address(row, ip) && !view.is_floating(Some(ip));
     let mut ports = service.ports.clone();
     ports.retain(|port| port.ip.is_none_or(|ip| ip.is_loopback() || is_here(ip)));
     if ports.iter().any(|port| port.mode == PublishMode::Host) {

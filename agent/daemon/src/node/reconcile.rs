@@ -160,6 +160,10 @@ impl Reconciler {
             }
             WatchItem::Changes { revision, changes } => {
                 let local = self.control.membership().map(|member| member.node);
+                // A later protocol has further facts.
+                if changes.iter().any(|it| matches!(it, Change::Cluster(_))) {
+                    self.facts.host_changed();
+                }
                 self.names
                     .changes(&self.desired.view, &self.desired.index, &changes);
                 self.desired.dirty.merge(Dirty::of(

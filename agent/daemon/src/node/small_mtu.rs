@@ -113,6 +113,7 @@ mod tests {
 
     fn host(mtu: u32, address: &str) -> HostFacts {
         let link = HostLink {
+            mac: None,
             index: 2,
             name: "eth0".to_owned(),
             mtu,

@@ -331,6 +331,8 @@ fn concerns(item: &WatchItem) -> bool {
                 | Change::ServiceGone(_)
                 | Change::Policy(_)
                 | Change::PolicyGone(_)
+                | Change::FloatingIp(_)
+                | Change::FloatingIpGone(_)
         )
     };
     changes.iter().any(is_concerned)

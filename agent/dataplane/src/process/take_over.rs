@@ -23,6 +23,7 @@ pub(super) async fn take_over(
         esp,
         dns,
         docker,
+        floating,
         hello,
     } = work;
     let _lock = lock(paths).await?;
@@ -58,6 +59,11 @@ pub(super) async fn take_over(
         }
         take_esp(other, esp).await;
         take_dns(other, dns).await;
+        match other.hand_over_floating().await {
+            Ok(spec) if spec.is_empty() => {}
+            Ok(spec) => floating.want(spec),
+            Err(error) => warn!(pid, %error, "cannot take over the floating IPs"),
+        }
         match other.hand_over_docker_sockets().await {
             Ok(sockets) if sockets.is_empty() => {}
             Ok(sockets) => docker.set(sockets),

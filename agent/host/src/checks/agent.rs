@@ -192,7 +192,9 @@ fn problems(status: &Status, explained: &[&str]) -> impl Iterator<Item = Finding
             &match advice.cause {
                 Cause::Certificate => expiry(status),
                 Cause::EngineHung => "Docker ".to_owned(),
-                Cause::NotProgrammed => format!("{}: ", problem.object),
+                Cause::NotProgrammed | Cause::FloatingIp | Cause::AddressConflict => {
+                    format!("{}: ", problem.object)
+                }
                 _ => String::new(),
             },
         );

@@ -12,6 +12,7 @@ pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     let mut findings = Vec::from_iter(quorum(status));
     findings.extend(shared_addresses(facts));
     findings.extend(published_ports(facts));
+    findings.extend(floating_ips(status));
     findings.extend(hung_engines(status));
     findings.extend(tasks(status));
     findings
@@ -33,6 +34,22 @@ fn quorum(status: &Status) -> Option<Finding> {
             "start the missing managers, or restore the paths to them; if they are permanently lost, run 'weft init \
              --force-new-cluster' on a remaining one",
         )
+    })
+}
+
+/// Conflicts are among the problems of the node that notices them.
+fn floating_ips(status: &Status) -> impl Iterator<Item = Finding> {
+    status.floating_ips.iter().flat_map(|row| {
+        let severity = if row.holder.is_some() {
+            Severity::Warning
+        } else {
+            Severity::Error
+        };
+        let warnings = row
+            .warnings
+            .iter()
+            .filter(|it| it.cause == Cause::FloatingIp);
+        warnings.map(move |it| Finding::advised(severity, it.advice()))
     })
 }
 

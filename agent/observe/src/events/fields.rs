@@ -3,13 +3,14 @@
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::types::{Event, EventAction, EventType, FieldChange, Task};
 use weft_model::{
-    BackendState, CaDigest, Change, Cluster, Endpoint, LABEL_DIGEST, Labels, Network, Node,
-    NodeStatus, Policy, PolicyId, Probe, PublishMode, PublishedPort, Revision, Service, SourceMode,
-    View,
+    BackendState, CaDigest, Change, Cluster, Endpoint, FloatingIp, LABEL_DIGEST, Labels, Network,
+    Node, NodeStatus, Policy, PolicyId, Probe, PublishMode, PublishedPort, Revision, Service,
+    SourceMode, View,
 };
 
 /// General reason of a removal. The endpoint's node may know details.
@@ -54,6 +55,8 @@ pub fn event(view: &View, revision: Revision, change: &Change, all: &[Change]) -
         Change::ServiceGone(id) => of_row(view, &view.services, *id, None),
         Change::Policy(row) => of_policy(view, row.id, Some(row)),
         Change::PolicyGone(id) => of_policy(view, *id, None),
+        Change::FloatingIp(row) => of_floating_ip(view, row.address, Some(row)),
+        Change::FloatingIpGone(address) => of_floating_ip(view, *address, None),
     };
     event.revision = revision;
     let has = |field| event.changes.iter().any(|it| it.field == field);
@@ -152,6 +155,30 @@ fn of_policy(view: &View, id: PolicyId, new: Option<&Arc<Policy>>) -> Event {
         name: new.or(old).map(|row| row.name.clone()),
         changes: compare(old.map(fields), new.map(fields)),
         ..Event::new(0, EventType::Cluster, EventAction::Changed, id)
+    }
+}
+
+/// Has the type of [`of_policy`], for the same reason.
+fn of_floating_ip(view: &View, address: IpAddr, new: Option<&Arc<FloatingIp>>) -> Event {
+    let fields = |row: &Arc<FloatingIp>| {
+        let nodes = row
+            .nodes
+            .iter()
+            .filter_map(|id| Some(&view.nodes.get(id)?.name));
+        let labels = row
+            .node_labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"));
+        vec![
+            ("floating-ip", address.to_string()),
+            ("nodes", list(nodes)),
+            ("node-labels", list(labels)),
+        ]
+    };
+    Event {
+        name: Some(address.to_string()),
+        changes: compare(view.floating_ips.get(&address).map(fields), new.map(fields)),
+        ..Event::new(0, EventType::Cluster, EventAction::Changed, address)
     }
 }
 

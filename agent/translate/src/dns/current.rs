@@ -85,7 +85,9 @@ impl ContainerDns {
                 | Change::NodeGone(_)
                 | Change::Cluster(_)
                 | Change::Policy(_)
-                | Change::PolicyGone(_) => {}
+                | Change::PolicyGone(_)
+                | Change::FloatingIp(_)
+                | Change::FloatingIpGone(_) => {}
             }
             pending
                 .zones

@@ -136,7 +136,9 @@ impl ServiceIndex {
                 | Change::Network(_)
                 | Change::NetworkGone(_)
                 | Change::Policy(_)
-                | Change::PolicyGone(_) => {}
+                | Change::PolicyGone(_)
+                | Change::FloatingIp(_)
+                | Change::FloatingIpGone(_) => {}
             }
         }
         dirty

@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::num::NonZeroU16;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use weft_host::facts::MESH_IF;
@@ -15,8 +14,8 @@ use weft_lb::ingress::IngressSpec;
 use weft_lb::relay::RelaySpec;
 use weft_lb::spec::{self as lb, Family, ServiceKey, Spec};
 use weft_model::{
-    Endpoint, EndpointKind, HostPort, MacAddr, Network, Node, NodeId, Protocol, PublishMode,
-    SourceMode, View, Vni,
+    Endpoint, EndpointKind, HostPort, MacAddr, Network, Node, NodeId, Protocol, PublishMode, View,
+    Vni,
 };
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
@@ -264,23 +263,17 @@ pub fn published(
         let gateway = host_addresses(gateway4, SUBNET6);
         let backends = Backends::of((view, index), ingress, local, service, gateway, legs);
         for port in service.ports.iter().filter(|port| backends.is_needed(port)) {
-            let Some(published) = NonZeroU16::new(port.published) else {
-                continue;
-            };
-            let name = (protocol(port.protocol), published);
-            if port.source == SourceMode::Snat && !service.is_retired() {
-                rules.snat_ports.insert(name);
-            }
-            if !port.allow_from.is_empty() && !service.is_retired() {
-                let allowed = port.allow_from.iter().copied().collect();
-                rules.allowed.insert(name, allowed);
+            if !service.is_retired() {
+                backends.add_rules(service, port, &mut rules);
             }
             let families = [Family::V4, Family::V6].into_iter();
             for family in families.filter(|family| here.ipv6 || *family == Family::V4) {
                 let made = backends.of_port(service, port, family);
-                let own = backends.address(port, family).filter(|_| !port.force);
+                // A floating IP belongs to weft, even if a program listens on all addresses.
+                let may_yield = !port.force && !backends.is_floating(port);
+                let own = backends.address(port, family).filter(|_| may_yield);
                 yielding.extend(made.keys().filter(|key| Some(key.address) == own));
-                down.extend(backends.at_down_nodes(port, family));
+                down.extend(backends.at_down_nodes(service, port, family));
                 let listener = backends.listener(view, service, port, family);
                 if service.is_retired() {
                     retired::add_backends(&mut balance, made);

@@ -41,6 +41,9 @@ pub(super) fn limits(spec: &IngressSpec) -> Vec<ChainRule> {
         (OUTPUT, goto(is_new, LIMITS)),
     ];
     rules.extend(Family::ALL.map(|family| (LIMITS, limit(family))));
+    if !spec.allowed_at.is_empty() {
+        rules.extend(Family::ALL.map(|family| (LIMITS, limit_at(family))));
+    }
     rules
 }
 
@@ -60,6 +63,22 @@ fn limit(family: Family) -> Vec<Expr> {
         route.is(&ROUTE_LOCAL.to_ne_bytes()),
         address.source_address(family),
         port.is_not_in(IngressSet::Allowed(family).name()),
+    ]);
+    goto(exprs, DropReason::NotAllowed.chain())
+}
+
+/// `meta l4proto . th dport . ip daddr @restricted-at4 meta l4proto . th dport . ip daddr . ip saddr !=
+/// @allowed-at4 goto drop-not-allowed`
+fn limit_at(family: Family) -> Vec<Expr> {
+    let port = Register::slot(0);
+    let mut exprs = is_family(family).to_vec();
+    exprs.extend([
+        port.meta(MetaKey::L4PROTO),
+        Register::slot(1).destination_port(),
+        Register::slot(2).destination_address(family),
+        port.is_in(IngressSet::RestrictedAt(family).name()),
+        Register::slot(2 + family.address_len() / 4).source_address(family),
+        port.is_not_in(IngressSet::AllowedAt(family).name()),
     ]);
     goto(exprs, DropReason::NotAllowed.chain())
 }

@@ -5,7 +5,7 @@ use weft_netns::nft::{CtDirection, CtKey, Expr, MetaKey, PayloadBase};
 
 use super::{
     ChainRule, DropReason, FROM_INSIDE, FROM_MESH, OUTPUT, PREROUTING, R, RAW, REPLIES, ReplyMark,
-    goto, outside,
+    destination_key, goto, outside,
 };
 use crate::ingress::layout::IngressSet;
 use crate::ingress::spec::{IngressSpec, MARK_MESH};
@@ -86,12 +86,8 @@ fn mark_of_entry() -> ReplyMark {
 
 /// `meta nfproto ipv4`, `meta mark set ct original ip daddr map @sources4`
 fn mark_of_source(family: Family) -> ReplyMark {
-    let destination = match family {
-        Family::V4 => CtKey::DESTINATION4,
-        Family::V6 => CtKey::DESTINATION6,
-    };
     let mark = vec![
-        R.ct_original(destination),
+        R.ct_original(destination_key(family)),
         R.mapped(IngressSet::Sources(family).name()),
         R.set_meta(MetaKey::MARK),
     ];

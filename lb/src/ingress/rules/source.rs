@@ -7,7 +7,7 @@ use weft_netns::nft::condition::{has_any, is_device, is_family, source_is, statu
 use weft_netns::nft::{CompareOp, CtKey, Expr, MetaKey, Register};
 use weft_netns::octets;
 
-use super::{ChainRule, POSTROUTING, R, TO_GATEWAY, TO_MESH, goto};
+use super::{ChainRule, POSTROUTING, R, TO_GATEWAY, TO_MESH, destination_key, goto};
 use crate::ingress::layout::IngressSet;
 use crate::ingress::spec::IngressSpec;
 use crate::spec::Family;
@@ -55,9 +55,13 @@ pub(super) fn rules(spec: &IngressSpec) -> Vec<ChainRule> {
             let prefixes = without_way_back().map(|prefix| from_prefix(prefix, source));
             let rewritten = [prefixes.collect(), vec![from_any(source), peers]].concat();
             rules.extend(rewritten.into_iter().map(|exprs| (TO_MESH, exprs)));
+            rules.extend(from_any_at(spec, family, source).map(|exprs| (TO_MESH, exprs)));
         }
         let prefixes = without_way_back().map(|prefix| from_prefix(prefix, SnatAddress::Device));
         rules.extend(prefixes.map(|exprs| (TO_GATEWAY, exprs)));
+        rules.extend(
+            from_any_at(spec, family, SnatAddress::Device).map(|exprs| (TO_GATEWAY, exprs)),
+        );
     }
     rules.push((TO_GATEWAY, from_any(SnatAddress::Device)));
     // Egress: legs are not routable outside the host.
@@ -81,6 +85,23 @@ fn from_any(source: SnatAddress) -> Vec<Expr> {
     ]);
     exprs.extend(source.rewrite());
     exprs
+}
+
+/// `ct status dnat meta l4proto . ct original proto-dst . ct original ip daddr @rewritten-at4 masquerade`
+fn from_any_at(spec: &IngressSpec, family: Family, source: SnatAddress) -> Option<Vec<Expr>> {
+    let mut exprs = [
+        &is_family(family)[..],
+        &has_any(CtKey::STATUS, status::DESTINATION_NAT),
+    ]
+    .concat();
+    exprs.extend([
+        R.meta(MetaKey::L4PROTO),
+        Register::slot(1).ct_original(CtKey::DESTINATION_PORT),
+        Register::slot(2).ct_original(destination_key(family)),
+        R.is_in(IngressSet::RewrittenAt(family).name()),
+    ]);
+    exprs.extend(source.rewrite());
+    (!spec.snat_at.is_empty()).then_some(exprs)
 }
 
 /// `ip saddr . ip daddr @peers4`

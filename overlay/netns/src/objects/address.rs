@@ -1,10 +1,18 @@
+use std::net::IpAddr;
+
 use ipnet::IpNet;
 use libc::EADDRNOTAVAIL;
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
+use netlink_packet_route::address::{
+    AddressAttribute, AddressFlags, AddressMessage, AddressScope, CacheInfo,
+};
 
 use crate::Family;
 use crate::rtnl::{Rtnl, RtnlError, RtnlRequest};
+
+/// Marks weft's floating IPs: "wf" in ASCII. Such an address has no route, so its metric has no effect. Labels exist
+/// only for IPv4, and `IFA_PROTO` only since Linux 5.18.
+const FLOATING_METRIC: u32 = 0x7766;
 
 impl Rtnl {
     /// Returns the addresses of all interfaces with their prefix lengths, each with the interface's index.
@@ -23,6 +31,25 @@ impl RtnlRequest {
     /// Adds an address to an interface, unless it has it.
     pub fn add_address(index: u32, address: IpNet) -> Self {
         Self::ensure(RouteNetlinkMessage::NewAddress(addition(index, address)))
+    }
+
+    /// Adds a floating IP, which the kernel never prefers as a source: it has no subnet, and in IPv6 it is deprecated.
+    pub fn add_floating(index: u32, address: IpAddr) -> Self {
+        let mut message = message(index, address.into());
+        let mut flags = AddressFlags::Noprefixroute;
+        if address.is_ipv6() {
+            let mut lifetimes = CacheInfo::default();
+            lifetimes.ifa_valid = u32::MAX;
+            message
+                .attributes
+                .push(AddressAttribute::CacheInfo(lifetimes));
+            flags |= AddressFlags::Nodad;
+        }
+        message.attributes.extend([
+            AddressAttribute::Flags(flags),
+            AddressAttribute::RoutePriority(FLOATING_METRIC),
+        ]);
+        Self::ensure(RouteNetlinkMessage::NewAddress(message))
     }
 
     /// Removes an address from an interface, if it has it.
@@ -75,6 +102,12 @@ pub fn interface_address(message: &AddressMessage) -> Option<IpNet> {
         }
     }
     IpNet::new(found?, message.header.prefix_len).ok()
+}
+
+/// Whether [`RtnlRequest::add_floating`] has added an address.
+pub fn is_floating(message: &AddressMessage) -> bool {
+    let mark = AddressAttribute::RoutePriority(FLOATING_METRIC);
+    message.attributes.contains(&mark)
 }
 
 /// Whether this is an IPv6 link-local address, which the kernel usually generates itself.

@@ -6,7 +6,7 @@ mod mac;
 mod route;
 mod rule;
 
-pub use address::{interface_address, is_link_local};
+pub use address::{interface_address, is_floating, is_link_local};
 pub use entry::{Entry, Forward};
 pub use mac::Mac;
 pub use route::{MAIN_TABLE, Route, RouteKind, route_address};

@@ -30,6 +30,7 @@ fn host(addresses: &[&str]) -> HostFacts {
 
 fn link(index: u32, name: &str) -> HostLink {
     HostLink {
+        mac: None,
         index,
         name: name.to_owned(),
         mtu: 1500,

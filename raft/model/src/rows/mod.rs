@@ -8,6 +8,7 @@ mod ca_digest;
 mod driver;
 mod endpoint;
 mod endpoint_index;
+mod floating_ip;
 mod host_port;
 mod id;
 mod mac;
@@ -38,12 +39,13 @@ pub use endpoint::{
     POD_NAMESPACE, REPLICA_SET, pod_replicas,
 };
 pub use endpoint_index::EndpointIndex;
+pub use floating_ip::{FloatingIp, NodeLinks};
 pub use host_port::{HostPort, LABEL_HOST_PORTS};
 pub use id::{
     ClusterId, EndpointId, FileId, Id, IdError, NetworkId, NodeId, PolicyId, ServiceId, TaskId,
 };
 pub use mac::MacAddr;
-pub use network::{IpFamily, Network, Subnet, Vni};
+pub use network::{GROWS_OPTION, IpFamily, Network, Subnet, Vni};
 pub use network_settings::{NetworkSettings, NetworkSettingsChange};
 pub use node::{Availability, Listener, Node, NodeCertificate, NodeStatus, Notice, Role};
 pub use numbers::{BackendNumbers, NumbersOf};
@@ -53,7 +55,7 @@ pub use policy::{
 pub use retired::{LABEL_RETIRED, retired_name};
 pub use route::Route;
 pub use service::{
-    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, LABEL_WORKLOAD, Probe,
+    Affinity, BackendState, EndpointMode, HealthCheck, LABEL_PORTS, LABEL_WORKLOAD, PortKey, Probe,
     Protocol, PublishMode, PublishedPort, Scheduler, Service, ServiceNetwork, SourceMode,
     aliases_in, aliases_label,
 };

@@ -6,8 +6,11 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{Driver, Labels, NetworkId, NetworkSettings, Revision, Route};
+use super::{Cluster, Driver, Labels, NetworkId, NetworkSettings, Revision, Route};
 use crate::codec::since;
+
+/// IPAM option of Docker's API that sets [`Network::grows`].
+pub const GROWS_OPTION: &str = "weft.grows";
 
 /// An isolated layer-2 segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +47,12 @@ pub struct Network {
         deserialize_with = "since::read::<13, _, _>"
     )]
     pub created_ms: u64,
+    /// Whether it gets further IPv4 subnets from the pools; `None` for a network of an earlier release.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub grows: Option<bool>,
 }
 
 /// One address range of a network.
@@ -88,6 +97,22 @@ impl Network {
     /// Whether it has a subnet of the family. If so, each endpoint has an address of that family.
     pub fn has(&self, family: IpFamily) -> bool {
         self.subnets.iter().any(|subnet| subnet.family() == family)
+    }
+
+    /// Whether it gets further subnets. Earlier releases did not record the origin of a subnet, so a block of a pool
+    /// counts as assigned.
+    pub fn may_grow(&self, cluster: &Cluster) -> bool {
+        let is_block = |subnet: &Subnet| {
+            let mut pools = cluster.pools.iter().copied().map(IpNet::V4);
+            subnet.cidr.prefix_len() == cluster.pool_mask_length
+                && subnet.range.is_none()
+                && pools.any(|pool| pool.contains(&subnet.cidr))
+        };
+        let first = self.subnets.iter().find(|it| it.family() == IpFamily::V4);
+        // The subnet of a shared network is a physical one, and node numbers derive from the ingress network's.
+        !self.ingress
+            && !self.driver.is_shared()
+            && first.is_some_and(|first| self.grows.unwrap_or_else(|| is_block(first)))
     }
 
     /// Returns the subnet that contains an address.

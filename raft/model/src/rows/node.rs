@@ -8,7 +8,9 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{CaDigest, Labels, NodeId, Protocol, PublishedPort, Revision, ServiceId, SwarmNames};
+use super::{
+    CaDigest, Labels, NodeId, NodeLinks, Protocol, PublishedPort, Revision, ServiceId, SwarmNames,
+};
 use crate::cause::{Advice, Cause, Explanation};
 use crate::codec::since;
 use crate::limits::NOTICE_BYTES;
@@ -103,6 +105,12 @@ pub struct Node {
         deserialize_with = "since::read::<13, _, _>"
     )]
     pub updated_ms: u64,
+    /// Its links, for floating IPs.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub links: Arc<NodeLinks>,
 }
 
 /// Program that listens on a host port.

@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -40,7 +41,16 @@ pub struct Service {
     /// Created implicitly with an endpoint, and deleted with its last one. With the label [`LABEL_PORTS`], it remains
     /// until [`Command::ExpireService`](crate::command::Command::ExpireService), because its containers may return.
     pub ends_with_endpoints: bool,
+    /// The results of [`Self::mesh_port`] that differ from the published number.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub mesh_ports: BTreeMap<PortKey, u16>,
 }
+
+/// A published port on one address of the nodes, or on all (`None`).
+pub type PortKey = (Protocol, u16, Option<IpAddr>);
 
 /// Label that lists ports to publish, separated by spaces. An endpoint has those that its container requests, and a
 /// service those that were published for this reason.
@@ -64,6 +74,19 @@ impl Service {
     /// Returns the published ports that nobody else may take.
     pub fn claimed_ports(&self) -> &[PublishedPort] {
         if self.is_retired() { &[] } else { &self.ports }
+    }
+
+    /// Returns the number that identifies a published port between nodes. The second node does not see the address
+    /// to which the client connected, so ports that differ only in it need different numbers.
+    pub fn mesh_port(&self, port: &PublishedPort) -> u16 {
+        let assigned = self.mesh_ports.get(&port.key());
+        assigned.copied().unwrap_or(port.published)
+    }
+}
+
+impl PublishedPort {
+    pub(crate) fn key(&self) -> PortKey {
+        (self.protocol, self.published, self.ip)
     }
 }
 
@@ -105,7 +128,7 @@ pub struct PublishedPort {
     pub protocol: Protocol,
     /// Nodes that accept connections.
     pub mode: PublishMode,
-    /// The only node address that accepts connections; `None`: all addresses.
+    /// The only node address or floating IP that accepts connections; `None`: all addresses.
     pub ip: Option<IpAddr>,
     /// Source address that the endpoint sees.
     pub source: SourceMode,

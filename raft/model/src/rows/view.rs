@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CaDigest, Cluster, Endpoint, EndpointId, Network, NetworkId, Node, NodeId, NodeStatus, Policy,
-    PolicyId, Revision, Role, Service, ServiceId, ServiceNetwork,
+    CaDigest, Cluster, Endpoint, EndpointId, FloatingIp, Network, NetworkId, Node, NodeId,
+    NodeStatus, Policy, PolicyId, Revision, Role, Service, ServiceId, ServiceNetwork,
 };
 use crate::codec::since;
 
@@ -33,6 +33,12 @@ pub struct View {
         deserialize_with = "since::read::<13, _, _>"
     )]
     pub policies: BTreeMap<PolicyId, Arc<Policy>>,
+    /// All floating IPs.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub floating_ips: BTreeMap<IpAddr, Arc<FloatingIp>>,
 }
 
 /// One row of a [`View`] that a command changed. Applying a change twice is harmless.
@@ -60,6 +66,10 @@ pub enum Change {
     Policy(#[serde(serialize_with = "since::always::<13, _, _>")] Arc<Policy>),
     /// A policy was removed.
     PolicyGone(#[serde(serialize_with = "since::always::<13, _, _>")] PolicyId),
+    /// A floating IP was added or changed.
+    FloatingIp(#[serde(serialize_with = "since::always::<13, _, _>")] Arc<FloatingIp>),
+    /// A floating IP was removed.
+    FloatingIpGone(#[serde(serialize_with = "since::always::<13, _, _>")] IpAddr),
 }
 
 impl View {
@@ -75,10 +85,15 @@ impl View {
         }
     }
 
-    /// Addresses of the nodes on a network that is a shared physical segment.
+    /// Addresses of the nodes, and floating IPs, on a network that is a shared physical segment.
     pub fn hosts_on<'a>(&'a self, network: &'a Network) -> impl Iterator<Item = IpAddr> + 'a {
-        let nodes = (self.nodes.values()).filter(|_| network.driver.is_shared());
-        let addresses = nodes.flat_map(|node| &node.addresses).copied();
+        let is_shared = network.driver.is_shared();
+        let nodes = self.nodes.values().filter(move |_| is_shared);
+        let floating = self.floating_ips.keys().filter(move |_| is_shared);
+        let addresses = nodes
+            .flat_map(|node| &node.addresses)
+            .chain(floating)
+            .copied();
         addresses.filter(|address| network.subnet_of(*address).is_some())
     }
 
@@ -99,6 +114,11 @@ impl View {
             .filter(move |_| ingress)
             .filter_map(|node| node.ingress.map(IpAddr::V4));
         endpoints.chain(vips).chain(nodes).chain(hosts)
+    }
+
+    /// Whether a port's address is a floating IP. No program of a host competes for such a port.
+    pub fn is_floating(&self, address: Option<IpAddr>) -> bool {
+        address.is_some_and(|it| self.floating_ips.contains_key(&it))
     }
 
     /// Returns whether a node is marked down. An unknown node is not.
@@ -168,6 +188,12 @@ impl View {
             Change::PolicyGone(id) => {
                 self.policies.remove(id);
             }
+            Change::FloatingIp(row) => {
+                self.floating_ips.insert(row.address, row.clone());
+            }
+            Change::FloatingIpGone(address) => {
+                self.floating_ips.remove(address);
+            }
         }
     }
 }
@@ -197,12 +223,17 @@ impl WatchItem {
     }
 }
 
-/// Whether any node has reported the address. Every node has the loopback addresses.
+/// Whether any node has reported the address, or it is a floating IP. Every node has the loopback addresses.
 pub fn is_of_a_node(view: &View, ip: IpAddr) -> bool {
-    ip.is_loopback() || view.nodes.values().any(|node| has_address(node, ip))
+    ip.is_loopback()
+        || view.floating_ips.contains_key(&ip)
+        || view.nodes.values().any(|node| has_address(node, ip))
 }
 
-/// Whether a node has reported the address.
+/// Whether a node has reported the address, which may be a floating IP.
 pub fn has_address(node: &Node, ip: IpAddr) -> bool {
-    node.addr.ip() == ip || node.data_path_addr == ip || node.addresses.contains(&ip)
+    node.addr.ip() == ip
+        || node.data_path_addr == ip
+        || node.addresses.contains(&ip)
+        || node.links.floating.contains(&ip)
 }

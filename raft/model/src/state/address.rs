@@ -56,6 +56,12 @@ impl State {
                 accepted()
             )));
         }
+        if network.driver.is_shared() && self.view.floating_ips.contains_key(&wanted) {
+            return Err(conflict(format_args!(
+                "address {wanted} is a floating IP; choose another from {}",
+                accepted()
+            )));
+        }
         match members.addresses.get(&wanted) {
             None => Ok(()),
             Some(holder) => Err(conflict(format_args!(

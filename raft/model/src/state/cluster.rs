@@ -62,6 +62,7 @@ impl State {
             ingress: true,
             allow_overlap: false,
             created_ms: 0,
+            grows: None,
             labels: Labels::new(),
             revision: index,
         };

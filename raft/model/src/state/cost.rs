@@ -37,11 +37,15 @@ pub fn of_change(change: &Change) -> usize {
             Change::Endpoint(endpoint) => of_endpoint(endpoint),
             Change::Service(service) => of_service(service),
             Change::Policy(policy) => of_policy(policy),
+            Change::FloatingIp(row) => {
+                ROW + row.nodes.len() * size_of::<NodeId>() + of_labels(&row.node_labels)
+            }
             Change::NodeGone(_)
             | Change::NetworkGone(_)
             | Change::EndpointGone(_)
             | Change::ServiceGone(_)
-            | Change::PolicyGone(_) => 0,
+            | Change::PolicyGone(_)
+            | Change::FloatingIpGone(_) => 0,
         }
 }
 
@@ -78,6 +82,7 @@ pub(super) fn of_node(node: &Node) -> usize {
             .sum::<usize>()
         + node.paths.len() * size_of::<(NodeId, u32)>()
         + node.swarm.bytes()
+        + node.links.bytes()
         + of_labels(&node.labels)
 }
 

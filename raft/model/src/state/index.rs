@@ -11,7 +11,7 @@ use super::prefix::PrefixIndex;
 use super::{cost, subnet};
 use crate::rows::{
     Attachment, Change, Endpoint, EndpointId, MacAddr, Network, NetworkId, Node, NodeId, PolicyId,
-    Role, Service, ServiceId, View, Vni,
+    Protocol, Role, Service, ServiceId, View, Vni,
 };
 
 /// Indexes of the state's rows by their contents. Derived from the rows (and, for released addresses,
@@ -34,6 +34,8 @@ pub(super) struct StateIndex {
     pub(super) ingress: Option<NetworkId>,
     pub(super) service_names: NameMap<ServiceId>,
     pub(super) published: PortTable,
+    /// See [`Service::mesh_port`]. Services of earlier releases may share one.
+    pub(super) mesh_ports: BTreeSet<(Protocol, u16, ServiceId)>,
     pub(super) with_host_ports: BTreeSet<EndpointId>,
     backends: BTreeSet<(ServiceId, EndpointId)>,
     namespaces: BTreeSet<(NodeId, NamespaceKey, EndpointId)>,
@@ -57,6 +59,8 @@ pub(super) struct NetworkIndex {
     /// In lower case.
     aliases: BTreeSet<(String, EndpointId)>,
     pub(super) addresses: BTreeMap<IpAddr, AddressOwner>,
+    /// Number of IPv4 addresses among them.
+    pub(super) used4: u64,
     /// Endpoints by MAC address, without addresses that are derived from an IPv4 address.
     pub(super) macs: BTreeMap<MacAddr, EndpointId>,
     pub(super) pool: AddressPool,
@@ -123,7 +127,7 @@ impl StateIndex {
     /// Applies a change that `view` does not contain yet.
     pub(super) fn absorb(&mut self, view: &View, change: &Change) {
         match change {
-            Change::Cluster(_) => {}
+            Change::Cluster(_) | Change::FloatingIp(_) | Change::FloatingIpGone(_) => {}
             Change::Node(node) => {
                 self.unlink_node(view, view.nodes.get(&node.id), Some(node));
                 self.link_node(node);
@@ -322,6 +326,8 @@ impl StateIndex {
         self.service_names.insert(&service.name, service.id);
         for port in service.claimed_ports() {
             self.published.insert(port, service.id);
+            self.mesh_ports
+                .insert((port.protocol, service.mesh_port(port), service.id));
         }
         for on in &service.networks {
             if let Some(members) = self.members.get_mut(&on.network) {
@@ -340,6 +346,8 @@ impl StateIndex {
         self.service_names.remove(&service.name);
         for port in service.claimed_ports() {
             self.published.remove(port);
+            self.mesh_ports
+                .remove(&(port.protocol, service.mesh_port(port), service.id));
         }
         for on in &service.networks {
             if let Some(members) = self.members.get_mut(&on.network) {
@@ -359,7 +367,8 @@ impl StateIndex {
 
     fn take(&mut self, network: NetworkId, address: IpAddr, holder: AddressOwner) {
         if let Some(members) = self.members.get_mut(&network) {
-            members.addresses.insert(address, holder);
+            let is_new = members.addresses.insert(address, holder).is_none();
+            members.used4 += u64::from(is_new && address.is_ipv4());
             members.pool.take(address);
         }
     }
@@ -368,6 +377,7 @@ impl StateIndex {
         if let Some(members) = self.members.get_mut(&network)
             && members.addresses.remove(&address).is_some()
         {
+            members.used4 -= u64::from(address.is_ipv4());
             members.pool.free(address);
         }
     }

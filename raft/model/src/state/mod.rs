@@ -20,10 +20,13 @@ pub mod cost;
 mod dates;
 mod endpoint;
 mod endpoint_change;
+mod floating_ip;
+mod growth;
 mod host;
 mod host_ports;
 mod index;
 mod ingress;
+mod mesh_ports;
 mod name_map;
 mod network;
 mod node;
@@ -61,6 +64,7 @@ use pool::AddressPool;
 use removed::RemovedNodes;
 use requests::Requests;
 
+pub use floating_ip::check_floating_ip;
 pub use host_ports::check_host_ports;
 pub use ports::reserved_port;
 pub use subnet::{AddressUsage, overlap, reserved as reserved_range};
@@ -163,6 +167,7 @@ impl State {
                     Arc::make_mut(&mut self.workloads).apply(now, command, defers_files);
                 }
                 self.note_restriction(proposal);
+                self.assign_mesh_ports(&mut decision);
                 self.add_dates(proposal.time_ms, &mut decision);
                 self.commit(index, proposal.time_ms, decision)
             }
@@ -219,6 +224,8 @@ impl State {
             Command::SetUnlockKey(key) => self.set_unlock_key(index, cluster, *key),
             Command::PutPolicy(policy) => self.put_policy(index, policy),
             Command::RemovePolicy(id) => self.remove_policy(*id),
+            Command::PutFloatingIp(row) => self.put_floating_ip(index, row),
+            Command::RemoveFloatingIp(address) => self.remove_floating_ip(*address),
         }
     }
 
@@ -226,7 +233,7 @@ impl State {
         &mut self,
         index: Revision,
         time_ms: u64,
-        decision: CommandDecision,
+        mut decision: CommandDecision,
     ) -> (Outcome, Vec<Change>) {
         let life_s = self.view.cluster.as_ref().map_or(0, |c| c.cert_expiry_s);
         for change in &decision.changes {
@@ -240,6 +247,7 @@ impl State {
         if let Some(floors) = decision.floors {
             self.index.floors = floors;
         }
+        self.grow_networks(index, &mut decision.changes);
         if decision.secrets.is_some() {
             self.secrets = decision.secrets;
         }

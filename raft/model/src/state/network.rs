@@ -10,6 +10,7 @@ use super::{
 };
 use crate::command::{NetworkChange, NetworkSpec, Refusal};
 use crate::limits;
+use crate::protocol::GROWING_NETWORKS;
 use crate::rows::{Driver, IpFamily, Network, NetworkSettings, Subnet, Vni};
 
 impl State {
@@ -40,6 +41,10 @@ impl State {
             labels: spec.labels.clone(),
             revision: index,
             created_ms: 0,
+            grows: self.is_at(GROWING_NETWORKS).then(|| {
+                let is_assigned = spec.subnets.iter().all(|it| it.cidr.addr().is_ipv6());
+                spec.grows.unwrap_or(is_assigned)
+            }),
         };
         subnet::check_aux(&network)?;
         check_mtu(&network)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net};
 
 use super::refuse::{Quoted, conflict, exhausted, in_use, invalid, not_found};
-use super::{Change, CommandDecision, Node, Object, Revision, State, check, cost};
+use super::{Change, CommandDecision, Node, Object, Revision, State, check, cost, floating_ip};
 use crate::command::{NodeChange, NodeSpec, Refusal};
 use crate::limits;
 use crate::protocol::HOST_PORTS;
@@ -99,6 +99,7 @@ impl State {
             surroundings: spec.surroundings.clone(),
             interfaces: BTreeMap::new(),
             swarm: Arc::default(),
+            links: Arc::default(),
         };
         check_facts(&node)?;
         self.check_room(cost::of_node(&node))?;
@@ -186,6 +187,10 @@ impl State {
         if let Some(swarm) = &change.swarm {
             check_swarm(swarm)?;
             node.swarm = swarm.clone();
+        }
+        if let Some(links) = &change.links {
+            floating_ip::check_links(links)?;
+            node.links = links.clone();
         }
         if let Some(name) = &change.name {
             check::node_name(name)?;

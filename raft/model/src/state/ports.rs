@@ -10,12 +10,9 @@ use crate::command::Refusal;
 use crate::limits;
 use crate::protocol::{ENDPOINT_PORTS, HOST_PORTS};
 use crate::rows::{
-    Endpoint, EndpointMode, HostPort, Listener, Node, NodeId, Protocol, PublishMode, PublishedPort,
-    ServiceId, SourceMode, View,
+    Endpoint, EndpointMode, HostPort, Listener, Node, NodeId, PortKey, Protocol, PublishMode,
+    PublishedPort, ServiceId, SourceMode, View,
 };
-
-/// A published port on one address of the nodes, or on all (`None`).
-pub(super) type PortKey = (Protocol, u16, Option<IpAddr>);
 
 /// The purpose of a UDP port that weft itself uses on the hosts. Publishing the port would send the
 /// cluster's own packets to a container.
@@ -54,11 +51,11 @@ pub(super) struct PortTable {
 
 impl PortTable {
     pub(super) fn insert(&mut self, port: &PublishedPort, holder: ServiceId) {
-        self.holders.insert(key(port), holder);
+        self.holders.insert(port.key(), holder);
     }
 
     pub(super) fn remove(&mut self, port: &PublishedPort) {
-        self.holders.remove(&key(port));
+        self.holders.remove(&port.key());
     }
 
     /// The service that publishes a port on any address.
@@ -76,10 +73,6 @@ impl PortTable {
 }
 
 const LAST_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::from_bits(u128::MAX));
-
-fn key(port: &PublishedPort) -> PortKey {
-    (port.protocol, port.published, port.ip)
-}
 
 impl State {
     /// Returns the service's published ports: the requested ones, with free port numbers allocated where none
@@ -140,7 +133,7 @@ impl State {
     /// Whether a port needs nothing that an earlier one did not have.
     fn is_kept(&self, old: &PublishedPort, new: &PublishedPort) -> bool {
         let spreads = (old.mode, new.mode) == (PublishMode::Host, PublishMode::Ingress);
-        key(old) == key(new) && !(spreads && self.is_at(ENDPOINT_PORTS))
+        old.key() == new.key() && !(spreads && self.is_at(ENDPOINT_PORTS))
     }
 
     /// Returns the node of each endpoint of a service.
@@ -249,13 +242,13 @@ impl PortAllocation<'_> {
         if *published == 0 {
             return Ok(());
         }
-        if self.chosen.holders(key(port)).next().is_some() {
+        if self.chosen.holders(port.key()).next().is_some() {
             return Err(invalid(format_args!(
                 "port {published}/{protocol} is specified twice; publish it once, or on different \
                  addresses (ip=)"
             )));
         }
-        if let Some(holder) = self.other(key(port)) {
+        if let Some(holder) = self.other(port.key()) {
             return Err(conflict(format_args!(
                 "port {published}/{protocol} is already published by service {}; choose another, \
                  or omit it to get a free one",

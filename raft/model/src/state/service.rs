@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -52,6 +52,7 @@ impl State {
             labels: spec.labels.clone(),
             revision: index,
             ends_with_endpoints: spec.ends_with_endpoints,
+            mesh_ports: BTreeMap::new(),
         };
         check_facts(&service)?;
         Ok(service)

@@ -120,6 +120,21 @@ impl AddressUsage {
     }
 }
 
+impl Network {
+    /// Returns the number of assignable addresses of a family, at most [`AddressUsage::MOST`].
+    pub fn capacity(&self, family: IpFamily) -> u64 {
+        let subnets = self.subnets.iter().filter(|it| it.family() == family);
+        let totals = subnets.map(|it| AddressUsage::of(self, it, std::iter::empty()).total);
+        totals.sum::<u64>().min(AddressUsage::MOST)
+    }
+}
+
+/// Whether the cluster may assign an address of a subnet by itself.
+pub(super) fn is_assignable(network: &Network, subnet: &Subnet, address: IpAddr) -> bool {
+    AddressRange::assigned(subnet).contains(address)
+        && !network.aux_addresses.values().any(|it| *it == address)
+}
+
 /// Describes the addresses that an endpoint may request, for messages.
 pub(super) fn accepted_range(subnet: &Subnet) -> String {
     let AddressRange { first, last } = AddressRange::usable(subnet.cidr);
@@ -416,6 +431,32 @@ pub(super) fn from_pools(
         return Err(pools_used_up(view, cluster, index));
     };
     Ok(assigned(cidr.into()))
+}
+
+/// Returns the largest free subnet of the pools for a network that grows, with a prefix length from `shortest`.
+pub(super) fn further(
+    cluster: &Cluster,
+    index: &StateIndex,
+    network: &Network,
+    shortest: u8,
+) -> Option<Subnet> {
+    // The subnet would hide a part of such a route, unless the route is meant to cover the pool as well.
+    let is_routed = |pool: Ipv4Net, cidr: Ipv4Net| {
+        let mut routed = network.routes.iter().map(|route| route.destination);
+        routed.any(|to| overlap(to, cidr.into()) && !to.contains(&IpNet::V4(pool)))
+    };
+    let free = |pool: Ipv4Net, length: u8, nearby: bool| {
+        let from = |first| lowest_free(index, pool, length, first, nearby);
+        let after = |last: &Ipv4Net| from(last.broadcast().to_bits().checked_add(1)?);
+        std::iter::successors(from(0), after).find(|cidr| !is_routed(pool, *cidr))
+    };
+    let found = [false, true].into_iter().find_map(|nearby| {
+        (shortest..=cluster.pool_mask_length).find_map(|length| {
+            let mut pools = cluster.pools.iter().filter(|it| it.prefix_len() <= length);
+            pools.find_map(|pool| free(*pool, length, nearby))
+        })
+    });
+    Some(assigned(found?.into()))
 }
 
 /// Returns the lowest free /64 of the cluster's IPv6 prefix, and the start position of the next search.

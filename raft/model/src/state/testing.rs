@@ -13,8 +13,9 @@ use crate::command::{
 };
 use crate::rows::{
     Attachment, Availability, Cluster, ClusterId, Driver, EndpointId, EndpointKind, EndpointMode,
-    Labels, NetworkId, NetworkSettings, NetworkSettingsChange, NodeId, Policy, PolicyId,
-    PolicyRules, Protocol, PublishMode, PublishedPort, Role, Scheduler, ServiceId, SourceMode,
+    FloatingIp, Labels, NetworkId, NetworkSettings, NetworkSettingsChange, NodeId, Policy,
+    PolicyId, PolicyRules, Protocol, PublishMode, PublishedPort, Role, Scheduler, ServiceId,
+    SourceMode,
 };
 
 pub fn proposal(request: u64, command: Command) -> Proposal {
@@ -102,6 +103,7 @@ pub fn network_spec(number: u8, name: &str) -> NetworkSpec {
         allow_overlap: false,
         labels: Labels::new(),
         ingress: false,
+        grows: None,
     }
 }
 
@@ -175,7 +177,16 @@ pub fn service_spec(number: u8, networks: &[u8], name: &str) -> ServiceSpec {
     }
 }
 
-/// Returns a TCP port that is published on every node; 0 requests a free port.
+/// Returns a new floating IP that every node of its subnet may hold.
+pub fn floating_ip(address: &str) -> FloatingIp {
+    FloatingIp {
+        address: address.parse().unwrap(),
+        nodes: Default::default(),
+        node_labels: Labels::new(),
+        revision: 0,
+    }
+}
+
 pub fn policy(number: u8, name: &str) -> Policy {
     Policy {
         id: PolicyId::new([number; 10]),
@@ -190,6 +201,7 @@ pub fn policy(number: u8, name: &str) -> Policy {
     }
 }
 
+/// Returns a TCP port that is published on every node; 0 requests a free port.
 pub fn port(published: u16, target: u16) -> PublishedPort {
     PublishedPort {
         published,

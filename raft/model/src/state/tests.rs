@@ -2,7 +2,7 @@ use super::strategies::any_command;
 use super::testing::*;
 use super::*;
 use crate::codec::{decode, encode};
-use crate::command::{EndpointSpec, NetworkSpec, RefusalKind, ServiceSpec};
+use crate::command::{EndpointSpec, NetworkSpec, NodeChange, RefusalKind, ServiceSpec};
 use crate::protocol::{ADDRESS_RANGES, ENDPOINT_PORTS, HOST_PORTS, WRITTEN_NAMES};
 use crate::rows::{Endpoint, Network, Service};
 
@@ -11,6 +11,8 @@ mod ca;
 mod cluster;
 mod endpoint;
 mod endpoint_change;
+mod floating_ip;
+mod growth;
 mod host;
 mod host_ports;
 mod ingress;
@@ -54,6 +56,17 @@ impl ReplicatedState {
             crate::rows::Role::Worker,
         ))));
         pair
+    }
+
+    /// Raises the protocol of both nodes of [`Self::cluster`].
+    pub(super) fn upgrade(&mut self, protocol: u16) {
+        for id in [1, 2].map(node_id) {
+            let change = Box::new(NodeChange {
+                protocol: Some(protocol),
+                ..NodeChange::default()
+            });
+            self.done(Command::UpdateNode { id, change });
+        }
     }
 
     pub(super) fn apply(&mut self, command: Command) -> Outcome {

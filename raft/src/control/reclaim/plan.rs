@@ -1,7 +1,7 @@
 //! Plans the commands that bring a node's endpoints from a lost history into the current one.
 //!
-//! They are ordinary commands with explicit addresses, so a worker gains no permission by them. The exception
-//! is [`encryption`], which the leader accepts while it waits for the nodes.
+//! They are ordinary commands with explicit addresses, so a worker gains no permission by them. The exceptions
+//! are [`encryption`] and further subnets, which the leader accepts while it waits for the nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use weft_model::command::{
     Command, EndpointChange, EndpointSpec, NetworkChange, NetworkSpec, NodeChange, ServiceChange,
     ServiceSpec, SubnetSpec,
 };
-use weft_model::protocol::HISTORIES;
+use weft_model::protocol::{GROWING_NETWORKS, HISTORIES};
 use weft_model::state::overlap;
 use weft_model::{
     Endpoint, EndpointKind, Id, IpFamily, Network, NetworkId, NetworkSettingsChange, NodeId,
@@ -275,6 +275,11 @@ fn network_claim(row: &Network, now: &View) -> Option<Claim> {
         allow_overlap: row.allow_overlap,
         labels: row.labels.clone(),
         ingress: false,
+        grows: now
+            .cluster
+            .as_ref()
+            .filter(|_| now.is_at(GROWING_NETWORKS))
+            .map(|cluster| row.may_grow(cluster)),
     };
     // Only managers may set routes.
     let reduced = NetworkSpec {

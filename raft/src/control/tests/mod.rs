@@ -181,6 +181,7 @@ fn fresh() -> [u8; 10] {
 
 fn create_network(name: &str) -> Command {
     Command::CreateNetwork(Box::new(NetworkSpec {
+        grows: None,
         id: NetworkId::new(fresh()),
         name: name.to_owned(),
         driver: Driver::Overlay,

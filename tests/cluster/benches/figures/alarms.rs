@@ -17,14 +17,12 @@ const MINUTES: u64 = 10;
 /// Number of busy loops per processor.
 const EACH: usize = 2;
 
-/// Measures how often a node is wrongly marked down, or the leader lost, while all processors are busy.
-pub(crate) fn alarms(table: &mut Table) -> Result<()> {
+/// Runs an observation while all processors are busy. Also returns a description of the load.
+pub(crate) fn under_load<T>(observe: impl FnOnce(Duration) -> Result<T>) -> Result<(T, String)> {
     let minutes = match std::env::var("WEFT_MINUTES") {
         Ok(minutes) => minutes.parse()?,
         Err(_) => MINUTES,
     };
-    let state = State::new()?;
-    let cluster = state.cluster(HOSTS)?;
     let busy = EACH * available_parallelism()?.get();
     let over = AtomicBool::new(false);
     let seen = std::thread::scope(|scope| {
@@ -35,11 +33,21 @@ pub(crate) fn alarms(table: &mut Table) -> Result<()> {
                 }
             });
         }
-        let seen = watch(&cluster, Duration::from_secs(60 * minutes));
+        let seen = observe(Duration::from_secs(60 * minutes));
         over.store(true, Ordering::Relaxed);
         seen
     })?;
-    let during = format!("in {minutes} minutes of {busy} programs that only compute");
+    Ok((
+        seen,
+        format!("in {minutes} minutes of {busy} programs that only compute"),
+    ))
+}
+
+/// Measures how often a node is wrongly marked down, or the leader lost, while all processors are busy.
+pub(crate) fn alarms(table: &mut Table) -> Result<()> {
+    let state = State::new()?;
+    let cluster = state.cluster(HOSTS)?;
+    let (seen, during) = under_load(|duration| watch(&cluster, duration))?;
     let name = format!("of {HOSTS} live nodes marked down, {during}");
     table.add(&name, seen.downs.to_string(), "", String::new());
     let leaders = seen.leaders.len().saturating_sub(1);

@@ -14,6 +14,7 @@ mod convergence;
 mod docker;
 mod etcd;
 mod failover;
+mod floating;
 mod growth;
 mod memory;
 mod sessions;
@@ -35,6 +36,8 @@ const SECTIONS: &[Section] = &[
     ("etcd", etcd::etcd),
     ("convergence", convergence::convergence),
     ("failover", failover::failover),
+    ("floating-ip", floating::failover),
+    ("false-moves", floating::false_moves),
     ("alarms", alarms::alarms),
     ("memory", memory::memory),
     ("growth", growth::growth),

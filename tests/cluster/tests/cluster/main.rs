@@ -16,6 +16,7 @@ mod checks;
 mod containers;
 mod control;
 mod encryption;
+mod floating;
 mod isolation;
 mod names;
 mod observe;
@@ -71,6 +72,7 @@ fn main() -> ExitCode {
         containers::CASES,
         control::CASES,
         policy::CASES,
+        floating::CASES,
         observe::CASES,
         services::CASES,
         overlay::CASES,

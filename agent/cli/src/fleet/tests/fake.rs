@@ -165,7 +165,11 @@ impl Session {
                     managers
                 }));
             }
-            Step::Migrate | Step::SurveyTasks | Step::PreviewMigration(_) => {
+            Step::Migrate
+            | Step::SurveyAddress(_)
+            | Step::CreateFloatingIp(_)
+            | Step::SurveyTasks
+            | Step::PreviewMigration(_) => {
                 return Err("no Swarm".to_owned());
             }
             Step::Activate => return Ok(json!(std::mem::take(&mut disk.is_limited))),

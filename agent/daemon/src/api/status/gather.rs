@@ -70,6 +70,7 @@ impl Daemon {
         let mut status = self.control.with_view(|view| status(&known, view));
         let of_underlay = underlay::problems(self, &status).await;
         status.problems.extend(of_underlay);
+        self.add_floating_ips(&mut status);
         status
     }
 }

@@ -102,6 +102,7 @@ mod tests {
             labels: Labels::new(),
             revision: 1,
             ends_with_endpoints: false,
+            mesh_ports: Default::default(),
         }))
     }
 

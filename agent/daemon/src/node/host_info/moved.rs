@@ -135,6 +135,7 @@ mod tests {
         for (ifindex, text) in (1..).zip(texts) {
             let (name, address) = text.split_once(' ').unwrap_or((text, ""));
             facts.links.push(HostLink {
+                mac: None,
                 index: ifindex,
                 name: name.to_owned(),
                 mtu: 1500,

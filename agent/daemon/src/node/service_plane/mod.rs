@@ -363,7 +363,9 @@ fn concerns_ports(before: &View, local: Option<NodeId>, change: &Change) -> bool
         | Change::Network(_)
         | Change::NetworkGone(_)
         | Change::Service(_)
-        | Change::ServiceGone(_) => true,
+        | Change::ServiceGone(_)
+        | Change::FloatingIp(_)
+        | Change::FloatingIpGone(_) => true,
         Change::Policy(_) | Change::PolicyGone(_) => false,
     }
 }

@@ -282,6 +282,14 @@ impl PublishedPorts {
     ) -> Published {
         let mut published = published::published(view, index, here, gateway4, &self.legs);
         published.rules.sources = self.sources.marks.clone();
+        // Replies from a floating IP take the uplink of the host's own address in its subnet.
+        let links = view.nodes.get(&here.node).map(|row| &row.links);
+        let mark = |address| self.sources.marks.get(&links?.subnet_of(address)?.addr());
+        let floating = view
+            .floating_ips
+            .keys()
+            .filter_map(|it| Some((*it, *mark(*it)?)));
+        published.rules.sources.extend(floating);
         published
     }
 

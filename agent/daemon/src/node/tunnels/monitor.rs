@@ -34,6 +34,8 @@ struct MonitoredPath {
     address: IpAddr,
     /// A node that is down gets no probes.
     is_down: bool,
+    /// Whether its tunnel and its agent were silent while no leader could mark it down. That is no fault of the path.
+    is_presumed_down: bool,
     /// Earliest call to its agent; `None` during a call.
     next_call: Option<Moment>,
     /// Number of its last probe, counted over all paths. The lowest is next.
@@ -114,6 +116,7 @@ impl Monitor {
                 let mut path = known.remove(&node.id).unwrap_or_else(|| MonitoredPath {
                     address: node.data_path_addr,
                     is_down: false,
+                    is_presumed_down: false,
                     next_call: Some(Moment::ZERO),
                     turn: 0,
                     clock_ahead_ms: None,
@@ -144,6 +147,7 @@ impl Monitor {
             if is_new || path.is_down {
                 path.health.dismiss();
             }
+            path.is_presumed_down &= !path.is_down && !replies.contains_key(&path.address);
             for reply in replies.get(&path.address).into_iter().flatten() {
                 path.health.answered(reply.sequence);
                 path.clock_ahead_ms = reply.clock_ahead_ms.or(path.clock_ahead_ms);
@@ -242,6 +246,11 @@ impl Monitor {
                     path.health.confirm(fault, now);
                 }
             }
+            // If the only manager fails, its backends would get their share of the connections for ever.
+            (PeerAnswer::Silent, PathFault::Blocked { .. }) => {
+                path.is_presumed_down = true;
+                path.health.dismiss();
+            }
             (PeerAnswer::Silent | PeerAnswer::Unready, _) => path.health.dismiss(),
         }
     }
@@ -253,7 +262,7 @@ impl Monitor {
         let avoided = self
             .paths
             .iter()
-            .filter(|(_, path)| path.health.is_avoided());
+            .filter(|(_, path)| path.health.is_avoided() || path.is_presumed_down);
         let avoided: BTreeSet<NodeId> = avoided.map(|(node, _)| *node).collect();
         self.tunnels.0.avoided.set(self.encrypted, avoided);
         let reports = self.paths.iter().filter(|(_, path)| !path.is_down);

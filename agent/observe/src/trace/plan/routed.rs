@@ -58,8 +58,8 @@ impl TracePlan {
             .nodes
             .values()
             .filter(|row| has_address(row, ip) || (is_hosts_loopback && row.id == node));
-        // Several hosts may have an address, such as that of docker0.
-        if let Some(host) = hosts.min_by_key(|row| row.id != node) {
+        // Several hosts may have an address, such as that of docker0, or a floating IP that has left a failed host.
+        if let Some(host) = hosts.min_by_key(|row| (row.id != node, view.is_down(row.id))) {
             self.explanation
                 .push(format!("{ip} is an address of node {}.", host.name));
             self.add_published(view, &[host.id], Some(ip))?;

@@ -6,8 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU16;
 
+use weft_lb::ingress::IngressSpec;
 use weft_lb::spec::{self as lb, Address, Backend, Family, ServiceKey, ServicePorts};
-use weft_model::{Endpoint, Network, NodeId, PublishMode, PublishedPort, Scheduler, Service, View};
+use weft_model::{
+    Endpoint, Network, NodeId, PublishMode, PublishedPort, Scheduler, Service, SourceMode, View,
+};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::gateway::LegAddresses;
 
@@ -24,6 +27,8 @@ pub(super) struct Backends {
     gateway: (Ipv4Addr, Ipv6Addr),
     /// Addresses of this node in the cluster's state.
     addresses: BTreeSet<IpAddr>,
+    /// The floating IPs of the service's ports. Every node has their rules, so that it is ready to hold them.
+    floating: BTreeSet<IpAddr>,
     /// Containers of this node, with their weights.
     here: Vec<(LegAddresses, u16)>,
     /// All containers of this node that are members, regardless of weight and health.
@@ -70,6 +75,10 @@ impl Backends {
             addresses: row
                 .map(|node| addresses(node).collect())
                 .unwrap_or_default(),
+            floating: { service.ports.iter() }
+                .filter_map(|port| port.ip)
+                .filter(|ip| view.floating_ips.contains_key(ip))
+                .collect(),
             here: Vec::new(),
             members: own_members.collect(),
             has_local: rows.iter().any(|row| row.node == local),
@@ -118,7 +127,7 @@ impl Backends {
         family: Family,
     ) -> BTreeMap<ServiceKey, lb::VirtualService> {
         let mut made = BTreeMap::new();
-        let Some(published) = NonZeroU16::new(port.published) else {
+        let Some((published, mesh)) = numbers(service, port) else {
             return made;
         };
         let key = |address| port_key(address, port, published);
@@ -132,27 +141,32 @@ impl Backends {
         if let Some(own) = self.own {
             let own = Address::Vip(on_mesh(own, family));
             let handed_on = self.forwarded_backends(port, family, &here);
-            made.insert(key(own), self.service(service, handed_on));
+            made.insert(port_key(own, port, mesh), self.service(service, handed_on));
         }
         if let Some(address) = self.address(port, family) {
             let nodes = self.nodes.iter();
-            let nodes = nodes.map(|(node, weight)| (by_mesh(*node, published, family), *weight));
+            let nodes = nodes.map(|(node, weight)| (by_mesh(*node, mesh, family), *weight));
             let all = here.into_iter().chain(nodes).collect();
             made.insert(key(address), self.service(service, all));
         }
         made
     }
 
-    pub(super) fn at_down_nodes(&self, port: &PublishedPort, family: Family) -> DownBackends {
+    pub(super) fn at_down_nodes(
+        &self,
+        service: &Service,
+        port: &PublishedPort,
+        family: Family,
+    ) -> DownBackends {
         let address = self
             .address(port, family)
             .filter(|_| port.mode == PublishMode::Ingress);
-        let Some((address, published)) = address.zip(NonZeroU16::new(port.published)) else {
+        let Some((address, (published, mesh))) = address.zip(numbers(service, port)) else {
             return DownBackends::new();
         };
         let key = port_key(address, port, published);
         let entry = |node: &Ipv4Addr| {
-            let backend = by_mesh(*node, published, family);
+            let backend = by_mesh(*node, mesh, family);
             ((key, backend), self.nodes.contains_key(node))
         };
         self.down.iter().map(entry).collect()
@@ -200,13 +214,58 @@ impl Backends {
             .collect()
     }
 
+    pub(super) fn is_floating(&self, port: &PublishedPort) -> bool {
+        port.ip.is_some_and(|ip| self.floating.contains(&ip))
+    }
+
+    /// Adds the port's restriction of clients and its source NAT. They must not affect another service with the same
+    /// number, and cover the addresses by which other nodes and the relay reach the port.
+    pub(super) fn add_rules(
+        &self,
+        service: &Service,
+        port: &PublishedPort,
+        rules: &mut IngressSpec,
+    ) {
+        let Some((published, mesh)) = numbers(service, port) else {
+            return;
+        };
+        let (name, is_snat) = (
+            (protocol(port.protocol), published),
+            port.source == SourceMode::Snat,
+        );
+        let allowed = || port.allow_from.iter().copied();
+        if port.ip.is_none() {
+            rules.snat_ports.extend(is_snat.then_some(name));
+            rules
+                .allowed
+                .extend(allowed().next().map(|_| (name, allowed().collect())));
+            if mesh == published {
+                return;
+            }
+        }
+        let on_mesh = self
+            .own
+            .into_iter()
+            .flat_map(|own| Family::ALL.map(|family| on_mesh(own, family)));
+        let internal = on_mesh.chain([self.gateway.0.into(), self.gateway.1.into()]);
+        let internal = internal.map(|address| ((name.0, mesh), address));
+        for at in port.ip.map(|ip| (name, ip)).into_iter().chain(internal) {
+            rules.snat_at.extend(is_snat.then_some(at));
+            let of_family = allowed().filter(|it| it.addr().is_ipv4() == at.1.is_ipv4());
+            rules
+                .allowed_at
+                .extend(allowed().next().map(|_| (at, of_family.collect())));
+        }
+    }
+
     /// Address at which this node answers; `None` if only other nodes do.
     pub(super) fn address(&self, port: &PublishedPort, family: Family) -> Option<Address> {
         match port.ip {
             None => Some(Address::Local(family)),
             Some(ip) if ip.is_ipv4() != (family == Family::V4) => None,
             Some(ip) => {
-                let here = ip.is_loopback() || self.addresses.contains(&ip);
+                let here =
+                    ip.is_loopback() || self.addresses.contains(&ip) || self.is_floating(port);
                 here.then_some(Address::Vip(ip))
             }
         }
@@ -226,6 +285,11 @@ impl Backends {
     }
 }
 
+/// Returns the port's number for clients, and its number between nodes.
+fn numbers(service: &Service, port: &PublishedPort) -> Option<(NonZeroU16, NonZeroU16)> {
+    NonZeroU16::new(port.published).zip(NonZeroU16::new(service.mesh_port(port)))
+}
+
 pub(super) fn port_key(
     address: Address,
     port: &PublishedPort,
@@ -236,10 +300,10 @@ pub(super) fn port_key(
 }
 
 /// Backend address of another node on the mesh.
-fn by_mesh(node: Ipv4Addr, published: NonZeroU16, family: Family) -> Backend {
+fn by_mesh(node: Ipv4Addr, number: NonZeroU16, family: Family) -> Backend {
     Backend {
         address: on_mesh(node, family),
-        port: Some(published),
+        port: Some(number),
     }
 }
 

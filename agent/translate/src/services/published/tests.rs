@@ -1,3 +1,7 @@
+use std::num::NonZeroU16;
+
+use weft_model::SourceMode;
+
 use std::sync::Arc;
 
 use weft_lb::spec::{Address, Backend, ServicePorts};

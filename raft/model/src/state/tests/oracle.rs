@@ -78,7 +78,11 @@ impl Oracle {
                 Change::NodeGone(id) => self.node(before, *id, None, true),
                 Change::Service(service) => self.service(before, service.id, &service.networks),
                 Change::ServiceGone(id) => self.service(before, *id, &[]),
-                Change::Cluster(_) | Change::Policy(_) | Change::PolicyGone(_) => {}
+                Change::Cluster(_)
+                | Change::Policy(_)
+                | Change::PolicyGone(_)
+                | Change::FloatingIp(_)
+                | Change::FloatingIpGone(_) => {}
             }
         }
     }

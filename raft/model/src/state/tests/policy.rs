@@ -1,5 +1,4 @@
 use super::*;
-use crate::command::NodeChange;
 use crate::protocol::POLICIES;
 use crate::rows::Policy;
 
@@ -11,16 +10,7 @@ fn put(row: Policy) -> Command {
 fn policies_need_their_protocol_and_follow_their_revision() {
     let mut pair = ReplicatedState::cluster();
     assert_eq!(pair.refused(put(policy(1, "db"))).0, RefusalKind::Conflict);
-    for node in [1, 2] {
-        let change = Box::new(NodeChange {
-            protocol: Some(POLICIES),
-            ..NodeChange::default()
-        });
-        pair.done(Command::UpdateNode {
-            id: node_id(node),
-            change,
-        });
-    }
+    pair.upgrade(POLICIES);
     pair.done(put(policy(1, "db")));
     assert!(
         pair.refused(put(policy(2, "DB")))

@@ -17,7 +17,8 @@ use crate::encryption::secret::{may_make_devices, protected};
 cases![
     backup_restores_cluster,
     newer_containers_survive_restores,
-    later_encryption_survives_a_restore
+    later_encryption_survives_a_restore,
+    later_subnet_survives_a_restore
 ];
 
 const BACKUP: &str = "backup /run/weft/backup";
@@ -150,6 +151,28 @@ fn later_encryption_survives_a_restore() -> Result<()> {
     // The exception ends with the return of the nodes.
     cluster.weft(1, "network update web --encrypted false")?;
     cluster.refused(2, "network update web --encrypted true", 1, &["manager"])
+}
+
+fn later_subnet_survives_a_restore() -> Result<()> {
+    let cluster = Cluster::unformed(3)?;
+    cluster.weft(1, "init --default-addr-pool-mask-length 29")?;
+    cluster.join(2, "worker", 1)?;
+    cluster.join(3, "worker", 1)?;
+    cluster.weft(1, "network create web")?;
+    let near = Witness::run(&cluster, 2, "web", "a", "")?;
+    cluster.weft(1, BACKUP)?;
+    for number in 0..4 {
+        cluster.weft(1, &format!("service create s{number} --network web"))?;
+    }
+    let far = Witness::run(&cluster, 3, "web", "b", "")?;
+    ensure!(far.address.to_string() == "10.0.0.18", "{}", far.address);
+    cluster.settle(1)?;
+
+    lose_manager(&cluster)?;
+    cluster.weft(1, RESTORE)?;
+    workers_follow(&cluster, "restore")?;
+    ensure!(cluster.address(1, "b.web")? == far.address.to_string());
+    near.reaches(&cluster, &far)
 }
 
 /// Returns the manager to its earlier state.

@@ -4,6 +4,7 @@ mod addresses;
 mod bridge_driver;
 mod failures;
 mod fast_path;
+mod growth;
 mod host_drift;
 mod host_loss;
 mod host_networks;
@@ -22,6 +23,7 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     host_loss::CASES,
     host_networks::CASES,
     macvlan::CASES,
+    growth::CASES,
     networks::CASES,
     path_mtu::CASES,
     underlays::CASES,

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, Running, options};
+use weft_cluster_tests::floating::FLOATING;
 use weft_cluster_tests::weft::probe_exe;
 use weft_cluster_tests::{PATIENCE, eventually};
 
@@ -111,6 +112,23 @@ impl Hosts {
         })
     }
 
+    /// Moves floating IPs behind the firewall, and lets h1 probe them there.
+    fn floating_ips_pass(&self) -> Result<()> {
+        let cluster = &self.cluster;
+        for address in [FLOATING, "fd00:18::100"] {
+            cluster.weft(1, &format!("floating-ip create {address} --node h1"))?;
+            cluster.weft(1, &format!("floating-ip update {address} --node h2"))?;
+            cluster.weft(1, &format!("floating-ip update {address} --all-nodes"))?;
+            cluster.client(OUTSIDE).tcp(address, 8081, 1)?;
+        }
+        // The election of a further address lasts as long as a false takeover by h1 would.
+        cluster.weft(1, "floating-ip create 198.18.0.101")?;
+        for address in [FLOATING, "fd00:18::100"] {
+            ensure!(cluster.holders(address)? == [2], "{address} has moved");
+        }
+        Ok(())
+    }
+
     fn warnings(&self) -> Result<Vec<String>> {
         let node = self.cluster.json(1, "node inspect h2")?;
         Ok(serde_json::from_value(node["warnings"].clone())?)
@@ -218,6 +236,7 @@ fn ufw_is_passed() -> Result<()> {
         hosts.sh(script)?;
         hosts.all_pass()?;
     }
+    hosts.floating_ips_pass()?;
     hosts.sh("ufw route deny in on weft-gw to any port 80")?;
     for to in CLIENT {
         ensure!(hosts.cluster.client_in(2, "b2").is_blocked(to, 80)?, "{to}");
@@ -254,6 +273,7 @@ fn firewalld_is_passed() -> Result<()> {
     }
     hosts.sh("firewall-cmd --reload")?;
     hosts.all_pass()?;
+    hosts.floating_ips_pass()?;
 
     hosts.disable_management()?;
     let is_gone = "firewall-cmd --get-zones >/run/left; firewall-cmd --get-policies >>/run/left; \

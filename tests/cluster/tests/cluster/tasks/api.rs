@@ -19,6 +19,7 @@ fn api_answers_like_swarm() -> Result<()> {
             pass_through,
             events,
             labels,
+            ports_on_floating_ips,
             socket_of_tasks,
         ],
     )
@@ -106,6 +107,7 @@ fn invalid_specs(swarm: &Swarm) -> Result<()> {
             "Constraints",
         ),
         ("Labels/weft.scheduler", json!("best"), "weft.scheduler"),
+        ("Labels/weft.publish-ip", json!("edge"), "weft.publish-ip"),
         ("Labels/weft.host-config", json!(r#"{"Binds":[]}"#), "Binds"),
     ] {
         refused(path, value, (400, word))?;
@@ -231,6 +233,21 @@ fn events(swarm: &Swarm) -> Result<()> {
         swarm.until_says(1, "cat events", &[&format!("swarm {event}")])?;
     }
     Ok(())
+}
+
+fn ports_on_floating_ips(swarm: &Swarm) -> Result<()> {
+    let options =
+        |host: usize| format!("-p 443:80 -l weft.publish-ip=198.18.0.{host} -e PAGE=page{host}");
+    let create = format!("{CREATE} --name early {} {IMAGE}", options(100));
+    swarm.fails(1, &create, "floating-ip create")?;
+    for host in [100, 101] {
+        swarm.weft(1, &format!("floating-ip create 198.18.0.{host}"))?;
+        swarm.create(&format!("site{host}"), &options(host))?;
+    }
+    for host in [100, 101] {
+        swarm.until_serves(host, "443", &format!("page{host}"))?;
+    }
+    swarm.remove("site100 site101")
 }
 
 /// Labels have the effect of weft's flags.

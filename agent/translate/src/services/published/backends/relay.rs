@@ -35,7 +35,7 @@ impl Backends {
         port: &PublishedPort,
         family: Family,
     ) -> BTreeMap<Backend, u16> {
-        let at = self.listens_at(port, family);
+        let at = self.listens_at(service, port, family);
         let at = at.filter(|_| port.mode == PublishMode::Ingress || !self.members.is_empty());
         let weights = self.here.iter().map(|(_, weight)| match service.scheduler {
             Scheduler::RoundRobin => (*weight).min(1),
@@ -58,7 +58,7 @@ impl Backends {
         family: Family,
     ) -> Option<(SocketAddr, RelayListener)> {
         let relayed = is_relayed(port) && port.published != 0 && !self.members.is_empty();
-        let at = self.listens_at(port, family).filter(|_| relayed)?;
+        let at = self.listens_at(service, port, family).filter(|_| relayed)?;
         let weight = |leg: &LegAddresses| {
             let mut here = self.here.iter();
             here.find(|(other, _)| other == leg)
@@ -81,17 +81,24 @@ impl Backends {
     }
 
     /// On nodes with several addresses, each address may publish the port for a different service.
-    fn listens_at(&self, port: &PublishedPort, family: Family) -> Option<SocketAddr> {
+    fn listens_at(
+        &self,
+        service: &Service,
+        port: &PublishedPort,
+        family: Family,
+    ) -> Option<SocketAddr> {
         let gateway = match family {
             Family::V4 => IpAddr::V4(self.gateway.0),
             Family::V6 => IpAddr::V6(self.gateway.1),
         };
-        let address = match (port.mode, self.address(port, family)) {
+        let (address, number) = match (port.mode, self.address(port, family)) {
             (PublishMode::Host, None) => return None,
-            (PublishMode::Host, Some(Address::Vip(address))) => address,
-            _ => gateway,
+            (PublishMode::Host, Some(Address::Vip(address))) if !self.is_floating(port) => {
+                (address, port.published)
+            }
+            _ => (gateway, service.mesh_port(port)),
         };
-        Some(SocketAddr::new(address, port.published))
+        Some(SocketAddr::new(address, number))
     }
 }
 
