@@ -26,7 +26,7 @@ impl Daemon {
         self.this()?;
         let id = NetworkId(self.random_id()?);
         let mut spec = network_spec::spec(id, request)?;
-        // Such a network later grows like those of earlier releases.
+        // Such a network later follows the rule for networks of earlier releases.
         spec.grows
             .take_if(|_| !self.control.with_view(|view| view.is_at(GROWING_NETWORKS)));
         if spec.settings.encrypted {

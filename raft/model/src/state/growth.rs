@@ -10,7 +10,7 @@ use crate::rows::{Change, Cluster, IpFamily, Network, NetworkId, Revision};
 
 /// Usage in percent at which a network grows. It precedes the warnings about a shortage.
 const GROW_PERCENT: u64 = 75;
-/// Addresses that one command may take: those of an endpoint, its service and its host.
+/// Addresses that one command may take: one each for an endpoint, its service and its host.
 const PER_COMMAND: u64 = 3;
 
 impl State {

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use tokio::sync::watch;
 use tracing::warn;
+use weft_base::mutex::lock;
 use weft_host::files::AVOIDED_NODES;
 use weft_model::NodeId;
 use weft_translate::services::Avoided;
@@ -14,6 +16,8 @@ use weft_translate::services::Avoided;
 #[derive(Debug)]
 pub(super) struct AvoidedNodes {
     nodes: watch::Sender<Avoided>,
+    /// Those with a broken tunnel. The file has only these, since the next agent reports its entries as faults.
+    broken: Mutex<Avoided>,
     file: PathBuf,
 }
 
@@ -25,8 +29,10 @@ impl AvoidedNodes {
             serde_json::from_slice::<Vec<(String, bool)>>(&fs::read(&file).unwrap_or_default());
         let saved = saved.unwrap_or_default().into_iter();
         let nodes = saved.filter_map(|(node, encrypted)| Some((node.parse().ok()?, encrypted)));
+        let broken: Avoided = nodes.collect();
         Self {
-            nodes: watch::Sender::new(nodes.collect()),
+            nodes: watch::Sender::new(broken.clone()),
+            broken: Mutex::new(broken),
             file,
         }
     }
@@ -35,27 +41,40 @@ impl AvoidedNodes {
         self.nodes.subscribe()
     }
 
-    pub(super) fn contains(&self, node: NodeId, encrypted: bool) -> bool {
-        self.nodes.borrow().contains(&(node, encrypted))
+    pub(super) fn is_broken(&self, node: NodeId, encrypted: bool) -> bool {
+        lock(&self.broken).contains(&(node, encrypted))
     }
 
     /// Replaces the nodes of one kind of tunnel.
-    pub(super) fn set(&self, encrypted: bool, nodes: BTreeSet<NodeId>) {
-        self.nodes.send_if_modified(|all| {
-            let others = all.iter().copied().filter(|(_, kind)| *kind != encrypted);
-            let next: Avoided = others
-                .chain(nodes.into_iter().map(|node| (node, encrypted)))
-                .collect();
-            if next == *all {
-                return false;
-            }
-            let saved = Vec::from_iter(next.iter().map(|(node, kind)| (node.to_string(), *kind)));
-            let content = serde_json::to_vec(&saved).unwrap_or_default();
-            if let Err(error) = weft_base::files::replace(&self.file, content) {
-                warn!(%error, "cannot save the avoided nodes");
-            }
-            *all = next;
-            true
-        });
+    pub(super) fn set(
+        &self,
+        encrypted: bool,
+        broken: &BTreeSet<NodeId>,
+        presumed_down: &BTreeSet<NodeId>,
+    ) {
+        let mut all_broken = lock(&self.broken);
+        if replace(&mut all_broken, encrypted, broken) {
+            self.save(&all_broken);
+        }
+        self.nodes
+            .send_if_modified(|all| replace(all, encrypted, &(broken | presumed_down)));
     }
+
+    fn save(&self, nodes: &Avoided) {
+        let saved = Vec::from_iter(nodes.iter().map(|(node, kind)| (node.to_string(), *kind)));
+        let content = serde_json::to_vec(&saved).unwrap_or_default();
+        if let Err(error) = weft_base::files::replace(&self.file, content) {
+            warn!(%error, "cannot save the avoided nodes");
+        }
+    }
+}
+
+/// Replaces the nodes of one kind of tunnel, and returns whether they have changed.
+fn replace(all: &mut Avoided, encrypted: bool, nodes: &BTreeSet<NodeId>) -> bool {
+    let others = all.iter().copied().filter(|(_, kind)| *kind != encrypted);
+    let next = others.chain(nodes.iter().map(|node| (*node, encrypted)));
+    let next: Avoided = next.collect();
+    let has_changed = next != *all;
+    *all = next;
+    has_changed
 }

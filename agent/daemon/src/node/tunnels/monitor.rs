@@ -120,7 +120,7 @@ impl Monitor {
                     next_call: Some(Moment::ZERO),
                     turn: 0,
                     clock_ahead_ms: None,
-                    health: if avoided.contains(node.id, encrypted) {
+                    health: if avoided.is_broken(node.id, encrypted) {
                         PathHealth::avoided()
                     } else {
                         PathHealth::default()
@@ -259,12 +259,14 @@ impl Monitor {
         if self.revision.is_none() {
             return;
         }
-        let avoided = self
-            .paths
-            .iter()
-            .filter(|(_, path)| path.health.is_avoided() || path.is_presumed_down);
-        let avoided: BTreeSet<NodeId> = avoided.map(|(node, _)| *node).collect();
-        self.tunnels.0.avoided.set(self.encrypted, avoided);
+        let nodes = |has: fn(&MonitoredPath) -> bool| -> BTreeSet<NodeId> {
+            let paths = self.paths.iter().filter(|(_, path)| has(path));
+            paths.map(|(node, _)| *node).collect()
+        };
+        let broken = nodes(|path| path.health.is_avoided());
+        let presumed_down = nodes(|path| path.is_presumed_down);
+        let avoided = &self.tunnels.0.avoided;
+        avoided.set(self.encrypted, &broken, &presumed_down);
         let reports = self.paths.iter().filter(|(_, path)| !path.is_down);
         let reports = reports.map(|(node, path)| {
             let report = MonitorReport {
