@@ -15,6 +15,7 @@ cases![
     header_names_client,
     header_names_ipv6_client,
     host_mode_is_proxied,
+    port_number_is_shared,
     allow_from_is_enforced,
     transfers_apply_backpressure,
     killed_process_is_restarted,
@@ -183,6 +184,33 @@ fn host_mode_is_proxied() -> Result<()> {
         "b2",
         "127.0.0.1",
     )
+}
+
+fn port_number_is_shared() -> Result<()> {
+    let cluster = Cluster::up(2)?;
+    cluster.weft(1, "network create app")?;
+    // The second service gets another number for the port between the hosts.
+    let services = [
+        ("plain", "198.18.0.100", "preserve"),
+        ("web", "198.18.0.101", "proxy-v2"),
+    ];
+    for (name, address, source) in services {
+        cluster.weft(1, &format!("floating-ip create {address} --node h1"))?;
+        let port = format!("published=443,target=80,ip={address},source={source}");
+        let create = format!("service create {name} --network app --health tcp:80");
+        cluster.weft(1, &format!("{create} --publish {port}"))?;
+    }
+    cluster.backend(2, "app", "plain2", 80, "--service plain")?;
+    backend(&cluster, 2, "web2")?;
+    cluster.weft(1, "wait --service plain --timeout 60s")?;
+    for holder in [1, 2] {
+        for (name, address, _) in services {
+            cluster.weft(1, &format!("floating-ip update {address} --node h{holder}"))?;
+            let answers = cluster.client(OUTSIDE).tcp(address, 443, 3)?;
+            all_from(&answers, &format!("{name}2"), OUTSIDE_ADDRESS)?;
+        }
+    }
+    Ok(())
 }
 
 fn allow_from_is_enforced() -> Result<()> {
