@@ -122,7 +122,7 @@ impl AddressUsage {
 
 impl Network {
     /// Returns the number of assignable addresses of a family, at most [`AddressUsage::MOST`].
-    pub fn capacity(&self, family: IpFamily) -> u64 {
+    pub(super) fn capacity(&self, family: IpFamily) -> u64 {
         let subnets = self.subnets.iter().filter(|it| it.family() == family);
         let totals = subnets.map(|it| AddressUsage::of(self, it, std::iter::empty()).total);
         totals.sum::<u64>().min(AddressUsage::MOST)

@@ -26,9 +26,13 @@ impl Daemon {
         &self,
         address: IpAddr,
     ) -> Result<FloatingIp, ApiError> {
-        let (mut all, address) = (self.list_floating_ips()?.into_iter(), address.to_string());
-        let found = all.find(|it| it.address == address);
-        found.ok_or_else(|| lookup::missing("floating IP", &address, "weft floating-ip ls"))
+        let has_leader = self.control.status().leader.is_some();
+        self.member_view(|view, _| {
+            let row = view.floating_ips.get(&address).ok_or_else(|| {
+                lookup::missing("floating IP", &address.to_string(), "weft floating-ip ls")
+            })?;
+            Ok(self.floating_ip_of(view, row, has_leader))
+        })
     }
 
     /// Adds the floating IPs to a status, and the problems that only this node knows.

@@ -229,16 +229,17 @@ impl Backends {
         let Some((published, mesh)) = numbers(service, port) else {
             return;
         };
-        let (name, is_snat) = (
-            (protocol(port.protocol), published),
-            port.source == SourceMode::Snat,
-        );
+        let name = (protocol(port.protocol), published);
+        let is_snat = port.source == SourceMode::Snat;
+        let is_restricted = !port.allow_from.is_empty();
         let allowed = || port.allow_from.iter().copied();
         if port.ip.is_none() {
-            rules.snat_ports.extend(is_snat.then_some(name));
-            rules
-                .allowed
-                .extend(allowed().next().map(|_| (name, allowed().collect())));
+            if is_snat {
+                rules.snat_ports.insert(name);
+            }
+            if is_restricted {
+                rules.allowed.insert(name, allowed().collect());
+            }
             if mesh == published {
                 return;
             }
@@ -250,11 +251,13 @@ impl Backends {
         let internal = on_mesh.chain([self.gateway.0.into(), self.gateway.1.into()]);
         let internal = internal.map(|address| ((name.0, mesh), address));
         for at in port.ip.map(|ip| (name, ip)).into_iter().chain(internal) {
-            rules.snat_at.extend(is_snat.then_some(at));
-            let of_family = allowed().filter(|it| it.addr().is_ipv4() == at.1.is_ipv4());
-            rules
-                .allowed_at
-                .extend(allowed().next().map(|_| (at, of_family.collect())));
+            if is_snat {
+                rules.snat_at.insert(at);
+            }
+            if is_restricted {
+                let of_family = allowed().filter(|it| it.addr().is_ipv4() == at.1.is_ipv4());
+                rules.allowed_at.insert(at, of_family.collect());
+            }
         }
     }
 
