@@ -123,7 +123,7 @@ fn stalled_dataplane(facts: &Facts) -> Option<RootCause> {
         Cause::DataplaneStalled,
         format!(
             "the data-plane process (weft-dataplane, PID {pid}) does not respond: DNS in containers, \
-             encrypted networks and ports with source=proxy-v2 depend on it"
+             encrypted networks, floating IPs and ports with source=proxy-v2 depend on it"
         ),
         format!("end it with 'kill -KILL {pid}'; the agent starts a new one"),
     );
