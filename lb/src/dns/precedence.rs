@@ -12,7 +12,7 @@
 //!         ip daddr 127.0.0.11 tcp dport 53 meta mark != 0x780 dnat ip to 127.0.0.11
 //!     }
 //!     chain loop {
-//!         type filter hook output priority filter; policy accept;
+//!         type nat hook output priority filter; policy accept;
 //!         ip daddr 127.0.0.11 udp dport 53 meta mark 0x780 reject
 //!         ip daddr 127.0.0.11 tcp dport 53 meta mark 0x780 reject with tcp reset
 //!     }
@@ -20,7 +20,7 @@
 //! ```
 //!
 //! - **Queries with the mark** pass to the other server. If its redirection is missing, they are rejected
-//!   instead of returning to this server.
+//!   instead of returning to this server. That chain is of type `nat`, so that only a flow's first packet passes it.
 //! - **Lifetime**: the kernel removes the table when the process ends, and the other server answers again.
 //!   Before Linux 5.12, [`remove_leftovers`] does so.
 //! - **Legacy iptables**: the chain precedes Docker's rules there, too. They have no notifications and cannot be
@@ -222,7 +222,7 @@ fn content(table: &str) -> TableContent {
     TableContent {
         chains: vec![
             Chain::new(table, output).at("nat", Hook::OUTPUT, PRIORITY),
-            Chain::new(table, unanswered).at("filter", Hook::OUTPUT, priority::FILTER),
+            Chain::new(table, unanswered).at("nat", Hook::OUTPUT, priority::FILTER),
         ],
         rules: vec![
             rule(output, is_udp(), R.is_not(&mark), &translate),

@@ -1,11 +1,11 @@
-//! Sets, chains and rules of the table. Only the elements vary.
+//! Sets, chains and rules of the table. Only the elements vary, and the rules for ports.
 
 use std::collections::BTreeSet;
 
-use weft_netns::nft::condition::{has_none, is_device, is_family, status};
+use weft_netns::nft::condition::{has_none, is_device, status};
 use weft_netns::nft::{
     Chain, Counter, CtDirection, CtKey, Expr, Hook, KeyType, Map, MapData, MapTarget, MetaKey,
-    Register, Rule, TableContent, priority,
+    PayloadBase, Register, Rule, TableContent, priority,
 };
 use weft_netns::octets;
 
@@ -20,8 +20,6 @@ const R: Register = Register::R1;
 
 const INPUT: &str = "input";
 pub(super) const OUTPUT: &str = "output";
-const TAKEN: &str = "taken";
-const ANSWERED: &str = "answered";
 const PORT_TAKEN: &str = "port-taken";
 const PORT_ANSWERED: &str = "port-answered";
 
@@ -138,8 +136,6 @@ impl StatsLayout {
         let mut chains = vec![
             chain(PORT_TAKEN),
             chain(PORT_ANSWERED),
-            chain(TAKEN),
-            chain(ANSWERED),
             base(INPUT, Hook::INPUT),
             output,
         ];
@@ -147,55 +143,63 @@ impl StatsLayout {
         chains
     }
 
-    /// Returns the rules, in order within each chain.
+    /// Returns the rules, in order within each chain. Every packet passes them, and each `meta`, `ct`, jump and lookup
+    /// is a function call, so one rule counts all quantities of a direction.
     fn rules(&self) -> Vec<Rule> {
-        let leg = &self.spec.leg;
-        let (v4, v6) = (Family::V4, Family::V6);
-        let on_leg = |key, direction| [is_device(key, leg), flows(direction)].concat();
-        let taken = on_leg(MetaKey::INPUT_NAME, CtDirection::ORIGINAL);
-        let answered = on_leg(MetaKey::OUTPUT_NAME, CtDirection::REPLY);
-        let rules = [
-            (INPUT, [taken, vec![Expr::goto(PORT_TAKEN)]].concat()),
-            (
-                INPUT,
-                outside(MetaKey::INPUT_INDEX, CtDirection::ORIGINAL, TAKEN),
-            ),
-            (
-                TAKEN,
-                [first(), count(v4, CountedQuantity::Connections)].concat(),
-            ),
-            (TAKEN, count(v4, CountedQuantity::Received)),
-            (
-                TAKEN,
-                [first(), count(v6, CountedQuantity::Connections)].concat(),
-            ),
-            (TAKEN, count(v6, CountedQuantity::Received)),
-            (
-                PORT_TAKEN,
-                [first(), count_port(CountedQuantity::Connections)].concat(),
-            ),
-            (PORT_TAKEN, count_port(CountedQuantity::Received)),
-            (OUTPUT, [answered, vec![Expr::goto(PORT_ANSWERED)]].concat()),
-            (
-                OUTPUT,
-                outside(MetaKey::OUTPUT_INDEX, CtDirection::REPLY, ANSWERED),
-            ),
-            (ANSWERED, count(v4, CountedQuantity::Sent)),
-            (ANSWERED, count(v6, CountedQuantity::Sent)),
-            (PORT_ANSWERED, count_port(CountedQuantity::Sent)),
-        ];
+        use CountedQuantity::{Connections, Received, Sent};
+        let (original, reply) = (flows(CtDirection::ORIGINAL), flows(CtDirection::REPLY));
+        let mut rules = self.redirect_rules();
+        if !self.spec.ports.is_empty() {
+            let on_leg =
+                |key, chain| [&is_device(key, &self.spec.leg)[..], &[Expr::goto(chain)]].concat();
+            let taken = [
+                &original[..],
+                &count_port(Received),
+                &first(),
+                &count_port(Connections),
+            ];
+            rules.extend([
+                (INPUT, on_leg(MetaKey::INPUT_NAME, PORT_TAKEN)),
+                (OUTPUT, on_leg(MetaKey::OUTPUT_NAME, PORT_ANSWERED)),
+                (PORT_TAKEN, taken.concat()),
+                (PORT_ANSWERED, [&reply[..], &count_port(Sent)].concat()),
+            ]);
+        }
+        for family in Family::ALL {
+            let taken = [
+                &has_version(family)[..],
+                &original,
+                &is_outside(MetaKey::INPUT_INDEX),
+                &count(family, Received),
+                &first(),
+                &count(family, Connections),
+            ];
+            let answered = [
+                &has_version(family)[..],
+                &reply,
+                &is_outside(MetaKey::OUTPUT_INDEX),
+                &count(family, Sent),
+            ];
+            rules.extend([(INPUT, taken.concat()), (OUTPUT, answered.concat())]);
+        }
         let rule = |(chain, exprs): (&str, Vec<Expr>)| Rule::new(&self.table, chain, exprs);
-        let redirects = self.redirect_rules().into_iter();
-        redirects.chain(rules).map(rule).collect()
+        rules.into_iter().map(rule).collect()
     }
 }
 
-/// `iif != lo ct direction original goto taken`
-fn outside(device: MetaKey, direction: CtDirection, chain: &str) -> Vec<Expr> {
-    let mut exprs = vec![R.meta(device), R.is_not(&LOOPBACK.to_ne_bytes())];
-    exprs.extend(flows(direction));
-    exprs.push(Expr::goto(chain));
-    exprs
+/// `ip version 4`, in the form that the kernel evaluates inline.
+fn has_version(family: Family) -> [Expr; 3] {
+    let version = if family == Family::V4 { 0x40 } else { 0x60 };
+    [
+        R.payload(PayloadBase::NETWORK, 0, 4),
+        R.masked(&[0xf0, 0, 0, 0]),
+        R.is(&[version, 0, 0, 0]),
+    ]
+}
+
+/// `iif != lo`
+fn is_outside(device: MetaKey) -> [Expr; 2] {
+    [R.meta(device), R.is_not(&LOOPBACK.to_ne_bytes())]
 }
 
 /// `ct direction original`
@@ -215,8 +219,7 @@ fn count(family: Family, what: CountedQuantity) -> Vec<Expr> {
         CountedQuantity::Sent => R.source_address(family),
     };
     let counters = set_name((BackendKey::Address(family), what));
-    let [load, is_family] = is_family(family);
-    vec![load, is_family, own, R.is_in(counters)]
+    vec![own, R.is_in(counters)]
 }
 
 /// `meta l4proto . th dport @port-received`, `meta l4proto . th sport @port-sent`

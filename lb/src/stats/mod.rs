@@ -16,30 +16,20 @@
 //!     set port-sent        { type inet_proto . inet_service; counter }
 //!     chain input {
 //!         type filter hook input priority filter; policy accept;
-//!         iifname "wfgw" ct direction original goto port-taken
-//!         iif != lo ct direction original goto taken
-//!     }
-//!     chain taken {
-//!         ct status & confirmed == 0 ip daddr @connections
-//!         ip daddr @received
-//!         ct status & confirmed == 0 ip6 daddr @connections6
-//!         ip6 daddr @received6
-//!     }
+//!         iifname "wfgw" goto port-taken                                # only with ports
+//!         ip version 4 ct direction original iif != lo ip daddr @received ct status ! confirmed ip daddr @connections
+//!     }                                                                 # the same rule for IPv6
 //!     chain port-taken {
-//!         ct status & confirmed == 0 meta l4proto . th dport @port-connections
-//!         meta l4proto . th dport @port-received
+//!         ct direction original meta l4proto . th dport @port-received \
+//!             ct status ! confirmed meta l4proto . th dport @port-connections
 //!     }
 //!     chain output {
 //!         type route hook output priority mangle + 10; policy accept;   # without ports: a filter
 //!         ct status dnat ct direction reply meta mark set MARK          # only with ports
-//!         oifname "wfgw" ct direction reply goto port-answered
-//!         oif != lo ct direction reply goto answered
+//!         oifname "wfgw" goto port-answered                             # only with ports
+//!         ip version 4 ct direction reply oif != lo ip saddr @sent
 //!     }
-//!     chain answered {
-//!         ip saddr @sent
-//!         ip6 saddr @sent6
-//!     }
-//!     chain port-answered { meta l4proto . th sport @port-sent }
+//!     chain port-answered { ct direction reply meta l4proto . th sport @port-sent }
 //!     chain redirect {
 //!         type nat hook prerouting priority dstnat; policy accept;
 //!         iifname "wfgw" socket transparent { 0, 1 } accept
@@ -63,11 +53,6 @@
 //!   that the device merges (GSO, GRO) count as one packet with one header.
 //! - A connection older than the table counts as one if its next packet comes from the client, and not at
 //!   all if it comes from the backend.
-//!
-//! # Cost
-//! A round trip of one byte over a veth pair took 7.4 microseconds (p50) with the table, 6.9 with
-//! connection tracking alone and 6.4 without either, on Linux 6.18. Stream throughput and connections per
-//! second did not differ beyond their noise.
 //!
 //! The table carries the flags `owner` and `persist`, with the same effect as for
 //! [`Balancer`](crate::Balancer).

@@ -15,7 +15,7 @@ pub const BACKENDS_MAX: usize = 4096;
 /// Backends whose traffic is counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StatsSpec {
-    /// Addresses of backends, for traffic through any device except the leg.
+    /// Addresses of backends, for all traffic except that of published ports.
     pub addresses: BTreeSet<IpAddr>,
     /// Name of the gateway interface, through which published ports arrive. It need not exist.
     pub leg: String,

@@ -41,7 +41,7 @@ table inet weft-dns {
 	}
 
 	chain loop {
-		type filter hook output priority filter; policy accept;
+		type nat hook output priority filter; policy accept;
 		ip daddr 127.0.0.11 udp dport 53 meta mark 0x00000780 reject
 		ip daddr 127.0.0.11 tcp dport 53 meta mark 0x00000780 reject with tcp reset
 	}

@@ -229,10 +229,10 @@ fn counters_survive_their_agent() {
     let listed = nft(&["list", "table", "inet", TABLE]);
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
     for part in [
-        "iif != \"lo\" ct direction original goto taken",
-        "iifname \"wfgw\" ct direction original goto port-taken",
-        "ip daddr @received",
-        "ip6 saddr @sent6",
+        "ct direction original iif != \"lo\"",
+        "iifname \"wfgw\" goto port-taken",
+        " @received ",
+        " @sent6\n",
         "meta l4proto . th sport @port-sent",
         "10.1.0.11 counter packets 3",
     ] {
