@@ -542,6 +542,11 @@ impl ControlPlane {
         }
     }
 
+    /// Returns [`ControlStatus::leader`], at a cost that does not grow with the cluster.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.inner.running()?.effective_leader()
+    }
+
     /// Stops all tasks, then flushes and closes the store. The data directory is free afterwards.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {

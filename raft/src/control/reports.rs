@@ -1,3 +1,5 @@
+mod congestion;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -5,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
 use weft_model::command::{Command, Proposal};
-use weft_model::{NodeId, NodeStatus, Revision};
+use weft_model::{NodeId, NodeStatus, Revision, Role};
 
-use super::running::{ActiveMembership, TURN, hastens_return, lock};
+use self::congestion::Congestion;
+use super::running::{ActiveMembership, TURN, hastens_return, lock, paced};
 use super::{now_ms, random};
 use crate::wire::{ProgressReport, Request, Response};
 
@@ -29,6 +32,7 @@ pub(super) struct Reports {
     own: watch::Sender<Revision>,
     heard: Mutex<BTreeMap<NodeId, (ProgressReport, Instant)>>,
     table: Mutex<BTreeMap<NodeId, NodeReport>>,
+    congestion: Mutex<Congestion>,
     /// Notified when a report must be forwarded at once.
     wake: Notify,
     /// Notified when a node that is down has delivered enough reports.
@@ -75,6 +79,7 @@ impl Reports {
             own: watch::Sender::new(0),
             heard: Mutex::default(),
             table: Mutex::default(),
+            congestion: Mutex::default(),
             wake: Notify::new(),
             returned: Notify::new(),
         }
@@ -151,7 +156,8 @@ fn is_silent(
     let gone = manager.is_some_and(|manager| now.duration_since(manager.at) > detection / 2);
     let patience = match gone {
         true => moving(detection, table.len()),
-        false => detection,
+        // Reports are sparser in large clusters.
+        false => paced(detection, table.len()),
     };
     now.duration_since(known.at) > patience
 }
@@ -168,6 +174,8 @@ impl ActiveMembership {
     pub(super) async fn keep_relaying(&self) {
         let mut earliest = Instant::now();
         loop {
+            let managers = self.managers().into_iter();
+            self.transport.set_managers(managers.map(|(_, addr)| addr));
             let period = self.report_interval();
             tokio::select! {
                 () = self.reports.wake.notified() => {
@@ -206,6 +214,7 @@ impl ActiveMembership {
     pub(super) fn absorb_reports(&self, via: NodeId, heard: Vec<(NodeId, ProgressReport)>) {
         let now = Instant::now();
         let mut table = lock(&self.reports.table);
+        let mut congestion = lock(&self.reports.congestion);
         self.hub.with_view(|view| {
             for (node, report) in heard {
                 if !view.nodes.contains_key(&node) {
@@ -218,6 +227,9 @@ impl ActiveMembership {
                     before.start != report.start || before.sequence < report.sequence
                 });
                 if news {
+                    if !view.is_down(node) {
+                        congestion.hear(now.duration_since(known.at), now, self.timing.detection);
+                    }
                     known.report = Some(report);
                     (known.at, known.via) = (now, via);
                     known.in_a_row = known.in_a_row.saturating_add(1);
@@ -298,7 +310,9 @@ impl ActiveMembership {
         let detection = self.timing.detection;
         let mut table = lock(&self.reports.table);
         // The other nodes must first learn of the new leader, some through another manager than before.
-        let grace = now.duration_since(leading.since) < moving(detection, table.len());
+        let recovery = moving(detection, table.len());
+        let grace = now.duration_since(leading.since) < recovery;
+        let congestion = lock(&self.reports.congestion);
         self.hub.with_view(|view| {
             table.retain(|node, _| view.nodes.contains_key(node));
             let mut verdicts = Vec::new();
@@ -310,7 +324,10 @@ impl ActiveMembership {
                 if silent {
                     known.in_a_row = 0;
                 }
-                let grace = grace && leading.former != Some(node.id);
+                let silence = now.duration_since(known.at);
+                let is_excused = node.role == Role::Worker
+                    && congestion.excuses(silence, now, (detection, recovery));
+                let grace = is_excused || grace && leading.former != Some(node.id);
                 match node.status {
                     NodeStatus::Ready if silent && !grace => {
                         verdicts.push((node.id, NodeStatus::Down));
@@ -382,5 +399,16 @@ mod tests {
         table.insert(manager, heard(after(900), manager));
         assert!(!silent(&table, worker, 1000) && silent(&table, worker, 1001));
         assert!(!silent(&table, other, 9000), "not known yet");
+        let many = (0..1000_u16).map(|it| {
+            NodeId::new(
+                [&it.to_be_bytes()[..], &[9; 8]]
+                    .concat()
+                    .try_into()
+                    .unwrap(),
+            )
+        });
+        table.extend(many.map(|node| (node, heard(after(0), manager))));
+        table.insert(manager, heard(after(1900), manager));
+        assert!(!silent(&table, worker, 2000) && silent(&table, worker, 2001));
     }
 }

@@ -565,7 +565,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn paced(period: Duration, nodes: usize) -> Duration {
+pub(super) fn paced(period: Duration, nodes: usize) -> Duration {
     period.mul_f64(nodes.clamp(LARGE_CLUSTER, 2 * LARGE_CLUSTER) as f64 / LARGE_CLUSTER as f64)
 }
 

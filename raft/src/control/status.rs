@@ -1,14 +1,14 @@
 use std::net::SocketAddr;
 
-use weft_model::{NodeStatus, Role};
+use weft_model::{NodeId, NodeStatus, Role};
 
 use super::running::ActiveMembership;
 use super::{ControlStatus, PeerStatus};
 use crate::consensus::RaftGroup;
 
 impl ActiveMembership {
-    /// See [`super::ControlPlane::status`].
-    pub(super) fn status(&self) -> ControlStatus {
+    /// See [`super::ControlPlane::leader`].
+    pub(super) fn effective_leader(&self) -> Option<NodeId> {
         // The last known leader may be gone without a successor.
         let is_there = |node| self.peers.of(node).is_none_or(|health| health.reachable);
         let leader = self.leader().map(|leader| leader.node);
@@ -17,8 +17,11 @@ impl ActiveMembership {
             && self
                 .leaderless_for()
                 .is_none_or(|time| time < self.timing.settling());
-        let leader =
-            leader.filter(|leader| *leader == self.node || is_followed && is_there(*leader));
+        leader.filter(|leader| *leader == self.node || is_followed && is_there(*leader))
+    }
+
+    /// See [`super::ControlPlane::status`].
+    pub(super) fn status(&self) -> ControlStatus {
         let group = self.group();
         let group = group.as_deref();
         ControlStatus {
@@ -26,11 +29,11 @@ impl ActiveMembership {
             locked: false,
             removed_from: None,
             addr: Some(self.addr()),
-            leader,
+            leader: self.effective_leader(),
             term: group.map_or(0, |group| group.metrics().current_term),
             revision: self.hub.revision(),
             applied: self.reports.own(),
-            managers,
+            managers: self.quorum(),
             peers: self.peer_statuses(),
             followers: self.sessions.count(),
             transport: self.transport.counters(),

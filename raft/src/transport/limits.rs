@@ -29,6 +29,8 @@ pub struct TransportLimits {
     /// Number of concurrent handshakes above which clients must validate their address first (QUIC Retry, RFC
     /// 9000 section 8.1.2).
     pub retry_above: usize,
+    /// Incoming connections from which further ones run on separate threads, except those of managers.
+    pub overflow_from: usize,
     /// Concurrent calls from all members.
     pub max_calls: usize,
     /// Concurrent calls from all strangers. One address gets at most half of the free ones.
@@ -73,6 +75,7 @@ impl Default for TransportLimits {
             max_stranger_connections_per_source: 16,
             max_handshakes: 128,
             retry_above: 32,
+            overflow_from: 64,
             max_calls: 1024,
             max_stranger_calls: 32,
             max_open_streams: 8192,

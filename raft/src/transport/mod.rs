@@ -15,6 +15,7 @@ mod inbound;
 mod io;
 mod limits;
 mod locator;
+mod overflow;
 mod peer;
 mod pool;
 mod server;
@@ -186,6 +187,13 @@ impl Transport {
             core.endpoint.set_server_config(Some(config));
         }
         Ok(())
+    }
+
+    /// Serves connections from the managers' addresses before all others.
+    pub(crate) fn set_managers(&self, managers: impl IntoIterator<Item = SocketAddr>) {
+        self.core
+            .server
+            .set_managers(managers.into_iter().collect());
     }
 
     /// Returns this node's identity.

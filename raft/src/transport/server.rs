@@ -1,7 +1,8 @@
 //! Accepts incoming connections, streams and calls, within limits.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use quinn::{Connection, ConnectionError, Endpoint, Incoming, RecvStream, SendStr
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tracing::debug;
+use weft_base::mutex::lock;
 
 use super::counters::Counters;
 use super::frame::StreamKind;
@@ -16,7 +18,7 @@ use super::inbound::Inbound;
 use super::io::{FrameInput, FrameOutput, InputError};
 use super::peer::{self, PeerPlaces};
 use super::strangers::{QuotaSlot, SourceQuotas};
-use super::{FrameStream, Handler, TransportLimits, code, plain, tls};
+use super::{FrameStream, Handler, TransportLimits, code, overflow, plain, tls};
 use crate::identity::PeerIdentity;
 
 /// Server side of a transport.
@@ -27,6 +29,9 @@ pub(super) struct Server {
     pub(super) inbound: Arc<Inbound>,
     peerings: PeerPlaces,
     handshakes: Arc<SourceQuotas>,
+    managers: Mutex<BTreeSet<SocketAddr>>,
+    /// Apart from `handshakes`, which returning workers may exhaust.
+    manager_handshakes: Arc<SourceQuotas>,
     calls: Arc<Semaphore>,
     stranger_calls: Arc<SourceQuotas>,
     streams: Arc<Semaphore>,
@@ -63,6 +68,8 @@ impl Server {
             peerings: PeerPlaces::new(limits),
             handler: RwLock::new(None),
             handshakes: SourceQuotas::new(limits.max_handshakes),
+            managers: Mutex::default(),
+            manager_handshakes: SourceQuotas::new(limits.max_handshakes),
             calls: semaphore(limits.max_calls),
             stranger_calls: SourceQuotas::new(limits.max_stranger_calls),
             streams: semaphore(limits.max_open_streams),
@@ -88,6 +95,10 @@ impl Server {
         slot.clone()
     }
 
+    pub(super) fn set_managers(&self, managers: BTreeSet<SocketAddr>) {
+        *lock(&self.managers) = managers;
+    }
+
     /// Number of incoming connections.
     pub(super) fn open(&self) -> usize {
         self.inbound.count() + self.peerings.count()
@@ -101,26 +112,37 @@ impl Server {
     }
 
     fn admit(self: &Arc<Self>, incoming: Incoming) {
-        let Some(share) = self.handshakes.take(incoming.remote_address().into()) else {
+        let from = plain(incoming.remote_address());
+        // The address only selects the queue. The handshake still proves who it is.
+        let is_manager = lock(&self.managers).contains(&from);
+        let handshakes = if is_manager {
+            &self.manager_handshakes
+        } else {
+            &self.handshakes
+        };
+        let Some(share) = handshakes.take(from.into()) else {
             self.counters.overload.one();
             return incoming.refuse();
         };
-        let busy = self.handshakes.taken() > self.limits.retry_above;
+        let busy = handshakes.taken() > self.limits.retry_above;
         if busy && !incoming.remote_address_validated() {
             self.counters.retries.one();
             // Fails only for validated addresses.
             let _ = incoming.retry();
             return;
         }
-        match incoming.accept() {
-            Ok(connecting) => {
-                weft_base::task::spawn(self.clone().shake_hands(connecting, share));
-            }
-            Err(e) => self.count_failed_handshake(&e),
-        }
+        // The connection's tasks stay on the runtime that accepts it.
+        let is_overflow = !is_manager && self.inbound.count() >= self.limits.overflow_from;
+        let runtime = is_overflow.then(overflow::runtime);
+        let _inside = runtime.as_ref().map(|runtime| runtime.enter());
+        weft_base::task::spawn(self.clone().shake_hands(incoming, share));
     }
 
-    async fn shake_hands(self: Arc<Self>, connecting: quinn::Connecting, share: QuotaSlot) {
+    async fn shake_hands(self: Arc<Self>, incoming: Incoming, share: QuotaSlot) {
+        let connecting = match incoming.accept() {
+            Ok(connecting) => connecting,
+            Err(e) => return self.count_failed_handshake(&e),
+        };
         let connection = match timeout(self.limits.handshake_timeout, connecting).await {
             Ok(Ok(connection)) => connection,
             Ok(Err(e)) => return self.count_failed_handshake(&e),

@@ -1,19 +1,24 @@
 //! Runs many workers in one process, to measure their cost for the managers. Each worker is a
-//! control plane without a kernel, with its own port, key and session.
+//! control plane without a kernel, with its own port, key and session. It has no tunnels and no problems.
 
 use std::io::{BufRead, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 use weft_lab::LabOptions;
 use weft_model::command::{Command, NodeChange};
-use weft_model::{Availability, Change, NodeStatus, WatchItem};
-use weft_raft::control::{ControlConfig, ControlPlane, JoinRequest, NodeFacts};
+use weft_model::topic::Topic;
+use weft_model::{Availability, Change, NodeId, NodeStatus, Role, WatchItem};
+use weft_raft::control::{
+    ControlConfig, ControlPlane, JoinRequest, NodeFacts, NodeHandler, StreamTask,
+};
 use weft_raft::watch::Subscription;
 
 use crate::cluster::{Cluster, OUTSIDE, options};
@@ -37,7 +42,7 @@ pub struct Round {
     pub half_ms: f64,
     /// Milliseconds from the request until all workers have the change.
     pub all_ms: f64,
-    /// How often a node was marked down since the previous round.
+    /// How often a worker was marked down since the previous round.
     pub downs: usize,
 }
 
@@ -122,6 +127,22 @@ pub fn main(dir: &str, address: &str, manager: &str, token: &str, count: &str) -
     Ok(())
 }
 
+/// Answers the managers' requests for a worker's findings.
+struct NoProblems;
+
+impl NodeHandler for NoProblems {
+    fn call(&self, _: NodeId, topic: Topic, _: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        let answer = (topic == Topic::OwnFindings).then(|| b"[]".to_vec());
+        Box::pin(std::future::ready(
+            answer.ok_or_else(|| "not simulated".to_owned()),
+        ))
+    }
+
+    fn stream(&self, _: NodeId, _: Topic, _: Vec<u8>) -> Result<StreamTask, String> {
+        Err("not simulated".to_owned())
+    }
+}
+
 fn say(line: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
@@ -140,8 +161,7 @@ async fn join(
     let plane = ControlPlane::open(ControlConfig::new(dir, "crowd")).await?;
     let address: IpAddr = address.parse()?;
     let at = SocketAddr::new(address, FIRST_PORT + number);
-    // Data-path addresses must be unique among nodes that are up; nothing is sent to these.
-    let [high, low] = number.to_be_bytes();
+    plane.serve_nodes(Arc::new(NoProblems));
     let request = JoinRequest {
         token: token.parse()?,
         remotes: vec![SocketAddr::new(manager.parse()?, 2377)],
@@ -149,7 +169,8 @@ async fn join(
         advertise: at,
         facts: NodeFacts {
             name: format!("crowd-{number}"),
-            data_path_addr: IpAddr::from([198, 19, high, low]),
+            // Unique, and of another IP version than the managers', which therefore probe no tunnel to it.
+            data_path_addr: IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 1, number]),
             underlay_mtu: 1500,
             host_routes: Vec::new(),
             surroundings: Vec::new(),
@@ -196,14 +217,14 @@ async fn round(crowd: &[ControlPlane], number: usize) -> Result<Round> {
     })
 }
 
-/// Counts how often new changes mark a node down.
+/// Counts how often new changes mark a worker down.
 fn downs(followed: &mut Subscription) -> usize {
     let mut count = 0;
     while let Some(item) = followed.try_next() {
         let WatchItem::Changes { changes, .. } = item else {
             continue;
         };
-        let down = |change: &&Change| matches!(change, Change::Node(row) if row.status == NodeStatus::Down);
+        let down = |change: &&Change| matches!(change, Change::Node(row) if (row.role, row.status) == (Role::Worker, NodeStatus::Down));
         count += changes.iter().filter(down).count();
     }
     count

@@ -64,7 +64,7 @@ pub(super) async fn routine(daemon: &Daemon) -> Diagnosis {
     let has_down_nodes = daemon
         .control
         .with_view(|view| view.nodes.keys().any(|node| view.is_down(*node)));
-    if has_down_nodes || !known.paths.is_empty() || daemon.control.status().leader.is_none() {
+    if has_down_nodes || !known.paths.is_empty() || daemon.control.leader().is_none() {
         known.missing_routes = missing_routes(daemon).await;
     }
     let port = data_path_port(daemon);

@@ -37,6 +37,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Reports that a manager fetches concurrently.
 const AT_A_TIME: usize = 16;
+/// Pause after each report that nobody waits for. Each costs a handshake, and a large cluster has thousands.
+const FETCH_PAUSE: Duration = Duration::from_millis(150);
 
 /// This node's last examination, and the reports of other nodes. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -102,7 +104,7 @@ impl Daemon {
 
     /// Returns the findings of the other nodes, after a brief attempt to fetch missing reports.
     pub(super) async fn fetched_reports(&self) -> Vec<Finding> {
-        let _ = timeout(FETCH_TIMEOUT, self.fetch_awaited()).await;
+        let _ = timeout(FETCH_TIMEOUT, self.fetch_awaited(Duration::ZERO)).await;
         self.other_reports().0
     }
 
@@ -254,12 +256,12 @@ impl Daemon {
     /// A manager that has just started need not wait until the nodes repeat their reports.
     async fn keep_fetching(&self) {
         loop {
-            self.fetch_awaited().await;
+            self.fetch_awaited(FETCH_PAUSE).await;
             tick::sleep(INTERVAL).await;
         }
     }
 
-    async fn fetch_awaited(&self) {
+    async fn fetch_awaited(&self, pause: Duration) {
         let awaited = self.with_reports(|reports, _, _| reports.awaited());
         let fetch = async |node| {
             let report = self
@@ -272,6 +274,7 @@ impl Daemon {
             {
                 debug!(%node, %error, "cannot use a node's report");
             }
+            sleep(pause).await;
         };
         stream::iter(awaited)
             .for_each_concurrent(AT_A_TIME, fetch)

@@ -30,7 +30,7 @@ pub(crate) async fn keep(daemon: Daemon, stop: CancellationToken) {
             weft_base::tick::sleep(INTERVAL).await;
             let leads = daemon
                 .this()
-                .is_ok_and(|this| daemon.control.status().leader == Some(this));
+                .is_ok_and(|this| daemon.control.leader() == Some(this));
             let idle = daemon.control.with_view(|view| idle(view, |_| leads));
             for id in ages.older_than(GRACE, idle, Instant::now()) {
                 if let Err(error) = daemon.propose(Command::ExpireService(id)).await {

@@ -119,7 +119,7 @@ fn find(daemon: &Daemon, wanted: &str) -> Result<Arc<weft_model::Node>, ApiError
 }
 
 fn describe(daemon: &Daemon, wanted: &str) -> Result<Node, ApiError> {
-    let leader = daemon.control.status().leader;
+    let leader = daemon.control.leader();
     let row = find(daemon, wanted)?;
     Ok(Node::from_row(&row, leader, daemon.this().ok()))
 }
@@ -127,7 +127,7 @@ fn describe(daemon: &Daemon, wanted: &str) -> Result<Node, ApiError> {
 impl Daemon {
     /// Returns all nodes, by name.
     pub(super) fn list_nodes(&self) -> Result<Vec<Node>, ApiError> {
-        let leader = self.control.status().leader;
+        let leader = self.control.leader();
         self.member_view(|view, this| {
             let rows = view.nodes.values();
             let mut nodes: Vec<Node> = rows

@@ -110,7 +110,7 @@ impl Daemon {
     /// Asks one manager after another, the leader first.
     async fn ask_a_manager(&self, service: ServiceId, own: NodeId) -> NumbersOf {
         let deadline = Instant::now() + self.control.timing().scaled(WORKER_TIMEOUT);
-        let leader = self.control.status().leader;
+        let leader = self.control.leader();
         let mut managers: Vec<NodeId> = self.control.with_view(|view| {
             let rows = view
                 .nodes

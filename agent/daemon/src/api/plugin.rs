@@ -35,7 +35,7 @@ impl PluginBackend for Daemon {
     }
 
     fn has_leader(&self) -> bool {
-        self.control.status().leader.is_some()
+        self.control.leader().is_some()
     }
 
     fn has_state(&self) -> bool {

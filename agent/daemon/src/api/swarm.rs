@@ -30,7 +30,7 @@ impl SwarmBackend for Daemon {
     }
 
     fn leader(&self) -> Option<NodeId> {
-        self.control.status().leader
+        self.control.leader()
     }
 
     fn is_leader(&self) -> bool {

@@ -220,7 +220,7 @@ impl ElectionFeed {
     }
 
     fn announce_moves(&mut self) {
-        let has_leader = self.control.status().leader.is_some();
+        let has_leader = self.control.leader().is_some();
         let (before, events, handle) = (self.holders.take(), &self.events, &self.handle);
         let follow = |view: &View, address: IpAddr| {
             let now = holder(view, address, &handle.state(address), has_leader);

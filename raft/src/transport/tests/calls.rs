@@ -302,3 +302,20 @@ async fn close_releases_handler_and_port() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
+
+#[tokio::test]
+async fn managers_precede_many_workers() {
+    let authority = authority();
+    let limits = TransportLimits {
+        overflow_from: 1,
+        ..patient()
+    };
+    let (server, _echo) = server_with(&member(&authority, Role::Manager), limits);
+    let clients =
+        [Role::Worker, Role::Worker, Role::Manager].map(|role| client(&member(&authority, role)));
+    server.set_managers([clients[2].local_addr()]);
+    for (client, is_separate) in clients.iter().zip([false, true, false]) {
+        let thread = client.call(server.local_addr(), None, "thread", SOON).await;
+        assert_eq!(thread.unwrap() == overflow::THREAD_NAME, is_separate);
+    }
+}

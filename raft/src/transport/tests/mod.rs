@@ -75,8 +75,8 @@ pub(super) fn server_with(
     (transport, echo)
 }
 
-/// Echoes the body of a call. `wait` is answered once released, `big` with an oversized response.
-/// Streams echo all frames, including the first, until they finish.
+/// Echoes the body of a call. `wait` is answered once released, `big` with an oversized response, `thread`
+/// with the thread's name. Streams echo all frames, including the first, until they finish.
 #[derive(Default)]
 pub(super) struct Echo {
     pub(super) calls: AtomicU64,
@@ -109,6 +109,9 @@ impl Handler for Echo {
             if &body[..] == b"wait" {
                 self.waiting.notify_one();
                 self.release.notified().await;
+            }
+            if &body[..] == b"thread" {
+                return std::thread::current().name().unwrap_or_default().into();
             }
             if &body[..] == b"big" {
                 return vec![0; 65 << 20];

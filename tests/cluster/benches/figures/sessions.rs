@@ -13,7 +13,8 @@ use crate::table::Table;
 const MANAGERS: usize = 3;
 /// Default number of workers; `WEFT_WORKERS` overrides it.
 const WORKERS: usize = 2000;
-const ROUNDS: usize = 40;
+const ROUNDS: usize = 20;
+const LEADER_DEATHS: usize = 5;
 /// Duration of the measurement of idle agents' processor time.
 const QUIET: Duration = Duration::from_secs(10);
 /// Time after which agents are idle.
@@ -65,19 +66,35 @@ pub(crate) fn sessions(table: &mut Table) -> Result<()> {
     table.add(&name, format!("{mean:.0}"), "%", format!("{shares:.1?}"));
     rounds(table, &mut crowd, &who)?;
 
+    failure(table, (&cluster, &mut crowd), false)?;
+    (0..LEADER_DEATHS).try_for_each(|_| failure(table, (&cluster, &mut crowd), true))
+}
+
+/// Kills a manager, measures a worker's next change, and starts the manager again.
+fn failure(
+    table: &mut Table,
+    (cluster, crowd): (&Cluster, &mut Crowd),
+    is_leader: bool,
+) -> Result<()> {
     let leader = cluster.leader(1)?;
-    let follower = leader % MANAGERS + 1;
-    for (host, which) in [(follower, "another manager"), (leader, "the leader")] {
-        cluster.host(host)?.kill_agent()?;
-        let round = crowd.round()?;
-        let name = format!("{which} is killed, until a change has reached all {who}");
-        table.add(&name, format!("{:.0}", round.all_ms), "ms", about(&round));
-        cluster.host(host)?.start_agent()?;
-        sleep(REST);
-        let found = followers(&cluster, 1..=MANAGERS)?;
-        let downs = crowd.round()?.downs;
-        eprintln!("  {found:?} a while after its return; {downs} marked down since");
-    }
+    let (host, which) = if is_leader {
+        (leader, "the leader")
+    } else {
+        (leader % MANAGERS + 1, "another manager")
+    };
+    cluster.host(host)?.kill_agent()?;
+    let round = crowd.round()?;
+    sleep(QUIET);
+    cluster.host(host)?.start_agent()?;
+    sleep(REST);
+    let downs = round.downs + crowd.round()?.downs;
+    let about = format!(
+        "at all workers after {:.0}; {downs} marked down",
+        round.all_ms
+    );
+    eprintln!("  {which}: {:.0} ms; {about}", round.committed_ms);
+    let name = format!("{which} is killed, until a worker's change is committed");
+    table.add(&name, format!("{:.0}", round.committed_ms), "ms", about);
     Ok(())
 }
 
@@ -102,18 +119,6 @@ fn rounds(table: &mut Table, crowd: &mut Crowd, who: &str) -> Result<()> {
         &times(|round| round.all_ms),
     );
     Ok(())
-}
-
-fn about(round: &Round) -> String {
-    let Round {
-        committed_ms,
-        half_ms,
-        downs,
-        ..
-    } = round;
-    format!(
-        "committed after {committed_ms:.0}, at half of them after {half_ms:.0}; {downs} marked down"
-    )
 }
 
 /// Returns the total anonymous memory of the managers' agents in MB.

@@ -13,7 +13,7 @@ use crate::node::floating::holder_name;
 impl Daemon {
     /// Returns all floating IPs.
     pub(in crate::api) fn list_floating_ips(&self) -> Result<Vec<FloatingIp>, ApiError> {
-        let has_leader = self.control.status().leader.is_some();
+        let has_leader = self.control.leader().is_some();
         self.member_view(|view, _| {
             let rows = view.floating_ips.values();
             Ok(rows
@@ -26,7 +26,7 @@ impl Daemon {
         &self,
         address: IpAddr,
     ) -> Result<FloatingIp, ApiError> {
-        let has_leader = self.control.status().leader.is_some();
+        let has_leader = self.control.leader().is_some();
         self.member_view(|view, _| {
             let row = view.floating_ips.get(&address).ok_or_else(|| {
                 lookup::missing("floating IP", &address.to_string(), "weft floating-ip ls")

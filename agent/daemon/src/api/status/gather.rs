@@ -18,7 +18,7 @@ impl Daemon {
         if let Some(drops) = guard_drops().await {
             kernel.guard_drops = drops;
         }
-        let leader = self.control.status().leader;
+        let leader = self.control.leader();
         // Only the leader has these reports, and it answers itself without delay.
         let applied = if leader.is_some() && leader == self.this().ok() {
             self.control.applied(ASK_LEADER).await.unwrap_or_default()
