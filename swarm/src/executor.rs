@@ -12,6 +12,7 @@ mod image;
 mod link;
 mod probe;
 mod runner;
+mod survey;
 mod sweep;
 mod volumes;
 mod writers;
@@ -67,6 +68,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         executor.follow_engine(),
         executor.probe_engine(),
         executor.follow_departure(),
+        executor.survey(),
         executor.sweep()
     );
 }

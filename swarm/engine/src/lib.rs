@@ -130,6 +130,14 @@ impl Engine {
         self.get(&path, limit).await
     }
 
+    /// Lists the containers with a label that run, and pass their health check if they have one.
+    pub async fn healthy(&self, label: &str) -> Result<Vec<Listed>, EngineError> {
+        let filters =
+            json!({"label": [label], "status": ["running"], "health": ["healthy", "none"]});
+        let path = format!("/containers/json?filters={}", segment(&filters.to_string()));
+        self.get(&path, TIMEOUT).await
+    }
+
     /// Lists running and stopped containers that mount one of these files of the host.
     pub async fn binding(&self, files: &[PathBuf]) -> Result<Vec<Listed>, EngineError> {
         let mut all: Vec<Listed> = self.get("/containers/json?all=1", TIMEOUT).await?;

@@ -17,8 +17,8 @@ use crate::feed::Assigned;
 use crate::shared::now_ms;
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
-/// Interval of looking at a container without an event. Docker drops events for slow readers.
-const RESYNC: Duration = Duration::from_secs(30);
+/// Interval of looking at a container that neither an event nor the [`survey`](super::survey) has pointed to.
+const RESYNC: Duration = Duration::from_secs(600);
 /// Consecutive failures from which the status names their reason.
 const PERSISTENT: u32 = 3;
 /// Times after which the status names a step that has not returned.

@@ -310,7 +310,8 @@ impl Reconciler {
         self.desired.dirty = Dirty::default();
         if pass.full {
             self.control.unregistered(is_running);
-            self.schedule.full_done(started, Instant::now());
+            let endpoints = self.services.index().endpoints_on(pass.node).count();
+            self.schedule.full_done(started, Instant::now(), endpoints);
         }
         let next = &mut pass.next;
         if next.is_all_applied() && !self.services.is_behind() {

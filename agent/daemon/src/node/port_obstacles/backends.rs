@@ -16,8 +16,9 @@ use crate::node::service_plane::namespace;
 
 /// Consecutive checks that must find a fault before it is published, so that a server has time to start.
 const SIGHTINGS: u32 = 3;
-/// Limit for the backends of one pass, with a fault and without one each. It bounds the idle cost.
-const PER_PASS: usize = 32;
+/// Limits for the backends of one pass: those without a verdict, and those with each verdict. They bound the idle cost.
+const NEW_PER_PASS: usize = 32;
+const KNOWN_PER_PASS: usize = 6;
 
 /// Results of the checks of this node's backends.
 #[derive(Debug, Default)]
@@ -79,14 +80,20 @@ impl BackendChecks {
         self.passes += 1;
         let mut all: Vec<_> = self.backends.values_mut().collect();
         all.sort_by_key(|backend| backend.history.pass);
-        let (faulty, others): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|it| it.history.sightings > 0);
-        let due = [faulty, others].map(|backends| backends.into_iter().take(PER_PASS));
+        let mut room = [NEW_PER_PASS, KNOWN_PER_PASS, KNOWN_PER_PASS];
+        all.retain(|backend| {
+            let room = match (backend.history.pass, backend.history.sightings) {
+                (0, _) | (_, 1..SIGHTINGS) => &mut room[0],
+                (_, 0) => &mut room[1],
+                _ => &mut room[2],
+            };
+            std::mem::replace(room, room.saturating_sub(1)) > 0
+        });
         for CheckedBackend {
             row,
             service,
             history,
-        } in due.into_iter().flatten()
+        } in all
         {
             let faults = read(row, service).map(|sockets| verdict::faults(row, service, &sockets));
             history.faults = faults.unwrap_or_default();
@@ -181,7 +188,15 @@ mod tests {
                 seen.insert(row.id);
                 None
             });
-            assert_eq!(seen.len(), pass * PER_PASS);
+            assert_eq!(seen.len(), pass * NEW_PER_PASS);
+        }
+        seen.clear();
+        for pass in 1..=96 / KNOWN_PER_PASS {
+            checks.pass(|row, _| {
+                seen.insert(row.id);
+                None
+            });
+            assert_eq!(seen.len(), pass * KNOWN_PER_PASS);
         }
     }
 }

@@ -12,6 +12,11 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_s
 /// Time between full reconciliations, as a multiple of their duration: they use at most 1 % of a processor.
 const PAUSE_PER_WORK: u32 = 100;
 
+/// Time between full reconciliations for each local endpoint, so that their cost does not grow with the host; and its
+/// limit.
+const PAUSE_PER_ENDPOINT: Duration = Duration::from_secs(1);
+const ENDPOINTS_MAX: usize = 120;
+
 /// Minimum interval between full reconciliations triggered by external changes.
 const HOST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -62,9 +67,9 @@ impl Schedule {
         self.next_full = now + self.resync;
     }
 
-    pub(super) fn full_done(&mut self, started: Instant, ended: Instant) {
+    pub(super) fn full_done(&mut self, started: Instant, ended: Instant, endpoints: usize) {
         self.last_full = Some(started);
-        self.next_full = next_full(self.resync, started, ended);
+        self.next_full = next_full(self.resync, started, ended, endpoints);
     }
 
     /// Schedules a full reconciliation after an external change to weft's objects in the host's namespace. It
@@ -100,9 +105,10 @@ fn pause_after(resync: Duration, work: Duration) -> Option<Duration> {
 }
 
 /// Returns the time of the next full reconciliation. Notifications report most changes earlier.
-fn next_full(resync: Duration, started: Instant, ended: Instant) -> Instant {
+fn next_full(resync: Duration, started: Instant, ended: Instant, endpoints: usize) -> Instant {
     let pause = pause_after(resync, ended.duration_since(started));
-    ended + resync.max(pause.unwrap_or_default())
+    let by_size = PAUSE_PER_ENDPOINT * endpoints.min(ENDPOINTS_MAX) as u32;
+    ended + pause.map_or(resync, |pause| resync.max(pause).max(by_size))
 }
 
 #[cfg(test)]
@@ -111,13 +117,14 @@ mod tests {
 
     #[test]
     fn long_reconciliations_are_less_frequent() {
-        let after = |resync, took| {
+        let after = |resync, took, endpoints| {
             let started = Instant::now();
             let ended = started + Duration::from_millis(took);
-            next_full(Duration::from_secs(resync), started, ended) - ended
+            (next_full(Duration::from_secs(resync), started, ended, endpoints) - ended).as_secs()
         };
-        assert_eq!(after(10, 20), Duration::from_secs(10));
-        assert_eq!(after(10, 900), Duration::from_secs(90));
-        assert_eq!(after(1, 900), Duration::from_secs(1));
+        assert_eq!(after(10, 20, 5), 10);
+        assert_eq!(after(10, 900, 5), 90);
+        assert_eq!([after(10, 20, 70), after(10, 20, 1000)], [70, 120]);
+        assert_eq!(after(1, 900, 70), 1);
     }
 }

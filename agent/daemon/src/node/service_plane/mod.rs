@@ -29,7 +29,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use weft_model::{Change, Endpoint, EndpointId, NodeId, View};
+use weft_model::{BackendState, Change, Endpoint, EndpointId, Node, NodeId, View};
 use weft_overlay::Overlay;
 use weft_overlay::gateway::Admission;
 use weft_overlay::gateway::Family;
@@ -351,14 +351,26 @@ fn concerns_ports(before: &View, local: Option<NodeId>, change: &Change) -> bool
         service.is_none_or(|service| !service.ports.is_empty())
     };
     let is_target = |row: &Endpoint| {
-        row.service.is_some_and(has_ports) || Some(row.node) == local && row.has_host_ports()
+        let is_local = Some(row.node) == local;
+        // Most changes of a new container precede its first request.
+        let may_serve = is_local || row.backend != BackendState::Starting;
+        may_serve && row.service.is_some_and(has_ports) || is_local && row.has_host_ports()
     };
     let old = |id| before.endpoints.get(id).is_some_and(|row| is_target(row));
     match change {
         Change::Endpoint(row) => is_target(row) || old(&row.id),
         Change::EndpointGone(id) => old(id),
+        // A node's notices often concern its ports, but never change them.
+        Change::Node(row) => before.nodes.get(&row.id).is_none_or(|old| {
+            let (notices, revision) = (row.notices.clone(), row.revision);
+            **row
+                != Node {
+                    notices,
+                    revision,
+                    ..Node::clone(old)
+                }
+        }),
         Change::Cluster(_)
-        | Change::Node(_)
         | Change::NodeGone(_)
         | Change::Network(_)
         | Change::NetworkGone(_)

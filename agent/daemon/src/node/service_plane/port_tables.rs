@@ -7,7 +7,7 @@ use tracing::warn;
 use weft_lb::Balancer;
 use weft_lb::flows::Flows;
 use weft_lb::ingress::Ingress;
-use weft_lb::spec::{Changes, ServiceKey, Spec};
+use weft_lb::spec::{Changes, Protocol, ServiceKey, ServicePorts, Spec};
 use weft_netns::Netns;
 use weft_translate::services::published::Published;
 
@@ -52,23 +52,23 @@ pub(super) fn make_tables(
     let before = said.as_ref().map_or(&nothing, |said| &said.balance);
     let changes = changes(before, &wanted.balance);
     let ops = match said.as_ref().filter(|_| !full) {
-        Some(said) if *said == wanted => 0,
         Some(said) => tables
             .change(said, &wanted, &changes)
             .map_err(|error| error.to_string())?,
         None => tables.make(&wanted).map_err(|error| error.to_string())?,
     };
-    if !changes.is_empty() {
+    let is_tcp = |key: &ServiceKey| matches!(key.ports, ServicePorts::One(Protocol::Tcp, _));
+    if !changes.keys().all(is_tcp) {
         // Include the addresses of weft's interfaces: other nodes may forward datagrams before this one has
         // the service.
         let own = addresses_on(|_| true).into_iter().collect();
-        let changed = changes.into_keys().collect();
+        let changed = changes.keys().copied().collect();
         if let Err(error) = tables.flows.forget_passed_by(&changed, &own) {
             warn!(%error, "cannot delete old UDP flows; they may bypass a new published port");
         }
     }
-    if let Some(said) = said.filter(|said| *said != wanted) {
-        tables.forget(&said, &wanted);
+    if let Some(said) = said.filter(|said| !changes.is_empty() || said.down != wanted.down) {
+        tables.forget(&said, &wanted, &changes);
     }
     tables.said = Some(wanted);
     Ok((tables, ops))
@@ -159,8 +159,11 @@ impl PortTables {
     /// Removes the flows of deleted backends. Otherwise a client that sends datagrams would never get another
     /// backend, and a connection would hang instead of being reset. A node that is down counts as deleted
     /// only when it has no members left.
-    fn forget(&mut self, said: &Published, wanted: &Published) {
-        let listed = said.balance.iter().flat_map(|(key, service)| {
+    fn forget(&mut self, said: &Published, wanted: &Published, changes: &Changes) {
+        let changed = changes
+            .keys()
+            .filter_map(|key| said.balance.get_key_value(key));
+        let listed = changed.flat_map(|(key, service)| {
             let backends = service.backends.keys();
             backends.map(|backend| (*key, *backend))
         });
