@@ -23,8 +23,8 @@ pub struct SandboxSpec {
     pub tunnel: Tunnel,
     /// Whether broadcast and multicast are copied to every member node.
     pub multicast: bool,
-    /// Whether eBPF forwards known unicast; see [`crate::fast`]. Its packets pass no encryption.
-    pub fast_path: bool,
+    /// Where eBPF forwards known unicast; see [`crate::fast`]. Its packets pass no encryption.
+    pub fast_path: FastMode,
     /// Endpoints on this node, by endpoint id.
     pub locals: BTreeMap<String, LocalEndpoint>,
     /// Endpoints on other nodes, by MAC address.
@@ -33,6 +33,17 @@ pub struct SandboxSpec {
     pub flood: BTreeSet<IpAddr>,
     /// Addresses that every endpoint may send from and answer for, in addition to its own.
     pub reserved: BTreeSet<IpAddr>,
+}
+
+/// Where a bridge has a fast path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FastMode {
+    /// Nowhere.
+    Off,
+    /// Where it changes nothing but speed.
+    Auto,
+    /// Wherever the kernel can.
+    On,
 }
 
 /// Transport of a network's frames between nodes.

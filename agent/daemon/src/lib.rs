@@ -224,11 +224,11 @@ async fn assemble(
     let floating = FloatingIps::new(&dataplane, DataplanePaths::new(&config.run_dir));
     let encryptor = Encryptor::start(config, control, &dataplane);
     let (protection, esp_tester) = (encryptor.reports(), encryptor.tester());
-    let tunnels = Tunnels::new(&config.run_dir, protection.clone());
+    let fast_path = overlay.fast_path().clone();
+    let tunnels = Tunnels::new(&config.run_dir, protection.clone(), fast_path.clone());
     let names = Names::start(config, &dataplane);
     let (answers, expected) = (names.reports(), names.expected());
     let features = features(overlay.features());
-    let fast_path = overlay.fast_path().clone();
     let enforcer = Enforcer::new(config, fast_path.clone());
     let (reconciler, kernel) = Reconciler::new(ReconcilerParts {
         control: control.clone(),

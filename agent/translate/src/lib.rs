@@ -21,9 +21,10 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use weft_encrypt::mtu::{Family, TooNarrow};
 use weft_model::{
-    Cluster, Endpoint, EndpointKind, IpFamily, MacAddr, Network, NetworkId, Node, NodeId,
-    NodeStatus, Subnet, View, Vni, limits,
+    Cluster, Endpoint, EndpointKind, FastPathMode, IpFamily, MacAddr, Network, NetworkId, Node,
+    NodeId, NodeStatus, Subnet, View, Vni, limits,
 };
+use weft_overlay::fast::FastMode;
 use weft_overlay::fast::VXLAN_OVERHEAD_V4;
 use weft_overlay::handover::Handover;
 use weft_overlay::plan::names;
@@ -91,7 +92,7 @@ pub fn sandbox(
             false => Tunnel::Closed,
         },
         multicast: network.settings.multicast,
-        fast_path: has_fast_path(network),
+        fast_path: fast_path(network),
         locals,
         remotes,
         flood,
@@ -100,8 +101,13 @@ pub fn sandbox(
 }
 
 /// The fast path would send an encrypted network's frames in clear.
-fn has_fast_path(network: &Network) -> bool {
-    network.settings.fast_path && !network.settings.encrypted
+fn fast_path(network: &Network) -> FastMode {
+    match network.settings.fast_mode() {
+        _ if network.settings.encrypted => FastMode::Off,
+        FastPathMode::Off => FastMode::Off,
+        FastPathMode::Auto => FastMode::Auto,
+        FastPathMode::On => FastMode::On,
+    }
 }
 
 /// Tunnel to an endpoint on another node, if its network has tunnels.

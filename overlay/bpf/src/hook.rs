@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixDatagram;
 
 use aya::programs::{ProgramError, ProgramInfo, SchedClassifier, TcAttachType};
 
@@ -39,28 +40,48 @@ pub fn probe() -> Result<(), String> {
 }
 
 impl Hook<'_> {
-    /// Makes `program` weft's only one here; `None` removes them all. A new program follows those of other
-    /// software. Returns whether one was added or removed, which waits until no processor runs the former list.
+    /// Makes `program` weft's only one here, behind those of other software; `None` removes them all. Returns
+    /// whether one was added or removed, which waits until no processor runs the former list.
     ///
     /// # Errors
     /// If the interface is gone, or the kernel refuses.
     pub fn set(self, program: Option<&Program>) -> io::Result<bool> {
-        let mut others = attached(self.name)?;
-        others.retain(|info| info.name().starts_with(PREFIX));
-        let fd = |info: &ProgramInfo| info.fd().map_err(io::Error::other);
-        let mut is_added = false;
-        if let Some(program) = program
-            && { others.extract_if(.., |info| info.id() == program.id) }.count() == 0
-        {
-            let former = others.pop().as_ref().map(fd).transpose()?;
-            let replaced = former.as_ref().map(|former| former.as_fd());
-            sys::attach(self.index, program.fd.as_fd(), replaced)?;
-            is_added = former.is_none();
+        let (is_set, mut has_changed) = self.replace(program)?;
+        if let Some(program) = program.filter(|_| !is_set) {
+            sys::attach(self.index, program.fd.as_fd(), None)?;
+            has_changed = true;
         }
+        Ok(has_changed)
+    }
+
+    /// Like [`Self::set`], but adds no program, which spares the wait. Returns whether `program` is attached, and
+    /// whether one was removed.
+    ///
+    /// # Errors
+    /// As for [`Self::set`].
+    pub fn replace(self, program: Option<&Program>) -> io::Result<(bool, bool)> {
+        let is_own = |info: &ProgramInfo| info.name().starts_with(PREFIX);
+        let fd = |info: &ProgramInfo| info.fd().map_err(io::Error::other);
+        let mut others = attached(self.name)?;
+        // A program behind weft's would miss the packets of the fast path.
+        let last = program.zip(others.pop_if(|info| program.is_some() && is_own(info)));
+        others.retain(is_own);
         for other in &others {
             sys::detach(self.index, fd(other)?.as_fd())?;
         }
-        Ok(is_added || !others.is_empty())
+        if let Some((program, last)) = last.as_ref().filter(|(it, last)| it.id != last.id()) {
+            sys::attach(self.index, program.fd.as_fd(), Some(fd(last)?.as_fd()))?;
+        }
+        Ok((last.is_some(), !others.is_empty()))
+    }
+
+    /// Returns the name of the interface's driver, such as `virtio_net`.
+    ///
+    /// # Errors
+    /// If the interface is gone, or does not tell.
+    pub fn driver(self) -> io::Result<String> {
+        let socket = UnixDatagram::unbound()?;
+        sys::driver(socket.as_fd(), self.name)
     }
 }
 

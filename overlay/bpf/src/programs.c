@@ -66,6 +66,11 @@ struct station {
     __u32 source_ports;
     __be32 address4;
     __be32 address6[4];
+    // While a local endpoint is watched, its packets take the ordinary path, except those of a remote one that needs
+    // the fast path.
+    union {
+        __u32 is_watched, needs_fast_path;
+    };
 };
 
 // This form needs no debug information, so the object depends on neither paths nor versions of headers.
@@ -94,6 +99,7 @@ struct wrapping {
     struct frame inner;
 };
 #define OVERHEAD (__builtin_offsetof(struct wrapping, inner) + ETH_HLEN)
+#define OUTER_HEADERS (ETH_HLEN + sizeof(struct iphdr) + sizeof(struct udphdr))
 #define HEADERS_MAX (ETH_HLEN + OVERHEAD + sizeof(struct ipv6hdr) + TCP_HEADER)
 
 struct packet {
@@ -101,6 +107,7 @@ struct packet {
     __u32 ecn;
     __u32 id; // 0 if it has none.
     bool is_ipv6;
+    bool is_udp_batch; // Several datagrams in one buffer.
 };
 
 static __always_inline void *start_of(struct __sk_buff *skb) { return (void *)(long)skb->data; }
@@ -126,10 +133,10 @@ static __always_inline bool parse(struct __sk_buff *skb, struct frame *frame, __
     if ((void *)(ip + 1) > end || skb->vlan_present)
         return false;
     if (frame->protocol == bpf_htons(ETH_P_IP) && ip->version == 4 && ip->ihl == 5) {
-        *packet = (struct packet){bpf_ntohs(ip->tot_len), ip->tos & CE, bpf_ntohs(ip->id), false};
+        *packet = (struct packet){bpf_ntohs(ip->tot_len), ip->tos & CE, bpf_ntohs(ip->id), false, false};
         protocol = ip->protocol, headers = sizeof *ip, transport = (void *)(ip + 1);
     } else if (frame->protocol == bpf_htons(ETH_P_IPV6) && (void *)(ip6 + 1) <= end && ip6->version == 6) {
-        *packet = (struct packet){bpf_ntohs(ip6->payload_len) + sizeof *ip6, ip6->flow_lbl[0] >> 4 & CE, 0, true};
+        *packet = (struct packet){bpf_ntohs(ip6->payload_len) + sizeof *ip6, ip6->flow_lbl[0] >> 4 & CE, 0, true, false};
         protocol = ip6->nexthdr, headers = sizeof *ip6, transport = (void *)(ip6 + 1);
         // The source filter examines ICMPv6, also behind extension headers.
         if (protocol != IPPROTO_TCP && protocol != IPPROTO_UDP)
@@ -149,6 +156,7 @@ static __always_inline bool parse(struct __sk_buff *skb, struct frame *frame, __
     else
         return false;
     packet->length = headers + segment;
+    packet->is_udp_batch = protocol == IPPROTO_UDP;
     return true;
 }
 
@@ -234,6 +242,8 @@ SEC("classifier") int weft_port(struct __sk_buff *skb) {
     struct station *to = find(vni, frame->to);
     if (!to || to->port == from->port || (from->is_isolated && to->is_isolated) || packet.length > to->mtu)
         return PASS;
+    if (from->is_watched && (to->port || !to->needs_fast_path))
+        return PASS;
     return to->port ? deliver(skb, to) : wrap(skb, frame, &packet, vni, from, to);
 }
 
@@ -247,7 +257,7 @@ SEC("classifier") int weft_tunnel(struct __sk_buff *skb) {
     if (*(__u8 *)frame->from & 1 || !(frame->from[0] | frame->from[1] | frame->from[2]))
         return PASS;
     struct station *to = find(own_vni(), frame->to);
-    return to && to->port && packet.length <= to->mtu ? deliver(skb, to) : PASS;
+    return to && to->port && !to->is_watched && packet.length <= to->mtu ? deliver(skb, to) : PASS;
 }
 
 // Returns whether a packet may be VXLAN without a checksum, which only the kernel could verify. Most packets of the
@@ -272,14 +282,20 @@ static __always_inline bool unwrap(struct __sk_buff *skb, const struct packet *p
     __u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO | (packet->is_ipv6 ? DECAP_L3_IPV6 : 0);
     if (!bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags | DECAP_L4_UDP))
         return true;
-    // Without that flag, the packet keeps the offload state of a tunnel. Sockets ignore it, but a card that a router
-    // forwards the packet to would segment it wrongly.
-    return !to->is_router && !bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags);
+    // Without that flag, the packet keeps the offload state of a tunnel. TCP's sockets ignore it. But a UDP socket would
+    // segment a batch wrongly, and so would a card that a router forwards the packet to.
+    if (to->is_router || packet->is_udp_batch)
+        return false;
+    return !bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags);
 }
 
 // On the host's interfaces that lead to other hosts. It must not write to the packet directly: the kernel would
 // then copy every shared packet of the host first.
 SEC("classifier") int weft_uplink(struct __sk_buff *skb) {
+    // Without receive offload, virtio-net leaves some packets' outer headers in a separate buffer. On the ordinary
+    // path, these few would fall behind the others.
+    if (start_of(skb) + OUTER_HEADERS > end_of(skb) && skb->protocol == bpf_htons(ETH_P_IP))
+        bpf_skb_pull_data(skb, OUTER_HEADERS);
     if (!may_be_tunnel(skb))
         return PASS;
     // Some cards leave the inner headers in a separate buffer.
@@ -299,6 +315,8 @@ SEC("classifier") int weft_uplink(struct __sk_buff *skb) {
         return PASS;
     struct station *from = find(vni, outer->inner.from);
     if (!from || from->port || from->vtep != outer->ip.saddr || from->device != skb->ifindex)
+        return PASS;
+    if (to->is_watched && !from->needs_fast_path)
         return PASS;
     struct frame inner = outer->inner;
     if (packet.length > to->mtu || !unwrap(skb, &packet, to))

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 pub(crate) type KeyWords = [u32; 3];
-pub(crate) type StationWords = [u32; 16];
+pub(crate) type StationWords = [u32; 17];
 
 /// Identifies an endpoint on this host or another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +48,8 @@ pub struct LocalStation {
     pub address4: Option<Ipv4Addr>,
     /// Its IPv6 address.
     pub address6: Option<Ipv6Addr>,
+    /// Whether its packets take the ordinary path, except those of [`RemoteStation::needs_fast_path`].
+    pub is_watched: bool,
 }
 
 /// An endpoint of another host.
@@ -59,6 +61,8 @@ pub struct RemoteStation {
     pub uplink: u32,
     /// Whether the route has no gateway, which saves its lookup for each packet.
     pub is_on_link: bool,
+    /// Whether the ordinary path may lose its packets.
+    pub needs_fast_path: bool,
     /// Longest IP packet for it, in bytes.
     pub mtu: u32,
 }
@@ -110,6 +114,10 @@ impl Station {
                 }
             }
         }
+        words[16] = match self {
+            Self::Local(local) => local.is_watched.into(),
+            Self::Remote(remote) => remote.needs_fast_path.into(),
+        };
         words
     }
 }

@@ -1,4 +1,4 @@
-//! Commands of bpf(2) that aya lacks: it attaches to tcx only through links, which end with their process.
+//! System calls that aya lacks: it attaches to tcx only through links, which end with their process.
 #![expect(unsafe_code, reason = "system calls")]
 
 use std::io;
@@ -53,4 +53,42 @@ fn call(
         return Err(io::Error::last_os_error());
     }
     Ok(())
+}
+
+/// `ETHTOOL_GDRVINFO`
+const GET_DRIVER: u32 = 3;
+
+/// `struct ethtool_drvinfo`
+#[repr(C)]
+struct DriverInfo {
+    command: u32,
+    name: [u8; 32],
+    rest: [u32; 40],
+}
+
+/// Returns the driver of an interface in the namespace of `socket`.
+pub(crate) fn driver(socket: BorrowedFd<'_>, interface: &str) -> io::Result<String> {
+    let mut info = DriverInfo {
+        command: GET_DRIVER,
+        name: [0; 32],
+        rest: [0; 40],
+    };
+    let mut request = libc::ifreq {
+        ifr_name: [0; libc::IFNAMSIZ],
+        ifr_ifru: libc::__c_anonymous_ifr_ifru {
+            ifru_data: (&raw mut info).cast(),
+        },
+    };
+    let name = interface.bytes().take(libc::IFNAMSIZ - 1);
+    for (to, from) in request.ifr_name.iter_mut().zip(name) {
+        *to = libc::c_char::from_ne_bytes([from]);
+    }
+    // SAFETY: the kernel reads `request` and fills `info`, which has its layout. Both outlive the call.
+    let result =
+        unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL as _, &raw mut request) };
+    if result < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let name = info.name.split(|byte| *byte == 0).next();
+    Ok(String::from_utf8_lossy(name.unwrap_or_default()).into_owned())
 }

@@ -6,27 +6,13 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use weft_bpf::{LocalStation, RemoteStation, Station, StationKey};
 
+use super::route::{self, Path, Routes};
 use super::spec::{BridgeSpec, LocalSpec};
 use super::{FastPathState, VXLAN_OVERHEAD_V4};
 use crate::Mac;
 
-/// This host's tunnel address and another host's.
-pub(super) type Path = (Ipv4Addr, Ipv4Addr);
-
-/// The route of each path, or why the fast path cannot use it.
-pub(super) type Routes = BTreeMap<Path, Result<UplinkRoute, String>>;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct UplinkRoute {
-    pub(super) uplink: u32,
-    pub(super) is_on_link: bool,
-    pub(super) mtu: u32,
-    /// Whether the uplink's packets may be taken before the host's IP stack.
-    pub(super) receives: bool,
-}
-
 /// The interfaces that a sandbox's endpoints share.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Portal {
     pub(super) index: u32,
     pub(super) host_index: u32,
@@ -38,12 +24,15 @@ pub(super) struct Portal {
 #[derive(Debug, Default)]
 pub(super) struct FastBridge {
     vni: u32,
+    is_auto: bool,
     /// The fields that all local entries share.
     common: LocalStation,
     /// The station behind each port.
     ports: BTreeMap<String, Mac>,
     locals: BTreeMap<Mac, LocalStation>,
     remotes: BTreeMap<Mac, Path>,
+    /// Number of remote stations behind each path.
+    paths: BTreeMap<Path, usize>,
 }
 
 impl FastBridge {
@@ -51,6 +40,7 @@ impl FastBridge {
     pub(super) fn new(spec: &BridgeSpec, portal: Portal) -> Self {
         Self {
             vni: spec.vni,
+            is_auto: spec.is_auto,
             common: LocalStation {
                 portal: portal.index,
                 host_portal: portal.host_index,
@@ -77,11 +67,11 @@ impl FastBridge {
         }
         for mac in &macs {
             self.locals.remove(mac);
-            self.remotes.remove(mac);
+            self.set_remote(*mac, None);
         }
         for (mac, vtep) in &spec.remotes {
             let path = self.common.vtep.zip(ipv4(*vtep));
-            self.remotes.extend(path.map(|path| (*mac, path)));
+            self.set_remote(*mac, path);
             macs.insert(*mac);
         }
         for (port, local) in &spec.locals {
@@ -92,6 +82,18 @@ impl FastBridge {
             }
         }
         macs
+    }
+
+    fn set_remote(&mut self, mac: Mac, path: Option<Path>) {
+        if let Some(former) = self.remotes.remove(&mac)
+            && let Some(count @ 2..) = self.paths.remove(&former)
+        {
+            self.paths.insert(former, count - 1);
+        }
+        if let Some(path) = path {
+            self.remotes.insert(mac, path);
+            *self.paths.entry(path).or_default() += 1;
+        }
     }
 
     fn local(&self, local: &LocalSpec, port: u32) -> LocalStation {
@@ -114,6 +116,27 @@ impl FastBridge {
         self.vni
     }
 
+    pub(super) fn is_auto(&self) -> bool {
+        self.is_auto
+    }
+
+    pub(super) fn mtu(&self) -> u32 {
+        self.common.mtu
+    }
+
+    /// Returns this host's address and the port of a tunnel over IPv4.
+    pub(super) fn tunnel(&self) -> Option<(Ipv4Addr, u16)> {
+        Some((self.common.vtep?, self.common.udp_port))
+    }
+
+    pub(super) fn portal(&self) -> Portal {
+        Portal {
+            index: self.common.portal,
+            host_index: self.common.host_portal,
+            source_ports: self.common.source_ports,
+        }
+    }
+
     pub(super) fn key(&self, Mac(mac): Mac) -> StationKey {
         StationKey { vni: self.vni, mac }
     }
@@ -126,45 +149,59 @@ impl FastBridge {
         self.remotes.get(&mac).copied()
     }
 
-    pub(super) fn paths(&self) -> BTreeSet<Path> {
-        self.remotes.values().copied().collect()
+    pub(super) fn paths(&self) -> impl Iterator<Item = Path> {
+        self.paths.keys().copied()
     }
 
     pub(super) fn mac_at(&self, port: &str) -> Option<Mac> {
         self.ports.get(port).copied()
     }
 
-    pub(super) fn is_local(&self, mac: Mac) -> bool {
-        self.locals.contains_key(&mac)
-    }
-
     /// Returns an endpoint's entry.
-    pub(super) fn station(&self, mac: Mac, routes: &Routes) -> Option<Station> {
+    pub(super) fn station(&self, mac: Mac, routes: &Routes, is_watched: bool) -> Option<Station> {
         if let Some(local) = self.locals.get(&mac) {
-            return Some(Station::Local(*local));
+            return Some(Station::Local(LocalStation {
+                is_watched,
+                ..*local
+            }));
         }
         let path = self.path(mac)?;
-        let route = routes.get(&path)?.as_ref().ok()?;
+        let route = routes
+            .get(&path)
+            .filter(|it| route::obstacle(it, self.is_auto).is_none());
+        let route = route?.as_ref().ok()?;
         Some(Station::Remote(RemoteStation {
             vtep: path.1,
             uplink: route.uplink,
             is_on_link: route.is_on_link,
+            needs_fast_path: route.ordinary_risk().is_some(),
             // The ordinary path fragments longer packets.
             mtu: { route.mtu.saturating_sub(VXLAN_OVERHEAD_V4) }.min(self.common.mtu),
         }))
     }
 
+    /// Describes traffic that stays on the fast path while the bridge is watched.
+    pub(super) fn unobserved(&self, routes: &Routes) -> Option<String> {
+        self.paths().filter(|_| !self.is_auto).find_map(|path| {
+            let why = routes.get(&path)?.as_ref().ok()?.ordinary_risk()?;
+            Some(format!(
+                "traffic with {} stays on the fast path and is not observed: {why}",
+                path.1
+            ))
+        })
+    }
+
     /// Returns the state while its entries are in the map.
     pub(super) fn state(&self, routes: &Routes) -> FastPathState {
-        let mut unusable = routes.iter().filter_map(|(path, route)| {
-            let why = route.as_ref().err()?;
-            let is_used = self.remotes.values().any(|used| used == path);
-            is_used.then(|| format!("not to {}: {why}", path.1))
+        let mut unusable = self.paths().filter_map(|path| {
+            let why = route::obstacle(routes.get(&path)?, self.is_auto)?;
+            Some(format!("not to {}: {why}", path.1))
         });
         let is_ipv6 = self.common.vtep.is_none() && self.common.portal != 0;
         let ipv6 = is_ipv6.then(|| "not to other hosts: the underlay is IPv6".to_owned());
         FastPathState {
             is_active: true,
+            unobserved: None,
             reason: ipv6.or_else(|| unusable.next()),
         }
     }

@@ -1,15 +1,19 @@
 //! Keeps the programs and the map of all networks. Every function blocks.
 
+mod background;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tracing::warn;
-use weft_bpf::{HostPrograms, NetworkPrograms};
+use tracing::{debug, info, warn};
+use weft_bpf::{HostPrograms, NetworkPrograms, Station};
 use weft_netns::Netns;
 use weft_netns::engine::Session;
 
+use self::background::Background;
 use super::bridge::{FastBridge, Portal};
+use super::route::common_obstacle;
 use super::sandbox::Sandbox;
 use super::spec::BridgeSpec;
 use super::uplinks::Uplinks;
@@ -25,8 +29,10 @@ pub(super) struct FastHost {
     /// Loaded while a network needs them.
     programs: Option<HostPrograms>,
     uplinks: Uplinks,
+    /// Why the bridges with `auto` have no entries.
+    obstacle: Option<String>,
     /// By network, or [`GATEWAY`].
-    bridges: BTreeMap<String, (FastBridge, Arc<NetworkPrograms>)>,
+    bridges: BTreeMap<String, KeptBridge>,
     /// Networks that should have a fast path, with the reason why they have none.
     failed: BTreeMap<String, String>,
     /// Sandboxes without programs. Any other may have those of a former agent.
@@ -35,6 +41,25 @@ pub(super) struct FastHost {
     pauses: BTreeMap<String, usize>,
     /// Ports of each network that stay on the ordinary path.
     excluded: BTreeMap<String, BTreeSet<String>>,
+    background: Background,
+}
+
+#[derive(Debug)]
+struct KeptBridge {
+    stations: FastBridge,
+    programs: Arc<NetworkPrograms>,
+    /// Whether the portal and the VXLAN device have their programs.
+    is_connected: bool,
+    /// Ports that still lack theirs. Their endpoints send on the ordinary path.
+    deferred: BTreeSet<String>,
+}
+
+impl KeptBridge {
+    /// Returns why it has no entries.
+    fn obstacle<'a>(&self, of_host: Option<&'a str>) -> Option<&'a str> {
+        let starting = (!self.is_connected).then_some("it is starting");
+        of_host.filter(|_| self.stations.is_auto()).or(starting)
+    }
 }
 
 impl FastHost {
@@ -44,39 +69,55 @@ impl FastHost {
             netns_dir,
             programs: None,
             uplinks: Uplinks::default(),
+            obstacle: None,
             bridges: BTreeMap::new(),
             hub: None,
             failed: BTreeMap::new(),
             cleared: BTreeSet::new(),
             pauses: BTreeMap::new(),
             excluded: BTreeMap::new(),
+            background: Background::default(),
         }
     }
 
     pub(super) fn states(&self) -> BTreeMap<String, FastPathState> {
-        let inactive = |reason: &str| FastPathState {
-            is_active: false,
-            reason: Some(reason.to_owned()),
-        };
-        let bridges = self.bridges.iter().map(|(id, (bridge, _))| {
-            if self.pauses.contains_key(id) {
-                return (id.clone(), inactive("trace, flows or capture watch it"));
-            }
-            let mut state = bridge.state(&self.uplinks.routes);
-            let excluded = self
-                .excluded
-                .get(id)
-                .map(|_| "not for endpoints with a policy".to_owned());
-            state.reason = state.reason.or(excluded);
-            (id.clone(), state)
-        });
+        let bridges = { self.bridges.iter() }.map(|(id, kept)| (id.clone(), self.state(id, kept)));
         let failed = { self.failed.iter() }.map(|(id, why)| (id.clone(), inactive(why)));
         bridges.chain(failed).collect()
+    }
+
+    fn state(&self, id: &str, kept: &KeptBridge) -> FastPathState {
+        let routes = &self.uplinks.routes;
+        if let Some(why) = kept.obstacle(self.obstacle.as_deref()) {
+            return inactive(why);
+        }
+        if self.pauses.contains_key(id) {
+            let unobserved = kept.stations.unobserved(routes);
+            return unobserved.map_or_else(
+                || inactive("trace, flows or capture watch it"),
+                |what| FastPathState {
+                    is_active: true,
+                    reason: Some(what.clone()),
+                    unobserved: Some(what),
+                },
+            );
+        }
+        let mut state = kept.stations.state(routes);
+        let exceptions = [
+            self.excluded
+                .get(id)
+                .map(|_| "not for endpoints with a policy"),
+            kept.deferred.first().map(|_| "not yet for new endpoints"),
+        ];
+        let exception = exceptions.into_iter().flatten().next();
+        state.reason = state.reason.or(exception.map(str::to_owned));
+        state
     }
 
     pub(super) fn unload_unused(&mut self) {
         if self.bridges.is_empty() && self.failed.is_empty() {
             self.programs = None;
+            self.background = Background::default();
         }
     }
 
@@ -89,7 +130,7 @@ impl FastHost {
             None => self.update(id, spec),
         };
         kept.inspect(|_| drop(self.failed.remove(id)))
-            .unwrap_or_else(|reason| self.fail(id, reason))
+            .unwrap_or_else(|reason| self.fail(id, reason, spec.is_auto))
     }
 
     fn update(&mut self, id: &str, spec: &BridgeSpec) -> Result<usize, String> {
@@ -100,29 +141,41 @@ impl FastHost {
         };
         let mut sandbox = Sandbox::open(&mut session, &file)?.ok_or("the sandbox is gone")?;
         self.cleared.remove(id);
-        if { self.bridges.get(id) }.is_none_or(|(bridge, _)| bridge.vni() != spec.vni) {
-            let programs = shared.for_network(spec.vni).map_err(cannot_load)?;
-            let bridge = FastBridge::new(spec, Portal::default());
-            self.bridges
-                .insert(id.to_owned(), (bridge, Arc::new(programs)));
+        let known = self.bridges.get(id).map(|kept| &kept.stations);
+        let has_new_mode = known.is_none_or(|it| it.is_auto() != spec.is_auto);
+        if known.is_none_or(|it| it.vni() != spec.vni) {
+            let kept = KeptBridge {
+                programs: Arc::new(shared.for_network(spec.vni).map_err(cannot_load)?),
+                stations: FastBridge::new(spec, Portal::default()),
+                is_connected: false,
+                deferred: BTreeSet::new(),
+            };
+            self.bridges.insert(id.to_owned(), kept);
         }
-        let (bridge, programs) = self.bridges.get_mut(id).ok_or("the bridge is gone")?;
-        let (programs, mut macs) = (programs.clone(), BTreeSet::new());
+        let kept = self.bridges.get_mut(id).ok_or("the bridge is gone")?;
+        let (programs, mut macs) = (kept.programs.clone(), BTreeSet::new());
         let ports = sandbox.ports(spec)?;
+        sandbox.defers = spec.is_auto;
         if spec.replaces.is_none() {
             let portal = { spec.vtep }.map(|_| sandbox.connect(spec.vni, (shared, &programs)));
             let portal = portal.transpose()?.unwrap_or_default();
-            macs.extend(bridge.macs());
-            *bridge = FastBridge::new(spec, portal);
+            macs.extend(kept.stations.macs());
+            kept.stations = FastBridge::new(spec, portal);
+            kept.is_connected = std::mem::take(&mut sandbox.deferred).is_empty();
+            kept.deferred.clear();
         }
-        macs.extend(bridge.apply(spec, |port| Some(ports.get(port)?.index)));
-        let paths = macs.iter().filter_map(|mac| bridge.path(*mac)).collect();
-        let has_new_paths = self.uplinks.learn(sandbox.session(), paths);
+        let stations = &mut kept.stations;
+        macs.extend(stations.apply(spec, |port| Some(ports.get(port)?.index)));
+        let paths = macs.iter().filter_map(|mac| stations.path(*mac)).collect();
+        let port = spec.vtep.map_or(0, |vtep| vtep.port);
+        let has_new_paths = self.uplinks.learn(sandbox.session(), paths, port);
         // Outdated entries go first, because attaching takes a while.
         let mut ops = self.write(id, macs)?;
         sandbox.attach_ports(&ports, &programs.port)?;
-        if has_new_paths {
+        self.defer(id, std::mem::take(&mut sandbox.deferred));
+        if has_new_paths || has_new_mode {
             ops += self.attach_uplinks(sandbox.session())?;
+            self.follow_routes(false);
         }
         Ok(ops + sandbox.ops)
     }
@@ -136,38 +189,55 @@ impl FastHost {
 
     /// Makes some entries of a network match, and returns the number of changes.
     fn write(&mut self, id: &str, macs: BTreeSet<Mac>) -> Result<usize, String> {
-        let (Some(programs), Some((bridge, _))) = (&mut self.programs, self.bridges.get(id)) else {
+        let (Some(programs), Some(kept)) = (&mut self.programs, self.bridges.get(id)) else {
             return Ok(0);
         };
-        let (is_paused, mut ops) = (self.pauses.contains_key(id), 0);
+        let (bridge, is_watched) = (&kept.stations, self.pauses.contains_key(id));
+        let is_used = kept.obstacle(self.obstacle.as_deref()).is_none();
         let excluded = self.excluded.get(id).into_iter().flatten();
         let excluded: BTreeSet<Mac> = excluded.filter_map(|port| bridge.mac_at(port)).collect();
-        for mac in macs {
-            // Every packet of the fast path has a local source or destination.
-            let station = bridge.station(mac, &self.uplinks.routes);
-            let station =
-                station.filter(|_| !(is_paused && bridge.is_local(mac) || excluded.contains(&mac)));
-            let set = programs.set(bridge.key(mac), station.as_ref());
-            ops += usize::from(set.map_err(|e| format!("cannot fill the map: {}", describe(e)))?);
-        }
-        Ok(ops)
+        let entries = macs.into_iter().map(|mac| {
+            let station = bridge.station(mac, &self.uplinks.routes, is_watched);
+            (mac, station.filter(|_| is_used && !excluded.contains(&mac)))
+        });
+        fill(programs, bridge, entries)
     }
 
     fn write_all(&mut self, id: &str) {
-        let macs = self.bridges.get(id).map(|(it, _)| it.macs().collect());
+        let macs = self.bridges.get(id).map(|it| it.stations.macs().collect());
         if let Some(Err(reason)) = macs.map(|macs| self.write(id, macs)) {
-            self.fail(id, reason);
+            self.fail(id, reason, false);
         }
     }
 
-    /// Returns a network to the ordinary path, and the number of changes.
-    fn fail(&mut self, id: &str, mut reason: String) -> usize {
+    /// Makes the entries follow a change of the host's obstacle, or of any route.
+    fn follow_routes(&mut self, have_changed: bool) {
+        let obstacle = common_obstacle(&self.uplinks.routes);
+        let is_new = self.obstacle != obstacle;
+        if is_new && self.bridges.values().any(|it| it.stations.is_auto()) {
+            match &obstacle {
+                Some(reason) => info!(reason, "networks take the ordinary path"),
+                None => info!("networks take the fast path"),
+            }
+        }
+        self.obstacle = obstacle;
+        if is_new || have_changed {
+            for id in Vec::from_iter(self.bridges.keys().cloned()) {
+                self.write_all(&id);
+            }
+        }
+    }
+
+    /// Returns a network to the ordinary path, and the number of changes. With `auto`, that is no fault.
+    fn fail(&mut self, id: &str, mut reason: String, is_auto: bool) -> usize {
         let before = self.failed.remove(id);
         let ops = self.remove(id).unwrap_or_else(|error| {
             reason = format!("{reason}; {error}");
             0
         });
-        if before.as_ref() != Some(&reason) {
+        if is_auto {
+            debug!(network = id, reason, "the network has no fast path");
+        } else if before.as_ref() != Some(&reason) {
             warn!(network = id, reason, "the network has no fast path");
         }
         self.failed.insert(id.to_owned(), reason);
@@ -177,10 +247,10 @@ impl FastHost {
     /// Removes a network's fast path, also that of a former agent. Returns the number of changes.
     pub(super) fn remove(&mut self, id: &str) -> Result<usize, String> {
         self.failed.remove(id);
-        if let Some(((bridge, _), programs)) = self.bridges.remove(id).zip(self.programs.as_mut()) {
-            for mac in bridge.macs() {
+        if let Some((kept, programs)) = self.bridges.remove(id).zip(self.programs.as_mut()) {
+            for mac in kept.stations.macs() {
                 // `repair` removes an entry that remains. Without the portal, it forwards nothing.
-                let _ = programs.set(bridge.key(mac), None);
+                let _ = programs.set(kept.stations.key(mac), None);
             }
         }
         if self.cleared.contains(id) || !crate::names::is_id(id) || weft_bpf::probe().is_err() {
@@ -196,6 +266,7 @@ impl FastHost {
             ops = detached? + sandbox.ops;
         }
         self.cleared.insert(id.to_owned());
+        self.follow_routes(false);
         Ok(ops)
     }
 
@@ -228,24 +299,32 @@ impl FastHost {
         let session = Session::new(self.host.clone());
         let before = std::mem::take(&mut self.uplinks.routes);
         let result = session.and_then(|mut session| self.attach_uplinks(&mut session));
-        if result.is_err() || before != self.uplinks.routes {
+        if let Err(reason) = &result {
             for id in Vec::from_iter(self.bridges.keys().cloned()) {
-                match &result {
-                    Ok(_) => self.write_all(&id),
-                    Err(reason) => drop(self.fail(&id, reason.clone())),
-                }
+                self.fail(&id, reason.clone(), false);
             }
         }
+        self.follow_routes(before != self.uplinks.routes);
         result.unwrap_or(0)
     }
 
     fn attach_uplinks(&mut self, session: &mut Session) -> Result<usize, String> {
-        let paths = self.bridges.values().flat_map(|(it, _)| it.paths());
-        let paths: BTreeSet<_> = paths.collect();
+        let paths: BTreeSet<_> = self.tunnels().flat_map(FastBridge::paths).collect();
+        let port = self.tunnels().find_map(FastBridge::tunnel);
+        let all_auto = self.tunnels().all(FastBridge::is_auto);
         self.uplinks.routes.retain(|path, _| paths.contains(path));
-        self.uplinks.learn(session, paths);
+        self.uplinks
+            .learn(session, paths, port.map_or(0, |(_, port)| port));
+        let peers = self.uplinks.candidates(all_auto).map(|(path, _)| path.1);
+        self.probe(peers.collect());
         let program = self.programs.as_ref().map(|programs| &programs.uplink);
-        self.uplinks.attach(session, program)
+        self.uplinks.attach(session, program, all_auto)
+    }
+
+    /// Returns the bridges with a tunnel over IPv4.
+    fn tunnels(&self) -> impl Iterator<Item = &FastBridge> {
+        let bridges = self.bridges.values().map(|kept| &kept.stations);
+        bridges.filter(|bridge| bridge.tunnel().is_some())
     }
 
     /// Follows the routes, and removes unknown entries. Returns the number of changes.
@@ -257,7 +336,8 @@ impl FastHost {
         }
         let mut ops = self.reroute();
         if let Some(programs) = &mut self.programs {
-            let bridges = self.bridges.values().map(|(bridge, _)| bridge);
+            let bridges = self.bridges.values().map(|kept| &kept.stations);
+            let bridges = bridges.chain(self.background.test_bridge());
             let known = bridges.flat_map(|it| it.macs().map(|mac| it.key(mac)));
             let known: BTreeSet<_> = known.collect();
             let keys = programs.keys().unwrap_or_default().into_iter();
@@ -267,6 +347,28 @@ impl FastHost {
                 .count();
         }
         ops
+    }
+}
+
+/// Makes entries of a bridge match, and returns the number of changes.
+fn fill(
+    programs: &mut HostPrograms,
+    bridge: &FastBridge,
+    entries: impl Iterator<Item = (Mac, Option<Station>)>,
+) -> Result<usize, String> {
+    let mut ops = 0;
+    for (mac, station) in entries {
+        let set = programs.set(bridge.key(mac), station.as_ref());
+        ops += usize::from(set.map_err(|e| format!("cannot fill the map: {}", describe(e)))?);
+    }
+    Ok(ops)
+}
+
+fn inactive(reason: &str) -> FastPathState {
+    FastPathState {
+        is_active: false,
+        reason: Some(reason.to_owned()),
+        unobserved: None,
     }
 }
 

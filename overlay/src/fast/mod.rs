@@ -3,25 +3,37 @@
 //! The ordinary path stays complete beside it. The programs take only packets between the endpoints in their map, so
 //! removing a network's entries returns its traffic to the ordinary path at once, and no order of changes loses a
 //! packet, as long as the portal outlasts the entries. After any failure, a network has no fast path.
+//!
+//! With [`FastMode::Auto`], another host's endpoints get entries only while the `route` to it has no obstacle. `trials`
+//! compare both paths for that, and `watch` runs them.
 
 mod bridge;
+mod bypassed;
 mod host;
+mod route;
 mod sandbox;
 mod spec;
+mod tester;
+mod trials;
 mod uplinks;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use tokio::sync::Notify;
 use weft_base::mutex::lock;
 pub use weft_bpf::probe;
 use weft_netns::Netns;
 
 use self::host::FastHost;
 pub(crate) use self::spec::{BridgeSpec, LocalSpec, Stations};
+use self::watch::Agenda;
 use crate::change::SandboxChange;
+pub use crate::spec::FastMode;
 use crate::{ApplyError, ReconcileReport, SandboxSpec};
 
 /// Bytes that VXLAN over IPv4 takes from the underlay's MTU: outer IPv4 20, UDP 8, VXLAN 8, inner
@@ -37,9 +49,14 @@ pub struct FastPath(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
+    netns: Arc<Netns>,
     host: Mutex<FastHost>,
     /// A copy of the host's states, which readers get without waiting for the kernel.
     states: Mutex<BTreeMap<String, FastPathState>>,
+    agenda: Mutex<Agenda>,
+    agenda_changed: Notify,
+    /// See [`FastPath::doubt`].
+    doubts: Mutex<BTreeSet<Ipv4Addr>>,
 }
 
 /// State of a network's fast path on this host.
@@ -49,6 +66,8 @@ pub struct FastPathState {
     pub is_active: bool,
     /// Why all or some traffic takes the ordinary path.
     pub reason: Option<String>,
+    /// Describes traffic that a pause leaves on it, because the ordinary path may not deliver that.
+    pub unobserved: Option<String>,
 }
 
 /// Keeps a network's traffic on the ordinary path. Dropping it blocks.
@@ -61,8 +80,12 @@ pub struct FastPathPause {
 impl FastPath {
     pub(crate) fn new(host: Arc<Netns>, netns_dir: PathBuf) -> Self {
         Self(Arc::new(Shared {
+            netns: host.clone(),
             host: Mutex::new(FastHost::new(host, netns_dir)),
             states: Mutex::default(),
+            agenda: Mutex::default(),
+            agenda_changed: Notify::new(),
+            doubts: Mutex::default(),
         }))
     }
 
@@ -89,8 +112,7 @@ impl FastPath {
     /// Follows a change of the host's links or routes.
     pub async fn reroute(&self) {
         if !lock(&self.0.states).is_empty() {
-            let path = self.clone();
-            let _ = crate::blocking(move || path.with_host(FastHost::reroute)).await;
+            self.in_background(|host| _ = host.reroute()).await;
         }
     }
 
@@ -106,7 +128,7 @@ impl FastPath {
         (spec, change): (Option<&SandboxSpec>, Option<&SandboxChange>),
         reconcile: impl FnOnce() -> ReconcileReport,
     ) -> ReconcileReport {
-        if let Some(spec) = spec.filter(|spec| spec.fast_path) {
+        if let Some(spec) = spec.filter(|spec| spec.fast_path != FastMode::Off) {
             let mut report = reconcile();
             let bridge = BridgeSpec::of_network(spec, change, &report);
             report.ops += self.with_host(|host| host.keep(id, &bridge));
@@ -140,12 +162,30 @@ impl FastPath {
         })
     }
 
+    async fn in_background(&self, work: impl FnOnce(&mut FastHost) + Send + 'static) {
+        let path = self.clone();
+        // Fails only after a panic in the task.
+        let _ = crate::blocking(move || path.with_host(work)).await;
+    }
+
     fn with_host<R>(&self, work: impl FnOnce(&mut FastHost) -> R) -> R {
         let mut host = lock(&self.0.host);
         let result = work(&mut host);
         host.unload_unused();
         *lock(&self.0.states) = host.states();
+        let agenda = host.agenda();
+        let before = std::mem::replace(&mut *lock(&self.0.agenda), agenda.clone());
+        if agenda.has_work && !before.has_work || agenda.peers != before.peers {
+            self.0.agenda_changed.notify_one();
+        }
         result
+    }
+}
+
+impl FastPathPause {
+    /// See [`FastPathState::unobserved`].
+    pub fn unobserved(&self) -> Option<String> {
+        self.path.state(&self.network)?.unobserved
     }
 }
 

@@ -1,5 +1,7 @@
 //! The fast path's objects in a sandbox: the portal, and the programs on its interfaces.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 
 use weft_bpf::{Hook, HostPrograms, NetworkPrograms, Program};
@@ -24,6 +26,10 @@ pub(super) struct Sandbox<'a> {
     file: &'a Path,
     /// Number of changes.
     pub(super) ops: usize,
+    /// Whether programs are only replaced. Adding one takes some 20 ms, which would delay a container's start.
+    pub(super) defers: bool,
+    /// Interfaces that lack their program therefore.
+    pub(super) deferred: BTreeSet<String>,
 }
 
 impl<'a> Sandbox<'a> {
@@ -34,6 +40,8 @@ impl<'a> Sandbox<'a> {
             session,
             file,
             ops: 0,
+            defers: false,
+            deferred: BTreeSet::new(),
         }))
     }
 
@@ -69,8 +77,24 @@ impl<'a> Sandbox<'a> {
     fn attach(&mut self, place: &Place, name: &str, program: &Program) -> Result<LinkView, String> {
         let link = self.session.link(place, name)?;
         let link = link.ok_or_else(|| format!("interface {name} does not exist"))?;
-        self.ops += set_program(self.session, place, &link, Some(program))?;
+        self.set(place, &link, program)?;
         Ok(link)
+    }
+
+    fn set(&mut self, place: &Place, link: &LinkView, program: &Program) -> Result<(), String> {
+        if !self.defers {
+            self.ops += set_program(self.session, place, link, Some(program))?;
+            return Ok(());
+        }
+        let replaced = at_hook(self.session, (place, link), |hook| {
+            hook.replace(Some(program))
+        })?;
+        if let Some((is_attached, has_changed)) = replaced {
+            self.ops += usize::from(has_changed);
+            self.deferred
+                .extend((!is_attached).then(|| link.name.clone()));
+        }
+        Ok(())
     }
 
     /// Reads the ports of a spec.
@@ -86,7 +110,7 @@ impl<'a> Sandbox<'a> {
 
     pub(super) fn attach_ports(&mut self, ports: &Links, program: &Program) -> Result<(), String> {
         for link in ports.values() {
-            self.ops += set_program(self.session, &Place::Own, link, Some(program))?;
+            self.set(&Place::Own, link, program)?;
         }
         Ok(())
     }
@@ -125,14 +149,24 @@ pub(super) fn set_program(
     link: &LinkView,
     program: Option<&Program>,
 ) -> Result<usize, String> {
+    let has_changed = at_hook(session, (place, link), |hook| hook.set(program))?;
+    Ok(has_changed.unwrap_or_default().into())
+}
+
+/// Returns `None` if the interface has disappeared.
+fn at_hook<R: Send>(
+    session: &mut Session,
+    (place, link): (&Place, &LinkView),
+    change: impl FnOnce(Hook<'_>) -> io::Result<R> + Send,
+) -> Result<Option<R>, String> {
     let hook = Hook {
         name: &link.name,
         index: link.index,
     };
-    let set = session.netns(place)?.visit(|| hook.set(program));
-    match set.map_err(|error| error.to_string())? {
-        Ok(has_changed) => Ok(has_changed.into()),
-        Err(_) if session.link(place, &link.name)?.is_none() => Ok(0),
+    let changed = session.netns(place)?.visit(|| change(hook));
+    match changed.map_err(|error| error.to_string())? {
+        Ok(result) => Ok(Some(result)),
+        Err(_) if session.link(place, &link.name)?.is_none() => Ok(None),
         Err(error) => Err(format!(
             "cannot change the programs of {}: {}",
             link.name,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::change::SandboxChange;
+use crate::spec::FastMode;
 use crate::{LocalEndpoint, Mac, ReconcileReport, SandboxSpec, Tunnel, Vtep, names};
 
 /// The stations of a bridge.
@@ -11,6 +12,8 @@ use crate::{LocalEndpoint, Mac, ReconcileReport, SandboxSpec, Tunnel, Vtep, name
 pub(crate) struct BridgeSpec {
     /// 0 for the gateway.
     pub(crate) vni: u32,
+    /// See [`FastMode::Auto`].
+    pub(crate) is_auto: bool,
     pub(crate) mtu: u32,
     /// `None` without a VXLAN device.
     pub(crate) vtep: Option<Vtep>,
@@ -68,6 +71,7 @@ impl BridgeSpec {
         let is_ready = report.failed.is_empty() && spec.tunnel == Tunnel::Vxlan;
         Self {
             vni: spec.vni,
+            is_auto: spec.fast_path == FastMode::Auto,
             mtu: spec.mtu,
             vtep: Some(spec.vtep),
             locals: spec.locals.iter().filter_map(local).collect(),

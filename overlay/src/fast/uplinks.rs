@@ -1,44 +1,82 @@
 //! Finds the host's interfaces that lead to other hosts, and attaches the receiving program to them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::Ipv4Addr;
 
 use libc::{EACCES, EHOSTUNREACH, EINVAL, ENETUNREACH};
 use netlink_packet_route::link::{InfoKind, LinkLayerType};
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use weft_bpf::Program;
+use weft_bpf::{Hook, Program};
 use weft_netns::engine::{LinkView, Place, Session};
 
-use super::bridge::{Path, Routes, UplinkRoute};
+use super::bypassed::{self, IpsecPolicy};
+use super::describe;
+use super::route::{Path, Routes, TESTED_DRIVERS, UplinkRoute};
 use super::sandbox::set_program;
+use super::trials::Verdict;
 use crate::host::{is_own_link, route_device, route_mtu};
 
 #[derive(Debug, Default)]
 pub(super) struct Uplinks {
     pub(super) routes: Routes,
+    /// By the other host's address.
+    verdicts: BTreeMap<Ipv4Addr, Verdict>,
     /// Interfaces with the program; `None` until those of a former agent are known.
     attached: Option<BTreeSet<u32>>,
 }
 
 impl Uplinks {
-    /// Looks up the routes that are not known yet. Returns whether there was one.
-    pub(super) fn learn(&mut self, session: &mut Session, paths: BTreeSet<Path>) -> bool {
-        let (known, mut links) = (self.routes.len(), BTreeMap::new());
-        for path in paths {
-            let entry = self.routes.entry(path);
-            entry.or_insert_with(|| look_up(session, path, &mut links));
+    /// Looks up the routes that are not known yet, for tunnels on `port`. Returns whether there was one.
+    pub(super) fn learn(
+        &mut self,
+        session: &mut Session,
+        mut paths: BTreeSet<Path>,
+        port: u16,
+    ) -> bool {
+        paths.retain(|path| !self.routes.contains_key(path));
+        if paths.is_empty() {
+            return false;
         }
-        self.routes.len() > known
+        let policies = on_host(session, || bypassed::ipsec_policies(port));
+        let mut links = BTreeMap::new();
+        for path in paths {
+            let route = look_up(session, path, &mut links).map(|route| UplinkRoute {
+                bypassed: ipsec(&policies, path).or(route.bypassed),
+                verdict: self.verdicts.get(&path.1).copied().unwrap_or_default(),
+                ..route
+            });
+            self.routes.insert(path, route);
+        }
+        true
     }
 
-    /// Attaches the program to exactly the uplinks of the routes, and returns the number of changes. Without a
+    pub(super) fn judge(&mut self, verdicts: BTreeMap<Ipv4Addr, Verdict>) {
+        for (path, route) in &mut self.routes {
+            if let Ok(route) = route {
+                route.verdict = verdicts.get(&path.1).copied().unwrap_or_default();
+            }
+        }
+        self.verdicts = verdicts;
+    }
+
+    /// Returns the routes that a bridge uses, or will after their probes. `all_auto`: no bridge ignores caveats.
+    pub(super) fn candidates(&self, all_auto: bool) -> impl Iterator<Item = (Path, &UplinkRoute)> {
+        let routes = self.routes.iter();
+        let routes = routes.filter_map(|(path, route)| Some((*path, route.as_ref().ok()?)));
+        routes.filter(move |(_, route)| !all_auto || route.caveat().is_none())
+    }
+
+    /// Attaches the program to exactly the uplinks of the candidates, and returns the number of changes. Without a
     /// program, it only removes.
     pub(super) fn attach(
         &mut self,
         session: &mut Session,
         program: Option<&Program>,
+        all_auto: bool,
     ) -> Result<usize, String> {
-        let routes = self.routes.values().flatten();
+        let routes = self.candidates(all_auto).map(|(_, route)| route);
         let routes = routes.filter(|route| route.receives && program.is_some());
         let wanted: BTreeSet<u32> = routes.map(|route| route.uplink).collect();
         let mut links = Vec::new();
@@ -103,12 +141,40 @@ fn uplink(session: &mut Session, index: u32) -> Result<UplinkRoute, String> {
     if !is_ethernet || is_own_link(&link.name) {
         return Err(format!("{} is no Ethernet uplink", link.name));
     }
+    let name = &link.name;
+    let untested = match on_host(session, || Hook { name, index }.driver()) {
+        Ok(driver) if TESTED_DRIVERS.contains(&driver.as_str()) => None,
+        Ok(driver) => Some(format!("the driver {driver} of {name} is not tested")),
+        Err(why) => Some(format!("the driver of {name} is unknown: {why}")),
+    };
+    let bypassed = match on_host(session, || bypassed::has_ingress_filter(index)) {
+        Ok(has_filter) => has_filter.then(|| format!("{name} has a tc filter at its ingress")),
+        Err(why) => Some(format!("the tc filters of {name} are unknown: {why}")),
+    };
     Ok(UplinkRoute {
         uplink: index,
-        is_on_link: false,
+        untested,
+        bypassed,
         mtu: link.link.mtu().unwrap_or(0),
         // Bridge netfilter may have tracked the packet. Before Linux 6.15, that state would enter the container,
         // whose own rules would then skip the packet.
         receives: link.driver != Some(InfoKind::Bridge),
+        ..UplinkRoute::default()
     })
+}
+
+fn ipsec(policies: &Result<Vec<IpsecPolicy>, String>, path: Path) -> Option<String> {
+    match policies {
+        Ok(policies) => { policies.iter().any(|policy| policy.covers(path)) }
+            .then(|| "an IPsec policy applies to the tunnel".to_owned()),
+        Err(why) => Some(format!("the IPsec policies are unknown: {why}")),
+    }
+}
+
+fn on_host<R: Send>(
+    session: &mut Session,
+    read: impl FnOnce() -> io::Result<R> + Send,
+) -> Result<R, String> {
+    let read = session.netns(&Place::Host)?.visit(read);
+    read.map_err(|error| error.to_string())?.map_err(describe)
 }

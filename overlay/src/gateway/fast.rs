@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::spec::{GatewaySpec, mac};
 use super::{GatewayReport, layout};
-use crate::fast::{BridgeSpec, LocalSpec, Stations};
+use crate::fast::{BridgeSpec, FastMode, LocalSpec, Stations};
 
 /// Returns the stations after a reconciliation of everything, or of the legs in `keys`.
 pub(super) fn bridge(
@@ -22,6 +22,7 @@ pub(super) fn bridge(
     let legs = { report.legs.iter() }.map(|(key, leg)| (layout::port(key), station(leg.v4, false)));
     let host = (layout::UPLINK.to_owned(), station(spec.host4(), true));
     BridgeSpec {
+        is_auto: spec.fast_path == FastMode::Auto,
         mtu: spec.mtu,
         locals: legs.chain(keys.is_none().then_some(host)).collect(),
         replaces: keys.map(|keys| Stations {

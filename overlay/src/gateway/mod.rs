@@ -55,7 +55,7 @@ pub use spec::{GatewaySpec, LegAddresses, MeshEntry, MeshSpec, PREFIXES, host_ad
 pub use subnet::{choose_subnet, observed_subnet};
 
 use self::kernel::{Hub, Scope};
-use crate::fast::FastPath;
+use crate::fast::{FastMode, FastPath};
 use crate::{ApplyError, OpenError, blocking};
 
 /// Reconciles the gateway with its spec. Stateless: the observed state is read from the kernel every
@@ -210,7 +210,7 @@ impl Gateway {
                 admission: admission.as_ref(),
             };
             let (mut report, is_cut) = kernel::reconcile(&host, hub, (spec.as_ref(), scope), limit);
-            let spec = spec.filter(|spec| spec.fast_path);
+            let spec = spec.filter(|spec| spec.fast_path != FastMode::Off);
             let bridge = spec.map(|spec| fast::bridge(&spec, keys.as_ref(), &report));
             match fast_path.map(|it| it.keep_gateway(hub.path, bridge.as_ref())) {
                 Some(Err(error)) => report.error = report.error.or(Some(error)),

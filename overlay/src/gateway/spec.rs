@@ -8,6 +8,7 @@ use weft_netns::Family;
 
 use super::layout::{self, NODE_MAX};
 use super::sources::MarkedRule;
+use crate::fast::FastMode;
 use crate::names;
 use crate::spec::{Mac, NetnsRef};
 
@@ -48,8 +49,8 @@ pub struct GatewaySpec {
     /// host's other routes if they have the mark [`MARK_OUTSIDE`](layout::MARK_OUTSIDE), or if they come from the
     /// gateway or the mesh without any mark.
     pub shadowed: BTreeSet<IpNet>,
-    /// Whether eBPF forwards known unicast between the host and the legs; see [`crate::fast`].
-    pub fast_path: bool,
+    /// Where eBPF forwards known unicast between the host and the legs; see [`crate::fast`].
+    pub fast_path: FastMode,
     /// Mesh to the other nodes; without it, no packets are returned through other nodes.
     pub mesh: Option<MeshSpec>,
 }
@@ -281,7 +282,7 @@ pub fn host_addresses(subnet4: Ipv4Net, subnet6: Ipv6Net) -> (Ipv4Addr, Ipv6Addr
         host: BTreeSet::new(),
         source_rules: BTreeSet::new(),
         shadowed: BTreeSet::new(),
-        fast_path: false,
+        fast_path: FastMode::Off,
         mesh: None,
     };
     (gateway.host4(), gateway.host6())

@@ -10,6 +10,7 @@ use weft_netns::objects::Forward;
 
 use super::*;
 use crate::change::Claims;
+use crate::spec::FastMode;
 use crate::spec::*;
 
 const NETWORK: &str = "networkaaaaaaaaa";
@@ -117,7 +118,7 @@ prop_compose! {
         reserved in btree_set(any_address(), 0..3),
     ) -> SandboxSpec {
         SandboxSpec {
-            fast_path: false,
+            fast_path: FastMode::Off,
             vni, mtu, vtep: Vtep { local, port }, tunnel, multicast, locals, remotes, flood, reserved,
         }
     }
@@ -324,7 +325,7 @@ fn other_differences_need_a_full_comparison() {
             },
             tunnel: Tunnel::Vxlan,
             multicast: false,
-            fast_path: false,
+            fast_path: FastMode::Off,
             locals: BTreeMap::new(),
             remotes: [(
                 mac(2),
@@ -462,7 +463,7 @@ fn large() -> SandboxSpec {
         },
         tunnel: Tunnel::Vxlan,
         multicast: false,
-        fast_path: false,
+        fast_path: FastMode::Off,
         locals: BTreeMap::new(),
         remotes: (0..5_000).map(remote).collect(),
         flood: BTreeSet::new(),

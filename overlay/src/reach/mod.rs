@@ -11,7 +11,7 @@ mod series;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -40,7 +40,7 @@ use crate::tunnels::source_ports;
 pub const TEST_VNI: u32 = (1 << 24) - 1;
 const DEVICE: &str = "wftest";
 /// MTU of the device: the underlay shall limit the probes.
-const MTU: u32 = 65_000;
+pub(crate) const MTU: u32 = 65_000;
 /// Number of requests that test one direction.
 const ATTEMPTS: usize = 4;
 /// Time limit of a test.
@@ -159,18 +159,26 @@ impl TunnelTest {
             if self.peers.contains(&peer) {
                 continue;
             }
-            let route = Route::<u32>::new(ROUTE_PROTOCOL, IpNet::from(peer), ROUTE_METRIC);
-            let (index, mac) = (self.index, mac(peer));
-            if !self.is_port {
-                self.change(&[Entry::Forward(Forward::to(mac, peer)).set(index)])?;
+            if let (IpAddr::V4(address), false) = (peer, self.is_port) {
+                self.add(twin(address).into(), peer)?;
             }
-            self.change(&[
-                Entry::Neighbour(peer, Some(mac)).set(index),
-                RtnlRequest::ensure(RouteNetlinkMessage::NewRoute(route.message(Some(index)))),
-            ])?;
+            self.add(peer, peer)?;
             self.peers.insert(peer);
         }
         Ok(())
+    }
+
+    /// Makes an address behind a VTEP reachable.
+    fn add(&mut self, address: IpAddr, vtep: IpAddr) -> Result<(), String> {
+        let route = Route::<u32>::new(ROUTE_PROTOCOL, IpNet::from(address), ROUTE_METRIC);
+        let (index, mac) = (self.index, mac(address));
+        if !self.is_port {
+            self.change(&[Entry::Forward(Forward::to(mac, vtep)).set(index)])?;
+        }
+        self.change(&[
+            Entry::Neighbour(address, Some(mac)).set(index),
+            RtnlRequest::ensure(RouteNetlinkMessage::NewRoute(route.message(Some(index)))),
+        ])
     }
 
     fn change(&mut self, requests: &[RtnlRequest]) -> Result<(), String> {
@@ -304,6 +312,11 @@ fn now_ms() -> u32 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |now| now.as_millis());
     u32::try_from(now % u128::from(message::DAY_MS)).unwrap_or_default()
+}
+
+/// Returns the source address of a host's probes on the fast path. No host has an address in 240.0.0.0/4.
+pub(crate) fn twin(vtep: Ipv4Addr) -> Ipv4Addr {
+    vtep | Ipv4Addr::new(240, 0, 0, 0)
 }
 
 /// Returns the MAC address of the test device on the host with the VTEP address `address`.

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 use weft_netns::Netns;
+use weft_overlay::fast::FastMode;
 use weft_overlay::{
     LocalEndpoint, Mac, NetnsRef, Overlay, OverlayConfig, ReconcileReport, ReconcileScope, Remote,
     SandboxSpec, Spec, Tunnel, Vtep,
@@ -53,10 +54,17 @@ impl Lab {
 
     /// Returns two hosts on one link, 198.18.0.1 and .2, MTU 1500.
     pub(crate) fn two_hosts(&self) -> [Host; 2] {
+        self.two_hosts_on(|hosts| {
+            let peer = hosts[1].netns.display();
+            let add = format!("ip link add u0 type veth peer name u0 netns {peer}");
+            sh(&hosts[0].netns, &add);
+        })
+    }
+
+    /// Like [`Self::two_hosts`]; `wire` gives each host the interface `u0`.
+    pub(crate) fn two_hosts_on(&self, wire: impl FnOnce(&[Host; 2])) -> [Host; 2] {
         let hosts = [self.host("h1"), self.host("h2")];
-        let peer = hosts[1].netns.display();
-        let add = format!("ip link add u0 type veth peer name u0 netns {peer}");
-        sh(&hosts[0].netns, &add);
+        wire(&hosts);
         for (n, host) in hosts.iter().enumerate() {
             let n = n + 1;
             sh(&host.netns, &format!("ip addr add 198.18.0.{n}/24 dev u0"));
@@ -220,7 +228,7 @@ pub(crate) fn sandbox_spec(host: u8) -> SandboxSpec {
         },
         tunnel: Tunnel::Vxlan,
         multicast: false,
-        fast_path: false,
+        fast_path: FastMode::Off,
         locals: BTreeMap::new(),
         remotes: BTreeMap::new(),
         flood: BTreeSet::new(),

@@ -224,6 +224,7 @@ fn commands() -> Vec<Command> {
                     attachable: None,
                     flows: None,
                     fast_path: None,
+                    fast_path_mode: None,
                 },
                 routes_add: vec![route()],
                 routes_remove: vec!["172.18.0.0/16".parse().unwrap()],

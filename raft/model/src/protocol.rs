@@ -61,3 +61,6 @@ pub const FLOATING_IPS: u16 = 13;
 
 /// Protocol version from which networks get further subnets from the pools.
 pub const GROWING_NETWORKS: u16 = 13;
+
+/// Protocol version from which networks can leave the fast path to each host, and nodes answer its probes.
+pub const AUTO_FAST_PATH: u16 = 13;

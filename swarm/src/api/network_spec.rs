@@ -13,6 +13,7 @@ use weft_tasks::short_line;
 /// Label of a network with its [`DockerSettings`].
 pub(super) const SETTINGS: &str = "weft.docker";
 const ENCRYPTED: &str = "encrypted";
+const FAST_PATH: &str = "weft.fast-path";
 const MTU: &str = "com.docker.network.driver.mtu";
 
 /// Settings that clients expect to read back as they have written them.
@@ -83,6 +84,12 @@ impl DockerSettings {
             settings.options.entry(ENCRYPTED.to_owned()).or_default();
         } else {
             settings.options.remove(ENCRYPTED);
+        }
+        let mode = row.settings.fast_mode();
+        if let Some(value) = settings.options.get_mut(FAST_PATH)
+            && value.parse() != Ok(mode)
+        {
+            *value = mode.to_string();
         }
         settings
     }
@@ -156,6 +163,10 @@ pub(super) fn parse(body: &[u8]) -> Result<(NetworkCreateRequest, Vec<String>), 
                         .parse()
                         .map_err(|_| format!("Options: {MTU}={value} is invalid; use a number"))?,
                 )
+            }
+            FAST_PATH => {
+                let refusal = |remedy| format!("Options: {key}={value} is invalid; {remedy}");
+                request.settings.fast_path_mode = Some(value.parse().map_err(refusal)?);
             }
             "parent" => _ = request.options.insert(key.clone(), value.clone()),
             "macvlan_mode" | "ipvlan_mode" => {

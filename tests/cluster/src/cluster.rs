@@ -25,8 +25,8 @@ pub const OUTSIDE: usize = 0;
 /// A lab that is removed at the end of the test.
 pub struct Cluster {
     lab: Lab,
-    /// See [`fast_path::everywhere`].
-    is_fast: bool,
+    /// See [`fast_path::wanted`].
+    is_fast: Option<bool>,
     /// `PATH` of commands on the hosts.
     path: OsString,
 }
@@ -85,11 +85,11 @@ impl Cluster {
     pub fn with(options: &LabOptions) -> Result<Self> {
         let cluster = Self {
             lab: Lab::up(options)?,
-            is_fast: fast_path::is_wanted(),
+            is_fast: fast_path::wanted(),
             path: tools::path(),
         };
-        if cluster.is_fast && options.cluster {
-            cluster.weft(1, "network update ingress --fast-path")?;
+        if let Some(is_on) = cluster.is_fast.filter(|_| options.cluster) {
+            cluster.weft(1, &format!("network update ingress --fast-path={is_on}"))?;
         }
         Ok(cluster)
     }
@@ -148,7 +148,7 @@ impl Cluster {
     pub fn try_weft(&self, host: usize, args: &str) -> Result<Ran> {
         let argv: Vec<&str> = std::iter::once("weft")
             .chain(args.split_whitespace())
-            .chain(fast_path::flag(args).filter(|_| self.is_fast))
+            .chain(self.is_fast.and_then(|is_on| fast_path::flag(args, is_on)))
             .collect();
         self.run(host, &argv)
     }
@@ -252,7 +252,7 @@ impl Cluster {
                 members = self.members(&api)?;
                 bail!("{behind:?} have not: {applied:?}");
             }
-            if self.is_fast {
+            if self.is_fast == Some(true) {
                 self.members(&api)?.iter().try_for_each(fast_path::check)?;
             }
             Ok(())

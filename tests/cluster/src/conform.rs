@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use weft_api::types::{Endpoint, Kind, Network, Node};
+use weft_model::FastPathMode;
 
 use crate::cluster::Cluster;
 
@@ -141,7 +142,9 @@ fn wanted(
             sandbox(network, &members, here, &vtep_of, &mut lines)?;
             if network.settings.encrypted {
                 lines.push("host wf-esp".to_owned());
-            } else if network.settings.fast_path && crate::fast_path::has_tcx()? {
+            } else if network.settings.fast_mode() != FastPathMode::Off
+                && crate::fast_path::is_possible()?
+            {
                 let (id, vni) = (&network.id, network.vni.context("no VNI")?);
                 lines.push(format!("host wffp{vni}"));
                 lines.push(format!("{id} link fast0 veth alias - mtu 1500 up master -"));
@@ -311,6 +314,7 @@ fn found(read: &str) -> Result<(Vec<String>, BTreeMap<String, String>)> {
 
 fn tell(what: &str, place: &str, row: &Value) -> Option<String> {
     match what {
+        "host" if row["ifname"] == crate::kernel::PROBE_PORTAL => None,
         "host" => Some(format!("host {}", text(&row["ifname"]))),
         "links" => Some(link(place, row)),
         "container" => Some(container_link(place, row)),

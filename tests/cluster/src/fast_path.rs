@@ -1,4 +1,4 @@
-//! Runs a case with `--fast-path` on all its overlay networks.
+//! Runs a case with one value of `--fast-path` on all its overlay networks.
 
 use std::cell::Cell;
 
@@ -7,7 +7,7 @@ use weft_api::types::Status;
 use weft_test_netns::tools;
 
 thread_local! {
-    static IS_WANTED: Cell<bool> = const { Cell::new(false) };
+    static WANTED: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
 /// Runs a case whose labs use the fast path.
@@ -18,9 +18,18 @@ pub fn everywhere(case: fn() -> Result<()>) -> Result<()> {
     if !has_tcx()? && !is_forced {
         return Err(tools::ignore("the fast path needs Linux 6.6").into());
     }
-    IS_WANTED.set(true);
+    with(true, case)
+}
+
+/// Runs a case whose labs use the ordinary path.
+pub fn nowhere(case: fn() -> Result<()>) -> Result<()> {
+    with(false, case)
+}
+
+fn with(is_on: bool, case: fn() -> Result<()>) -> Result<()> {
+    WANTED.set(Some(is_on));
     let outcome = case();
-    IS_WANTED.set(false);
+    WANTED.set(None);
     outcome
 }
 
@@ -32,6 +41,11 @@ pub fn may_load_programs() -> Result<()> {
     Ok(())
 }
 
+/// Returns whether the agents of a lab can use the fast path.
+pub fn is_possible() -> Result<bool> {
+    Ok(may_load_programs().is_ok() && has_tcx()?)
+}
+
 /// Returns whether the kernel has tcx, by its version.
 pub fn has_tcx() -> Result<bool> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
@@ -39,13 +53,19 @@ pub fn has_tcx() -> Result<bool> {
     Ok(numbers.collect::<Result<Vec<_>, _>>()? >= vec![6, 6])
 }
 
-pub(crate) fn is_wanted() -> bool {
-    IS_WANTED.get()
+/// Returns the value for new labs; `None` leaves the default.
+pub(crate) fn wanted() -> Option<bool> {
+    WANTED.get()
 }
 
 /// Returns the flag that a command of `weft` gets.
-pub(crate) fn flag(args: &str) -> Option<&'static str> {
-    (args.starts_with("network create") && !args.contains("--driver")).then_some("--fast-path")
+pub(crate) fn flag(args: &str, is_on: bool) -> Option<&'static str> {
+    let flag = if is_on {
+        "--fast-path"
+    } else {
+        "--fast-path=false"
+    };
+    (args.starts_with("network create") && !args.contains("--driver")).then_some(flag)
 }
 
 /// Fails if a node's fast path is inactive without a good reason.

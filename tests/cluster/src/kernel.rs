@@ -5,6 +5,9 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 
+/// The host's interface for the fast path's probes, which comes and goes in the background.
+pub(crate) const PROBE_PORTAL: &str = "wffp16777215";
+
 /// Lists the sandbox namespaces of a host, by network ID.
 pub fn sandboxes(cluster: &Cluster, host: usize) -> Result<Vec<String>> {
     let listed = cluster.sh(host, &["ls", "/run/weft/netns"])?;
@@ -80,21 +83,24 @@ pub fn links(cluster: &Cluster, host: usize, sandbox: Option<&str>) -> Result<Ve
         .into_iter()
         .flatten()
         .filter_map(|link| link["ifname"].as_str().map(str::to_owned))
+        .filter(|name| name != PROBE_PORTAL)
         .collect();
     names.sort();
     Ok(names)
 }
 
-/// Waits until a host sends packets of a network through its tunnel: the traffic has started.
+/// Waits until a host's containers send packets into a network: the traffic has started.
 pub fn flowing(cluster: &Cluster, host: usize, network: &str) -> Result<()> {
     let found = cluster.json(host, &format!("network inspect {network}"))?;
     let id = found["id"].as_str().context("no id")?;
     let sent = || -> Result<u64> {
-        let argv = ["ip", "-j", "-s", "link", "show", "vxlan0"];
-        let link = ip(cluster, host, Some(id), &argv)?;
-        link[0]["stats64"]["tx"]["packets"]
-            .as_u64()
-            .context("no counter")
+        let argv = [
+            "ip", "-j", "-s", "link", "show", "master", "br0", "type", "veth",
+        ];
+        let ports = ip(cluster, host, Some(id), &argv)?;
+        let ports = ports.as_array().into_iter().flatten();
+        let counts = ports.map(|port| port["stats64"]["rx"]["packets"].as_u64());
+        counts.sum::<Option<u64>>().context("no counter")
     };
     let before = sent()?;
     crate::eventually(&format!("packets of {network} flow"), || {

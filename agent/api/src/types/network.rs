@@ -119,7 +119,10 @@ impl Network {
             routes: row.routes.iter().map(Route::from).collect(),
             aux_addresses: row.aux_addresses.clone(),
             mtu,
-            settings: row.settings,
+            settings: NetworkSettings {
+                fast_path_mode: Some(row.settings.fast_mode()),
+                ..row.settings
+            },
             ingress: row.ingress,
             allow_overlap: row.allow_overlap,
             grows: view.is_at(GROWING_NETWORKS)

@@ -141,6 +141,10 @@ pub struct NetworkCreateRequest {
     /// Options that the network keeps.
     #[serde(flatten, serialize_with = "non_default")]
     pub settings: NetworkSettings,
+    /// Sets `fast_path_mode` to `on` or `off`.
+    // Hides the field of `settings`, where `false` could not be told from the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fast_path: Option<bool>,
     /// Allow subnets that overlap another network's.
     pub allow_overlap: bool,
     /// Operator annotations.

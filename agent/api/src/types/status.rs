@@ -58,7 +58,7 @@ pub struct Status {
     pub dns: Option<DnsStatus>,
     /// Tasks of the cluster; `null` on workers, and if no service has tasks.
     pub tasks: Option<TasksStatus>,
-    /// Networks with `fast_path`, by name.
+    /// Networks whose `fast_path_mode` is `on`, and those with `auto` that this host takes part in, by name.
     #[serde(default)]
     pub fast_path: Vec<FastPathStatus>,
     /// All floating IPs, by address.

@@ -41,7 +41,7 @@ fn network_has_documented_fields() {
             ],
             "routes": [{"destination": "172.16.0.0/12", "via": "10.0.1.9"}],
             "aux_addresses": {}, "mtu": 1450, "encrypted": false, "internal": false, "multicast": false, "attachable": true,
-            "flows": false, "fast_path": false,
+            "flows": false, "fast_path": false, "fast_path_mode": null,
             "ingress": false, "allow_overlap": false, "grows": true, "labels": {}, "error": null,
             "warnings": ["MTU 1450 does not fit"], "revision": 8,
         }),

@@ -1,10 +1,11 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use clap::{ArgAction, Args, Subcommand};
 use ipnet::IpNet;
 use weft_api::types::{Network, Route};
-use weft_model::NetworkSettingsChange;
+use weft_model::{FastPathMode, NetworkSettingsChange};
 
 use super::{InspectArgs, ListArgs, value};
 
@@ -113,10 +114,9 @@ pub struct NetworkCreateArgs {
     #[arg(long, value_name = "BOOL", default_value = "true", default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = ArgAction::Set, hide_possible_values = true)]
     pub attachable: bool,
-    /// Forward with eBPF; tunnels then bypass the hosts' firewalls
-    #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
-          require_equals = true, action = ArgAction::Set, hide_possible_values = true, hide_default_value = true)]
-    pub fast_path: bool,
+    /// eBPF: auto, false, or true to bypass firewalls [default: auto]
+    #[arg(long, value_name = "MODE", default_missing_value = "true", num_args = 0..=1, require_equals = true)]
+    pub fast_path: Option<FastPathMode>,
     /// Always record flows; see 'weft flows'
     #[arg(long)]
     pub flows: bool,
@@ -137,7 +137,7 @@ Examples:
   weft network update db --encrypted true
   weft network update db --route-add 172.16.0.0/12=10.20.0.9
   weft network update web --mtu 1400
-  weft network update ingress --fast-path
+  weft network update ingress --fast-path=auto
   weft network update web --subnet-add 10.21.0.0/24 --gateway 10.21.0.254
   weft network update db --label-add tier=back --label-rm owner"
 )]
@@ -175,8 +175,8 @@ pub struct NetworkUpdateArgs {
         hide_possible_values = true
     )]
     pub attachable: Option<bool>,
-    /// Whether to forward with eBPF, around the hosts' firewalls
-    #[arg(long, value_name = "true|false", default_missing_value = "true", num_args = 0..=1,
+    /// Forward with eBPF: auto, false, or true to bypass firewalls
+    #[arg(long, value_name = "MODE", default_missing_value = "true", num_args = 0..=1,
           hide_possible_values = true)]
     fast_path: Option<String>,
     /// Whether to always record flows; see 'weft flows'
@@ -215,27 +215,38 @@ impl NetworkUpdateArgs {
     /// If the network is missing, or a value is invalid.
     pub fn network_and_settings(&self) -> Result<(String, NetworkSettingsChange), String> {
         let mut network = self.network.clone();
-        let mut switch = |flag: &str, text: &Option<String>| {
-            let parse = |text: &String| match text.parse() {
-                Ok(is_on) => Ok(is_on),
-                Err(_) if network.is_none() => {
-                    network = Some(value::wanted(text)?);
-                    Ok(true)
-                }
-                Err(_) => Err(format!(
-                    "invalid value '{text}' for {flag}; use true or false"
-                )),
-            };
-            text.as_ref().map(parse).transpose()
-        };
+        let flows = optional_value(("--flows", "true or false"), &self.flows, &mut network)?;
+        let flag = ("--fast-path", "auto, true or false");
+        let mode = optional_value(flag, &self.fast_path, &mut network)?;
+        let (fast_path, fast_path_mode) = mode.map(FastPathMode::fields).unwrap_or_default();
         let settings = NetworkSettingsChange {
             encrypted: self.encrypted,
             multicast: self.multicast,
             attachable: self.attachable,
-            flows: switch("--flows", &self.flows)?,
-            fast_path: switch("--fast-path", &self.fast_path)?,
+            flows,
+            fast_path,
+            fast_path_mode,
         };
         let missing = "the network is missing; use 'weft network update NETWORK [OPTIONS]'";
         Ok((network.ok_or(missing)?, settings))
     }
+}
+
+/// Parses the value of a flag. While the network is missing, any other text is its name, and means `true`.
+fn optional_value<T: FromStr + From<bool>>(
+    (flag, accepted): (&str, &str),
+    text: &Option<String>,
+    network: &mut Option<String>,
+) -> Result<Option<T>, String> {
+    let Some(text) = text else {
+        return Ok(None);
+    };
+    // Before `auto`, `on` and `off` were values, they could only be the network.
+    let is_network = network.is_none() && text.parse::<bool>().is_err();
+    if is_network {
+        *network = Some(value::wanted(text)?);
+        return Ok(Some(true.into()));
+    }
+    let invalid = |_| format!("invalid value '{text}' for {flag}; use {accepted}");
+    text.parse().map(Some).map_err(invalid)
 }

@@ -10,7 +10,7 @@ use weft_api::exit::CliError;
 use weft_api::types::{Network, NetworkCreateRequest, NetworkUpdateRequest};
 use weft_base::files::replace_with;
 use weft_host::config;
-use weft_model::{Driver, NetworkSettings};
+use weft_model::{Driver, FastPathMode, NetworkSettings};
 
 use super::each::remove_each;
 use super::read;
@@ -24,6 +24,7 @@ pub(super) async fn create(
     check_gateways(&args.gateway, &args.subnet, "--subnet")?;
     let options = unique_pairs(args.opt, "--opt", "give each option once")?;
     Driver::new(&args.driver, &options).map_err(CliError::usage)?;
+    let (fast_path, fast_path_mode) = args.fast_path.map(FastPathMode::fields).unwrap_or_default();
     let request = NetworkCreateRequest {
         name: args.name,
         driver: Some(args.driver),
@@ -43,8 +44,10 @@ pub(super) async fn create(
             encrypted: args.encrypted,
             attachable: args.attachable,
             flows: args.flows,
-            fast_path: args.fast_path,
+            fast_path: false,
+            fast_path_mode,
         },
+        fast_path,
         allow_overlap: args.allow_overlap,
         labels: args.label.into_iter().collect(),
         ingress: args.ingress,

@@ -299,6 +299,7 @@ mod tests {
             encrypted: true,
             attachable: false,
             fast_path: false,
+            fast_path_mode: None,
             flows: false,
         };
         let mut endpoint = an_endpoint();

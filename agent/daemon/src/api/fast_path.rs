@@ -1,23 +1,29 @@
 //! Reports where the fast path is active.
 
 use weft_api::types::FastPathStatus;
-use weft_model::{Network, View};
+use weft_model::{FastPathMode, Network, View};
 use weft_overlay::fast::{self, FastPath};
 
-/// Returns this node's state of every network with `--fast-path`.
+/// Returns this node's state of the networks that may have a fast path.
 pub(super) fn status(path: &FastPath, view: &View) -> Vec<FastPathStatus> {
-    let rows = view.networks.values().filter(|row| row.settings.fast_path);
-    let states = rows.map(|row| {
+    let states = view.networks.values().filter_map(|row| {
         // A single node has no tunnels for published ports.
         let gateway = || path.state(fast::GATEWAY).filter(|_| row.ingress);
         let state = path.state(&row.id.to_string()).or_else(gateway);
-        let unused =
-            || obstacle(row).or_else(|| Some("it has no endpoint on this host".to_owned()));
-        FastPathStatus {
+        let (active, reason) = match (row.settings.fast_mode(), state) {
+            (FastPathMode::Off, _) => return None,
+            (_, Some(state)) => (state.is_active, state.reason),
+            (FastPathMode::Auto, None) if !row.settings.encrypted => return None,
+            (_, None) => {
+                let unused = || "it has no endpoint on this host".to_owned();
+                (false, Some(obstacle(row).unwrap_or_else(unused)))
+            }
+        };
+        Some(FastPathStatus {
             network: row.name.clone(),
-            active: state.as_ref().is_some_and(|state| state.is_active),
-            reason: state.map_or_else(unused, |state| state.reason),
-        }
+            active,
+            reason,
+        })
     });
     let mut states: Vec<_> = states.collect();
     states.sort_by(|a, b| a.network.cmp(&b.network));

@@ -6,10 +6,14 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_api::types::{ApiError, NetworkCreateRequest, NetworkUpdateRequest};
 use weft_model::command::{NetworkChange, NetworkSpec, SubnetSpec};
-use weft_model::{Driver, NetworkId, Vni};
+use weft_model::{Driver, FastPathMode, NetworkId, Vni};
 
-/// Converts a request to create a network.
-pub(super) fn spec(id: NetworkId, request: NetworkCreateRequest) -> Result<NetworkSpec, ApiError> {
+/// Converts a request to create a network. `has_auto`: the cluster knows [`FastPathMode::Auto`].
+pub(super) fn spec(
+    id: NetworkId,
+    request: NetworkCreateRequest,
+    has_auto: bool,
+) -> Result<NetworkSpec, ApiError> {
     let name = request.driver.as_deref().unwrap_or("overlay");
     Driver::check_name(name).map_err(|why| {
         let name = name.escape_debug();
@@ -25,6 +29,9 @@ pub(super) fn spec(id: NetworkId, request: NetworkCreateRequest) -> Result<Netwo
             ))
         })?),
     };
+    let mode = FastPathMode::of_fields(request.fast_path, request.settings.fast_path_mode);
+    let usual = (has_auto && driver.has_tunnels()).then_some(FastPathMode::Auto);
+    let mode = mode.map_err(ApiError::invalid)?.or(usual);
     Ok(NetworkSpec {
         id,
         name: request.name,
@@ -35,7 +42,9 @@ pub(super) fn spec(id: NetworkId, request: NetworkCreateRequest) -> Result<Netwo
         vni,
         routes: request.routes.into_iter().map(Into::into).collect(),
         mtu: request.mtu,
-        settings: request.settings,
+        settings: request
+            .settings
+            .with_fast_mode(mode.unwrap_or(FastPathMode::Off)),
         allow_overlap: request.allow_overlap,
         labels: request.labels,
         ingress: request.ingress,
@@ -45,8 +54,12 @@ pub(super) fn spec(id: NetworkId, request: NetworkCreateRequest) -> Result<Netwo
 
 /// Converts a request to change a network.
 pub(super) fn change(request: NetworkUpdateRequest) -> Result<NetworkChange, ApiError> {
+    let mut settings = request.settings;
+    let mode = FastPathMode::of_fields(settings.fast_path, settings.fast_path_mode);
+    let fields = mode.map_err(ApiError::invalid)?.map(FastPathMode::fields);
+    (settings.fast_path, settings.fast_path_mode) = fields.unwrap_or_default();
     Ok(NetworkChange {
-        settings: request.settings,
+        settings,
         routes_add: request.routes_add.into_iter().map(Into::into).collect(),
         routes_remove: request.routes_rm,
         mtu: request.mtu.map(|mtu| Some(mtu).filter(|mtu| *mtu > 0)),

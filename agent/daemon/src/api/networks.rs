@@ -6,7 +6,7 @@ use std::time::Duration;
 use weft_api::lookup;
 use weft_api::types::{ApiError, Network, NetworkCreateRequest, NetworkUpdateRequest};
 use weft_model::command::{Command, Object};
-use weft_model::protocol::GROWING_NETWORKS;
+use weft_model::protocol::{AUTO_FAST_PATH, GROWING_NETWORKS};
 use weft_model::{Driver, NetworkId, NodeId, Revision, View};
 use weft_overlay::segment;
 use weft_translate::EndpointIndex;
@@ -25,7 +25,8 @@ impl Daemon {
     ) -> Result<Network, ApiError> {
         self.this()?;
         let id = NetworkId(self.random_id()?);
-        let mut spec = network_spec::spec(id, request)?;
+        let has_auto = self.control.with_view(|view| view.is_at(AUTO_FAST_PATH));
+        let mut spec = network_spec::spec(id, request, has_auto)?;
         // Such a network later follows the rule for networks of earlier releases.
         spec.grows
             .take_if(|_| !self.control.with_view(|view| view.is_at(GROWING_NETWORKS)));

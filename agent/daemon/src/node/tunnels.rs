@@ -27,6 +27,7 @@ use weft_api::types::{PathFault, TestPackets, TunnelReport};
 use weft_base::mutex::lock;
 use weft_encrypt::datapath::DeviceForm;
 use weft_model::{Change, NodeId, WatchItem};
+use weft_overlay::fast::FastPath;
 use weft_overlay::reach::{self, ProbeReply, TEST_VNI, TunnelTest};
 use weft_raft::control::ControlPlane;
 use weft_translate::services::Avoided;
@@ -70,6 +71,7 @@ struct TunnelTests {
     network: TestNetwork,
     avoided: AvoidedNodes,
     verdicts: Notify,
+    fast_path: FastPath,
 }
 
 /// One kind of tunnel.
@@ -82,7 +84,11 @@ struct Tunnel {
 }
 
 impl Tunnels {
-    pub(crate) fn new(run_dir: &Path, encryption: watch::Receiver<Arc<EncryptionReport>>) -> Self {
+    pub(crate) fn new(
+        run_dir: &Path,
+        encryption: watch::Receiver<Arc<EncryptionReport>>,
+        fast_path: FastPath,
+    ) -> Self {
         Self(Arc::new(TunnelTests {
             kinds: [false, true].map(|encrypted| Tunnel {
                 encrypted,
@@ -92,6 +98,7 @@ impl Tunnels {
             network: TestNetwork::default(),
             avoided: AvoidedNodes::open(run_dir),
             verdicts: Notify::new(),
+            fast_path,
         }))
     }
 
@@ -168,7 +175,9 @@ impl Tunnels {
     /// Keeps the devices and tests the tunnels until `stop`.
     pub(crate) async fn keep(self, control: ControlPlane, stop: CancellationToken) {
         let monitor = |encrypted| Monitor::new(self.clone(), control.clone(), encrypted).run();
-        let monitors = async { tokio::join!(monitor(false), monitor(true)) };
+        let ordinary = || Some(self.kind(false).device.sockets()?.trials.clone());
+        let trials = self.0.fast_path.watch(ordinary);
+        let monitors = async { tokio::join!(monitor(false), monitor(true), trials) };
         tokio::join!(
             self.keep_device(false, &control, &stop),
             self.keep_device(true, &control, &stop),

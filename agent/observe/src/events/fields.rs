@@ -317,6 +317,7 @@ impl Row for Network {
             ("attachable", self.settings.attachable.to_string()),
             ("flows", self.settings.flows.to_string()),
             ("fast_path", self.settings.fast_path.to_string()),
+            ("fast_path_mode", self.settings.fast_mode().to_string()),
             ("mtu", list(self.mtu)),
             (
                 "routes",

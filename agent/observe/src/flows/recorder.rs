@@ -327,6 +327,8 @@ impl Recorder {
                 .overflowed
                 .map(|_| format!("some flows are missing: a node keeps {ROWS_MAX}")),
         ];
-        all.into_iter().flatten().collect()
+        let unobserved = self.pauses.values().filter_map(FastPathPause::unobserved);
+        let unobserved: BTreeSet<_> = unobserved.collect();
+        all.into_iter().flatten().chain(unobserved).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! One node's part of a trace. All calls block.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::Read;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
@@ -116,6 +116,8 @@ impl ArmedTrace {
                 Ok(()) => {}
             }
         }
+        let unobserved = trace.pauses.iter().filter_map(FastPathPause::unobserved);
+        warnings.extend(unobserved.collect::<BTreeSet<_>>());
         Ok((trace, warnings))
     }
 

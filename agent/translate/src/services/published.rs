@@ -18,6 +18,7 @@ use weft_model::{
     Vni,
 };
 use weft_netns::NamespaceIdentity;
+use weft_overlay::fast::FastMode;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 pub use weft_overlay::gateway::layout::leg_key;
 use weft_overlay::gateway::{LegAddresses, MeshEntry, MeshSpec, NODE_MAX, SUBNET6, host_addresses};
@@ -229,7 +230,7 @@ pub fn mesh_sandbox(view: &View, here: LocalNode<'_>, host: &NetnsRef) -> Option
         vtep: vtep(cluster, network, row),
         tunnel: Tunnel::Vxlan,
         multicast: false,
-        fast_path: has_fast_path(view),
+        fast_path: fast_path(view),
         locals: [(local.to_string(), endpoint)].into(),
         remotes: remotes.collect(),
         flood: BTreeSet::new(),
@@ -407,9 +408,9 @@ pub fn mesh_mtu(view: &View) -> u32 {
     chosen.unwrap_or_else(|| fitting_mtu(encrypted, &nodes))
 }
 
-/// Whether published ports use the fast path.
-pub fn has_fast_path(view: &View) -> bool {
-    ingress_network(view).is_some_and(crate::has_fast_path)
+/// Returns where published ports use the fast path.
+pub fn fast_path(view: &View) -> FastMode {
+    ingress_network(view).map_or(FastMode::Off, crate::fast_path)
 }
 
 /// The nodes at the other ends of the ingress network's tunnels; `None` if this node has none.

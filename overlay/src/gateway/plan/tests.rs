@@ -8,6 +8,7 @@ use weft_netns::objects::{MAIN_TABLE, RouteKind, RoutingRule, RuleAction, RuleSe
 
 use super::switches::FORWARD4;
 use super::*;
+use crate::fast::FastMode;
 use crate::gateway::layout::{LEG_TABLE, NODE_MAX, mark};
 use crate::gateway::spec::{LegAddresses, MeshEntry, MeshSpec};
 use crate::names::FORWARD6;
@@ -70,7 +71,7 @@ prop_compose! {
             source_rules: BTreeSet::new(),
             shadowed: BTreeSet::new(),
             mesh,
-            fast_path: false,
+            fast_path: FastMode::Off,
         }
     }
 }
@@ -252,7 +253,7 @@ fn empty() -> GatewaySpec {
         source_rules: BTreeSet::new(),
         shadowed: BTreeSet::new(),
         mesh: None,
-        fast_path: false,
+        fast_path: FastMode::Off,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Sends the same generated frames through the ordinary and the fast path, and compares what arrives.
 
+mod batches;
+mod cards;
 mod frames;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,14 +11,19 @@ use std::time::Instant;
 use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
 use weft_netns::Netns;
+use weft_overlay::fast::FastMode;
 use weft_overlay::guard::{Guard, GuardSpec};
 use weft_overlay::{ReconcileScope, Spec};
 use weft_test_netns::capture::Wire;
 
+use self::cards::Cards;
 use self::frames::{Generator, TAG};
 use crate::lab::*;
 
-pub(crate) const CASES: &[(&str, fn())] = &[("fast_path_delivers_the_same_frames", same_frames)];
+pub(crate) const CASES: &[(&str, fn())] = &[
+    ("fast_path_delivers_the_same_frames", same_frames),
+    ("fast_path_delivers_batched_datagrams", batches::all_arrive),
+];
 
 const FRAMES: u16 = 6000;
 /// Frames between two pauses; far fewer than any queue holds.
@@ -46,10 +53,8 @@ fn same_frames() {
     processor.set(sched_getcpu().unwrap()).unwrap();
     sched_setaffinity(Pid::from_raw(0), &processor).unwrap();
     run(async {
-        let [mut ordinary, mut fast] = [
-            Site::new(false).await.exchange(seed),
-            Site::new(true).await.exchange(seed),
-        ];
+        let mut ordinary = Site::new(false).await.exchange(seed);
+        let mut fast = Site::new(true).await.exchange(seed);
         let count = |all: &Arrivals, place| all.keys().filter(|key| key.1 == place).count();
         // Both directions of the tunnel and local frames have left the bridge.
         for place in ["vxlan0", "bridge"] {
@@ -77,13 +82,18 @@ struct Site {
     hosts: [Host; 2],
     containers: Vec<PathBuf>,
     _guard: Guard,
+    _cards: Option<Cards>,
     _lab: Lab,
 }
 
 impl Site {
     async fn new(fast_path: bool) -> Self {
         let lab = Lab::new();
-        let hosts = lab.two_hosts();
+        let mut cards = Cards::wanted();
+        let hosts = match &mut cards {
+            Some(cards) => lab.two_hosts_on(|hosts| cards.lend(hosts)),
+            None => lab.two_hosts(),
+        };
         for (host, n) in hosts.iter().zip(1..) {
             // The wire carries every generated packet.
             sh(
@@ -97,7 +107,11 @@ impl Site {
         );
         let containers = Vec::from(["c2", "c4", "c5", "twin"].map(|name| lab.namespace(name)));
         let mut spec = sandbox_spec(1);
-        spec.fast_path = fast_path;
+        spec.fast_path = if fast_path {
+            FastMode::On
+        } else {
+            FastMode::Off
+        };
         spec.remotes = [remote(3, 2), remote(6, 2)].into();
         spec.reserved = [address(200).into(), address6(200)].into();
         let mut other = spec.clone();
@@ -123,8 +137,10 @@ impl Site {
             // A privileged container can exceed the network's MTU.
             sh(container, "ip link set eth0 mtu 1500");
         }
+        cards.iter().for_each(Cards::wait_for_carrier);
         Self {
             _guard: guard(&hosts[0].netns),
+            _cards: cards,
             hosts,
             containers,
             _lab: lab,
@@ -151,6 +167,8 @@ impl Site {
                 Self::flush(&wires, &mut arrivals);
             }
         }
+        // A card may still hold frames for h1.
+        Self::flush(&wires, &mut arrivals);
         arrivals
     }
 

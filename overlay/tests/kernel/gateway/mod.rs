@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, SockAddr, Socket, Type};
 use weft_netns::Netns;
+use weft_overlay::fast::FastMode;
 use weft_overlay::gateway::{Gateway, GatewayReport, GatewaySpec, MeshSpec, SUBNET6};
 use weft_test_netns::suite::Case;
 
@@ -60,7 +61,7 @@ fn spec(legs: &[(&str, &PathBuf)]) -> GatewaySpec {
         source_rules: BTreeSet::new(),
         shadowed: BTreeSet::new(),
         mesh: None,
-        fast_path: false,
+        fast_path: FastMode::Off,
     }
 }
 

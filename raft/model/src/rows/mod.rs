@@ -46,7 +46,7 @@ pub use id::{
 };
 pub use mac::MacAddr;
 pub use network::{GROWS_OPTION, IpFamily, Network, Subnet, Vni};
-pub use network_settings::{NetworkSettings, NetworkSettingsChange};
+pub use network_settings::{FastPathMode, NetworkSettings, NetworkSettingsChange};
 pub use node::{Availability, Listener, Node, NodeCertificate, NodeStatus, Notice, Role};
 pub use numbers::{BackendNumbers, NumbersOf};
 pub use policy::{

@@ -7,7 +7,10 @@ use super::refuse::{conflict, invalid};
 use super::{Change, Cluster, CommandDecision, Object, Revision, State, address, check, subnet};
 use crate::command::{InitCluster, Refusal, Secrets, UnlockSecret};
 use crate::limits;
-use crate::rows::{Driver, IpFamily, Labels, Network, NetworkSettings, NodeId, Role, View, Vni};
+use crate::protocol::AUTO_FAST_PATH;
+use crate::rows::{
+    Driver, FastPathMode, IpFamily, Labels, Network, NetworkSettings, NodeId, Role, View, Vni,
+};
 
 /// Raft id of a cluster's first manager, which is a member before the first log entry.
 const FIRST_RAFT_ID: u64 = 1;
@@ -58,7 +61,10 @@ impl State {
             routes: Vec::new(),
             aux_addresses: Default::default(),
             mtu: None,
-            settings: NetworkSettings::default(),
+            settings: NetworkSettings {
+                fast_path_mode: (cluster.protocol >= AUTO_FAST_PATH).then_some(FastPathMode::Auto),
+                ..NetworkSettings::default()
+            },
             ingress: true,
             allow_overlap: false,
             created_ms: 0,

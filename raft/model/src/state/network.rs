@@ -11,7 +11,7 @@ use super::{
 use crate::command::{NetworkChange, NetworkSpec, Refusal};
 use crate::limits;
 use crate::protocol::GROWING_NETWORKS;
-use crate::rows::{Driver, IpFamily, Network, NetworkSettings, Subnet, Vni};
+use crate::rows::{Driver, FastPathMode, IpFamily, Network, NetworkSettings, Subnet, Vni};
 
 impl State {
     pub(super) fn create_network(
@@ -366,7 +366,7 @@ fn check_settings(
     if settings.multicast {
         needs_tunnels(driver, "--multicast")?;
     }
-    if settings.fast_path {
+    if settings.fast_mode() != FastPathMode::Off {
         needs_tunnels(driver, "--fast-path")?;
     }
     if !ingress {

@@ -305,6 +305,7 @@ fn any_network_change() -> impl Strategy<Value = NetworkChange> {
                     attachable,
                     flows: None,
                     fast_path: None,
+                    fast_path_mode: None,
                 },
                 mtu,
                 subnets_add,

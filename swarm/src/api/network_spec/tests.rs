@@ -62,3 +62,18 @@ fn local_networks_are_left_to_the_engine() {
         assert_eq!(is_for_cluster(body.as_bytes()), wanted, "{body}");
     }
 }
+
+#[test]
+fn option_sets_the_fast_path() {
+    let mode = |value: &str| {
+        let body = serde_json::json!({"Name": "n", "Options": {"weft.fast-path": value}});
+        let (request, warnings) = parse(body.to_string().as_bytes())?;
+        assert!(warnings.is_empty());
+        Ok::<_, String>(request.settings.fast_path_mode.unwrap().to_string())
+    };
+    assert_eq!(
+        ["auto", "true", "false"].map(|it| mode(it).unwrap()),
+        ["auto", "on", "off"]
+    );
+    assert!(mode("often").unwrap_err().contains("auto, true or false"));
+}

@@ -48,6 +48,9 @@ const SECTIONS: &[Section] = &[
     ("policy", traffic::policy),
 ];
 
+/// Sections that run only on request, in `tests/vm`.
+const FOR_VM: &[Section] = &[("virtual-ips", traffic::virtual_ips)];
+
 fn main() -> ExitCode {
     if let Some(ended) = act_by_name().or_else(traffic::load::act) {
         return ended;
@@ -57,15 +60,27 @@ fn main() -> ExitCode {
         .skip(1)
         .filter(|arg| !arg.starts_with('-'))
         .collect();
-    let known = |name: &String| SECTIONS.iter().any(|(section, _)| section == name);
+    let known = |name: &String| {
+        SECTIONS
+            .iter()
+            .chain(FOR_VM)
+            .any(|(section, _)| section == name)
+    };
     if let Some(unknown) = wanted.iter().find(|name| !known(name)) {
-        let names: Vec<&str> = SECTIONS.iter().map(|(name, _)| *name).collect();
+        let names: Vec<&str> = SECTIONS
+            .iter()
+            .chain(FOR_VM)
+            .map(|(name, _)| *name)
+            .collect();
         eprintln!("no section {unknown:?}; there are {}", names.join(", "));
         return ExitCode::from(2);
     }
     let mut table = Table::default();
     let mut failed = false;
-    for (name, run) in SECTIONS {
+    for (name, run) in SECTIONS
+        .iter()
+        .chain(FOR_VM.iter().filter(|_| !wanted.is_empty()))
+    {
         if !wanted.is_empty() && !wanted.iter().any(|section| section == name) {
             continue;
         }

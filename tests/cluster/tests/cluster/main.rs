@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use weft_cluster_tests::fast_path::everywhere;
+use weft_cluster_tests::fast_path::{everywhere, nowhere};
 use weft_cluster_tests::probe::act_by_name;
 use weft_cluster_tests::weft::weft_exe;
 use weft_test_netns::tools::fallible_trial;
@@ -29,8 +29,9 @@ mod tasks;
 /// Name and function of a test case.
 type Case = weft_test_netns::suite::Case<anyhow::Result<()>>;
 
-/// Cases that run again as `fast::NAME`, with `--fast-path` on their networks.
-const ALSO_FAST: &[&str] = &[
+/// Cases that run again as `fast::NAME` and `ordinary::NAME`, with one path throughout. With the default, a
+/// network changes to the fast path while a case runs.
+const ON_EACH_PATH: &[&str] = &[
     "control::agent_kill::all_traffic_survives",
     "services::published::every_node_answers_every_client",
     "services::ipv6::dual_stack_service_works",
@@ -86,17 +87,22 @@ fn main() -> ExitCode {
     let cases: Vec<Case> = cases
         .map(|&(path, case)| (path.split_once("::").map_or(path, |(_, name)| name), case))
         .collect();
-    let fast = ALSO_FAST.iter().map(|wanted| {
+    let repeated = ON_EACH_PATH.iter().flat_map(|wanted| {
         let (name, case) = *cases.iter().find(|it| it.0 == *wanted).expect(wanted);
-        (format!("fast::{name}"), case, true)
+        [("fast", true), ("ordinary", false)]
+            .map(|(path, is_fast)| (format!("{path}::{name}"), case, Some(is_fast)))
     });
     let plain = cases
         .iter()
-        .map(|&(name, case)| (name.to_owned(), case, false));
-    let trials = plain.chain(fast).map(|(name, case, is_fast)| {
+        .map(|&(name, case)| (name.to_owned(), case, None));
+    let trials = plain.chain(repeated).map(|(name, case, is_fast)| {
         fallible_trial(&name.clone(), move || {
             let started = Instant::now();
-            let outcome = if is_fast { everywhere(case) } else { case() };
+            let outcome = match is_fast {
+                Some(true) => everywhere(case),
+                Some(false) => nowhere(case),
+                None => case(),
+            };
             if let Ok(mut times) = TIMES.lock() {
                 times.push((started.elapsed(), name));
             }

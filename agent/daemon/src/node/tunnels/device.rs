@@ -63,6 +63,8 @@ pub(super) struct DeviceSockets {
     pub(super) probes: ProbeSocket,
     /// For the search of path MTUs.
     pub(super) sizes: ProbeSocket,
+    /// For the comparison with the fast path.
+    pub(super) trials: Arc<ProbeSocket>,
 }
 
 /// A device for tests.
@@ -142,12 +144,13 @@ impl TestDevice {
         });
         let (now, mut published) = (Instant::now(), lock(&self.published));
         if published.sockets.is_none() {
-            let [probes, sizes] =
-                [0, 1].map(|number| test.probe_socket(number).map_err(|error| error.to_string()));
+            let [probes, sizes, trials] = [0, 1, 2]
+                .map(|number| test.probe_socket(number).map_err(|error| error.to_string()));
             published.sockets = Some(Arc::new(DeviceSockets {
                 since: now,
                 probes: probes?,
                 sizes: sizes?,
+                trials: Arc::new(trials?),
             }));
         }
         for peer in wanted.peers.keys() {

@@ -153,6 +153,9 @@ impl Monitor {
                 path.clock_ahead_ms = reply.clock_ahead_ms.or(path.clock_ahead_ms);
             }
             path.health.advance(now);
+            if is_routine && !self.encrypted && path.health.is_suspect() {
+                self.tunnels.0.fast_path.doubt(path.address);
+            }
         }
         self.call_suspects(now);
         if let Some(sockets) = sockets {
@@ -241,7 +244,7 @@ impl Monitor {
             }
             (PeerAnswer::Testing { .. }, _) => path.health.confirm(fault, now),
             // The control port may be blocked too. A leader would have marked a stopped agent down by now.
-            (PeerAnswer::Silent, _) if self.control.status().leader.is_some() => {
+            (PeerAnswer::Silent, _) if self.control.leader().is_some() => {
                 if age >= self.control.timing().detection * 4 {
                     path.health.confirm(fault, now);
                 }

@@ -144,11 +144,16 @@ impl Hosts {
 
     /// Starts a container of Docker in the network `web`.
     pub(super) fn docker_run(&self, host: usize, flags: &str) -> Result<Place> {
-        let format = "{{.State.Pid}} {{.NetworkSettings.Networks.web.IPAddress}}";
         let run = format!("docker run --detach --network web {flags} box sleep infinity");
+        self.docker_container(host, &run)
+    }
+
+    /// Returns the container whose ID a command prints.
+    fn docker_container(&self, host: usize, command: &str) -> Result<Place> {
+        let format = "{{.State.Pid}} {{.NetworkSettings.Networks.web.IPAddress}}";
         let said = self.script(
             host,
-            &format!("docker inspect --format '{format}' $({run})"),
+            &format!("docker inspect --format '{format}' $({command})"),
         )?;
         let (pid, address) = said.split_once(' ').context("no container")?;
         Ok(Place {
@@ -174,6 +179,17 @@ impl Hosts {
             self.script(manager, &ping)
         })?;
         Ok([from, to])
+    }
+
+    /// Adds a service to [`Self::swarm`]. Returns its task on the worker, and its virtual IP.
+    pub(super) fn swarm_service(&self, [manager, worker]: Pair) -> Result<(Place, Ipv4Addr)> {
+        let create = "docker service create --quiet --no-resolve-image --name api --network web \
+                --constraint node.role==worker box sleep infinity >/dev/null
+            docker service inspect --format '{{range .Endpoint.VirtualIPs}}{{.Addr}}{{end}}' api";
+        let prefix = self.script(manager, create)?;
+        let (address, _) = prefix.split_once('/').context("no virtual IP")?;
+        let task = self.docker_container(worker, "docker ps --quiet --filter name=api")?;
+        Ok((task, address.parse()?))
     }
 
     /// Gives each host a container behind a bridge, and the tunnel, routes and rules that flannel would.

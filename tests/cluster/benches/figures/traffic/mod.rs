@@ -26,7 +26,7 @@ use crate::table::Table;
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/images/traffic.svg");
 /// With this variable, the hosts' cards split and merge large packets in software, and the chart stays as it is.
 const WIRE: &str = "WEFT_WIRE";
-const FAST: &str = "--fast-path";
+const ORDINARY: &str = "--fast-path=false";
 
 const OVERLAY_WORK: &[Work] = &[
     Work::Stream,
@@ -59,7 +59,11 @@ pub(crate) fn flows(table: &mut Table) -> Result<()> {
     hosts.cluster(plain)?;
     hosts.cluster(recorded)?;
     let rows = [
-        ("not recorded", Role::Baseline, overlay(&hosts, plain, "")?),
+        (
+            "not recorded",
+            Role::Baseline,
+            overlay(&hosts, plain, ORDINARY)?,
+        ),
         ("recorded", Role::Weft, overlay(&hosts, recorded, "")?),
     ];
     hosts.weft(recorded[0], "network update web --flows true")?;
@@ -73,6 +77,32 @@ pub(crate) fn flows(table: &mut Table) -> Result<()> {
     Ok(())
 }
 
+/// Compares calls to virtual IPs with those in Swarm, which needs IPVS.
+pub(crate) fn virtual_ips(table: &mut Table) -> Result<()> {
+    let hosts = Hosts::up(4, false)?;
+    let (swarm, weft) = ([1, 2], [3, 4]);
+    hosts.cluster(weft)?;
+    let [_, to_service] = with_docker(&hosts, weft, "")?;
+    let [client, server] = hosts.swarm(swarm)?;
+    let (task, address) = hosts.swarm_service(swarm)?;
+    let balanced = Path {
+        address,
+        ..Path::new(client, task)
+    };
+    let rows = [
+        ("Docker Swarm, to a virtual IP", Role::Baseline, balanced),
+        (
+            "Docker Swarm, to an address",
+            Role::Peer,
+            Path::new(client, server),
+        ),
+        ("weft, to a virtual IP", Role::Fast, to_service),
+    ];
+    let measure = || Comparison::measure(&hosts, "calls to a service", OVERLAY_WORK, &rows);
+    table.append(&hosts.on_fast_path(weft, &["web"], measure)?);
+    Ok(())
+}
+
 fn overlays(is_wire: bool) -> Result<Comparison> {
     let hosts = Hosts::up(14, is_wire)?;
     let [plain, weft, fast, swarm] = [[1, 2], [3, 4], [5, 6], [7, 8]];
@@ -82,21 +112,21 @@ fn overlays(is_wire: bool) -> Result<Comparison> {
     }
     let own = |[from, to]: Pair| anyhow::Ok(Path::new(hosts.itself(from)?, hosts.itself(to)?));
     let between = |[from, to]: [Place; 2]| Path::new(from, to);
-    let [to_container, to_service] = with_docker(&hosts, weft, "")?;
-    let [fast_to_container, fast_to_service] = with_docker(&hosts, fast, FAST)?;
+    let [to_container, to_service] = with_docker(&hosts, weft, ORDINARY)?;
+    let [fast_to_container, fast_to_service] = with_docker(&hosts, fast, "")?;
     #[rustfmt::skip]
     let rows = [
         ("hosts without weft", Role::Baseline, own(plain)?),
-        ("weft, `--fast-path`", Role::Fast, fast_to_container),
-        ("weft", Role::Weft, to_container),
+        ("weft", Role::Fast, fast_to_container),
+        ("weft, ordinary path", Role::Weft, to_container),
         ("Docker Swarm", Role::Peer, between(hosts.swarm(swarm)?)),
-        ("to a virtual IP, `--fast-path`", Role::Detail, fast_to_service),
-        ("to a virtual IP", Role::Detail, to_service),
-        ("bare namespaces, `--fast-path`", Role::Detail, overlay(&hosts, bare_fast, FAST)?),
-        ("bare namespaces", Role::Detail, overlay(&hosts, bare, "")?),
+        ("to a virtual IP", Role::Detail, fast_to_service),
+        ("to a virtual IP, ordinary path", Role::Detail, to_service),
+        ("bare namespaces", Role::Detail, overlay(&hosts, bare_fast, "")?),
+        ("bare namespaces, ordinary path", Role::Detail, overlay(&hosts, bare, ORDINARY)?),
         ("bare namespaces, routed VXLAN as in flannel", Role::Detail, between(hosts.routed(routed)?)),
-        ("own traffic of weft's hosts, `--fast-path`", Role::Detail, own(bare_fast)?),
-        ("own traffic of weft's hosts", Role::Detail, own(bare)?),
+        ("own traffic of weft's hosts", Role::Detail, own(bare_fast)?),
+        ("own traffic of weft's hosts, ordinary path", Role::Detail, own(bare)?),
     ];
     let measure = || {
         Comparison::measure(
@@ -157,11 +187,11 @@ fn with_docker(hosts: &Hosts, [first, second]: Pair, flags: &str) -> Result<[Pat
 fn ports(is_wire: bool) -> Result<[Comparison; 2]> {
     let hosts = Hosts::up(6, is_wire)?;
     let [plain, weft, fast] = [[1, 2], [3, 4], [5, 6]];
-    for (pair, flags) in [(weft, ""), (fast, FAST)] {
+    for (pair, flags) in [(weft, ORDINARY), (fast, "")] {
         hosts.cluster(pair)?;
         hosts.weft(pair[0], &format!("network create web {flags}"))?;
     }
-    hosts.weft(fast[0], &format!("network update ingress {FAST}=true"))?;
+    hosts.weft(weft[0], &format!("network update ingress {ORDINARY}"))?;
     let client = hosts.itself(OUTSIDE)?;
     let backends = hosts.routed(plain)?;
     let entering = |pair: Pair, port, backend| {
@@ -187,8 +217,8 @@ fn ports(is_wire: bool) -> Result<[Comparison; 2]> {
                 Role::Baseline,
                 entering(plain, port, backend)?,
             ),
-            ("weft, `--fast-path`", Role::Fast, published(fast)?),
-            ("weft", Role::Weft, published(weft)?),
+            ("weft", Role::Fast, published(fast)?),
+            ("weft, ordinary path", Role::Weft, published(weft)?),
             ("HAProxy", Role::Peer, proxied),
         ])
     };

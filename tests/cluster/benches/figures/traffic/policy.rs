@@ -6,17 +6,17 @@ use weft_api::types::{PolicyCreateRequest, PolicyRules};
 use super::comparison::{Comparison, Role};
 use super::hosts::{Hosts, Pair};
 use super::load::Path;
-use super::{OVERLAY_WORK, overlay, with_docker};
+use super::{ORDINARY, OVERLAY_WORK, overlay, with_docker};
 use crate::table::Table;
 
 const POLICIES: u16 = 1000;
 
 /// Compares restricted networks with an ordinary one, between Docker's containers and between bare namespaces.
 pub(crate) fn policy(table: &mut Table) -> Result<()> {
-    let docker = |hosts: &Hosts, pair| with_docker(hosts, pair, "").map(|[direct, _]| direct);
+    let docker = |hosts: &Hosts, pair| with_docker(hosts, pair, ORDINARY).map(|[direct, _]| direct);
     table.append(&compare("policies, Docker's containers", docker)?);
     table.append(&compare("policies, bare namespaces", |hosts, pair| {
-        overlay(hosts, pair, "")
+        overlay(hosts, pair, ORDINARY)
     })?);
     Ok(())
 }

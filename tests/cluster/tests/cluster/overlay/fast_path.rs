@@ -1,5 +1,6 @@
 //! The life of the fast path. `main.rs` also repeats other cases with it.
 
+pub(super) mod auto;
 mod pair;
 
 use anyhow::{Context, Result, ensure};
@@ -19,6 +20,7 @@ cases![
     routes_are_followed,
     encryption_ends_it,
     observation_pauses_it,
+    observation_keeps_delivery,
     flag_is_checked_and_reported,
 ];
 
@@ -27,7 +29,7 @@ fn bridges_are_bypassed() -> Result<()> {
     pair.until_bypassed()?;
     says(
         &pair.weft(2, "status")?,
-        &["Fast path on this host:\n  web: active\n"],
+        &["Fast path on this host:\n", "  web: active\n"],
     )?;
     let mut servers = Vec::new();
     for name in ["near", "far"] {
@@ -45,6 +47,8 @@ fn bridges_are_bypassed() -> Result<()> {
         let client = format!("{PEER} tcp 198.18.0.1 8080 3 100000");
         pair.on(OUTSIDE, &client).map(drop)
     };
+    pair.weft(1, "network update --fast-path=false ingress")?;
+    pair.settle(1)?;
     for bridge in ["ingress", "gateway"] {
         ensure!(pair.bridged(bridge, published)? > 0, "{bridge}");
     }
@@ -90,7 +94,9 @@ fn bridges_are_bypassed() -> Result<()> {
 
 fn switching_loses_no_packet() -> Result<()> {
     let pair = Pair::up()?;
-    pair.weft(1, "network update web --fast-path=false")?;
+    for network in ["ingress", "web"] {
+        pair.weft(1, &format!("network update {network} --fast-path=false"))?;
+    }
     pair.settle(1)?;
     let links = kernel::links(&pair, 2, None)?;
     pair.tcx(2, "", "foreign eth0")?;
@@ -104,9 +110,12 @@ fn switching_loses_no_packet() -> Result<()> {
     };
     let pings = [ping("far")?, ping("near")?];
     kernel::flowing(&pair, 1, "web")?;
-    for value in [true, false, true, false, true] {
+    for value in ["true", "false", "auto", "true", "auto", "false", "true"] {
         pair.weft(1, &format!("network update web --fast-path {value}"))?;
         pair.settle(1)?;
+        if value == "auto" {
+            pair.until_bypassed()?;
+        }
     }
     let before = pair.tcx(2, "", "list eth0")?;
     ensure!(
@@ -221,6 +230,8 @@ fn routes_are_followed() -> Result<()> {
 fn encryption_ends_it() -> Result<()> {
     may_make_devices()?;
     let pair = Pair::up()?;
+    pair.weft(1, "network update ingress --fast-path=false")?;
+    pair.settle(1)?;
     pair.until_bypassed()?;
     // h2's next agent finds the programs of the former.
     pair.host(2)?.kill_agent()?;
@@ -266,6 +277,29 @@ fn observation_pauses_it() -> Result<()> {
     Ok(())
 }
 
+/// Only the fast path passes these firewalls.
+fn observation_keeps_delivery() -> Result<()> {
+    let pair = Pair::up()?;
+    pair.until_bypassed()?;
+    let watcher = pair.spawn(1, &["sh", "-c", "exec weft flows --watch >/dev/null 2>&1"])?;
+    for blocked in [2, 1] {
+        pair.on(blocked, auto::CLOSED_FIREWALL)?;
+        pair.until_state(blocked, true, "is not observed")?;
+        eventually("the traffic continues", || pair.ask("tcp far 80 3"))?;
+    }
+    pair.until_state(2, true, "is not observed")?;
+    ensure!(pair.bridged("web", || pair.ask("tcp near 80").map(drop))? > 0);
+    watcher.stop(Signal::SIGINT)?;
+    for command in ["trace a far:80", "flows --duration 1s"] {
+        let ran = pair.try_weft(1, command)?;
+        says(
+            &(ran.stdout + &ran.stderr),
+            &["stays on the fast path", "firewall"],
+        )?;
+    }
+    Ok(())
+}
+
 fn flag_is_checked_and_reported() -> Result<()> {
     let cluster = Cluster::up(1)?;
     let bridge = "network create local --driver bridge --fast-path";
@@ -275,12 +309,13 @@ fn flag_is_checked_and_reported() -> Result<()> {
         1,
         "network update web --fast-path=often",
         2,
-        &["often", "true or false"],
+        &["often", "auto, true or false"],
     )?;
     cluster.refused(1, "network update --fast-path", 2, &["network is missing"])?;
     ensure!(cluster.api(1)?.status()?.fast_path.is_empty());
     cluster.weft(1, "network update --fast-path web")?;
-    ensure!(cluster.json(1, "network inspect web")?["fast_path"] == true);
+    let shown = cluster.json(1, "network inspect web")?;
+    ensure!(shown["fast_path"] == true && shown["fast_path_mode"] == "on");
     says(&cluster.weft(1, "network ls")?, &["fast-path"])?;
     let state = if !fast_path::has_tcx()? {
         "web: not active; this kernel has no tcx; use Linux 6.6"

@@ -19,6 +19,7 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     bridge_driver::CASES,
     failures::CASES,
     fast_path::CASES,
+    fast_path::auto::CASES,
     host_drift::CASES,
     host_loss::CASES,
     host_networks::CASES,

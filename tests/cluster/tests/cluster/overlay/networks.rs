@@ -309,9 +309,9 @@ fn kernel_state_matches() -> Result<()> {
         links.contains(&"br0".to_owned()) && links.contains(&"vxlan0".to_owned()),
         "{links:?}"
     );
-    // The host's own links are unchanged, except for the containers' gateway.
+    // The host's own links are unchanged, except for the containers' gateway and the fast path.
     let mut now = kernel::links(&cluster, 1, None)?;
-    now.retain(|link| link != "weft-gw");
+    now.retain(|link| !["weft-gw", "wffp4097"].contains(&link.as_str()));
     ensure!(now == before, "{before:?} became {now:?}");
     let entries = kernel::forwarding(&cluster, 1, &id)?;
     ensure!(

@@ -50,7 +50,7 @@ impl PublishedPorts {
             host: BTreeSet::new(),
             source_rules: self.sources.rules.clone(),
             shadowed: published::shadowed(view, index, here, subnet4),
-            fast_path: published::has_fast_path(view),
+            fast_path: published::fast_path(view),
             mesh: published::mesh(view, here.node),
         };
         for (place, target) in targets {

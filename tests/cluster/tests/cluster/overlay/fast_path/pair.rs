@@ -1,4 +1,4 @@
-//! A manager and a worker with containers on a network with `--fast-path`.
+//! A manager and a worker with containers on a network with a fast path.
 
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -22,6 +22,11 @@ pub(super) struct Pair(Cluster);
 
 impl Pair {
     pub(super) fn up() -> Result<Self> {
+        Self::with("--fast-path")
+    }
+
+    /// `flags` are those of the network.
+    pub(super) fn with(flags: &str) -> Result<Self> {
         fast_path::may_load_programs()?;
         if !fast_path::has_tcx()? {
             return Err(tools::ignore("the kernel has no tcx").into());
@@ -32,7 +37,7 @@ impl Pair {
             std::fs::write(pair.file(host, "/run/peer.py")?, peer)?;
             std::fs::write(pair.file(host, "/run/tcx.py")?, include_str!("tcx.py"))?;
         }
-        pair.weft(1, "network create web --ipv6 --fast-path")?;
+        pair.weft(1, &format!("network create web --ipv6 {flags}"))?;
         for (host, name) in [(1, "a"), (1, "near"), (2, "far -p 8080:80")] {
             let run = format!("run --detach --network web --name {name} -- {PEER} serve");
             pair.weft(host, &run)?;

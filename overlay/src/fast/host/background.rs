@@ -1,0 +1,156 @@
+//! Work that no reconciliation waits for: adding programs for `auto`, and keeping the endpoint for probes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::warn;
+use weft_netns::engine::Session;
+
+use super::{FastHost, KeptBridge, fill};
+use crate::fast::bridge::FastBridge;
+use crate::fast::sandbox::Sandbox;
+use crate::fast::tester::Tester;
+use crate::fast::trials::Verdict;
+use crate::fast::watch::Agenda;
+use crate::kernel::read;
+use crate::reach::TEST_VNI;
+
+/// The kernel blocks all changes of links while it adds a program. So that waits for a pause between new endpoints,
+/// but not for ever.
+const QUIET: Duration = Duration::from_millis(100);
+const PATIENCE: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Background {
+    /// When the first and the last of the waiting ports were deferred.
+    deferred: Option<(Instant, Instant)>,
+    /// The hosts to probe.
+    peers: Arc<BTreeSet<Ipv4Addr>>,
+    tester: Option<Tester>,
+    /// Whether the tester must be compared with the routes.
+    is_tester_due: bool,
+    tester_error: Option<String>,
+}
+
+impl Background {
+    pub(super) fn test_bridge(&self) -> Option<&FastBridge> {
+        self.tester.as_ref().map(|tester| &tester.bridge)
+    }
+}
+
+impl FastHost {
+    pub(in crate::fast) fn agenda(&self) -> Agenda {
+        let background = &self.background;
+        let tester = background.tester.as_ref();
+        Agenda {
+            has_work: background.is_tester_due || self.unfinished().is_some(),
+            peers: background.peers.clone(),
+            socket: tester
+                .filter(|_| !background.is_tester_due)
+                .map(|it| it.socket.clone()),
+            mtu: self.tunnels().map(FastBridge::mtu).min().unwrap_or(0),
+        }
+    }
+
+    /// Takes the next step.
+    pub(in crate::fast) fn advance(&mut self) {
+        let unfinished = self.unfinished().cloned();
+        let is_quiet = self
+            .background
+            .deferred
+            .is_none_or(|(first, last)| last.elapsed() >= QUIET || first.elapsed() >= PATIENCE);
+        // The first probes follow the programs, so that a network becomes active as a whole.
+        let is_tester_next = self.background.tester.is_some() || unfinished.is_none();
+        if self.background.is_tester_due && is_tester_next {
+            self.background.is_tester_due = false;
+            let error = self.keep_tester().err();
+            if error.is_some() && error != self.background.tester_error {
+                warn!(error, "cannot probe the fast path");
+            }
+            self.background.tester_error = error;
+        } else if let Some(id) = unfinished.filter(|_| is_quiet)
+            && let Err(reason) = self.add_programs(&id)
+        {
+            self.fail(&id, reason, true);
+        }
+        if self.unfinished().is_none() {
+            self.background.deferred = None;
+        }
+    }
+
+    /// Follows the results of the probes.
+    pub(in crate::fast) fn judge(&mut self, verdicts: BTreeMap<Ipv4Addr, Verdict>) {
+        self.uplinks.judge(verdicts);
+        self.follow_routes(true);
+    }
+
+    pub(super) fn defer(&mut self, id: &str, ports: BTreeSet<String>) {
+        if let Some(kept) = self.bridges.get_mut(id).filter(|_| !ports.is_empty()) {
+            kept.deferred.extend(ports);
+            let now = Instant::now();
+            self.background.deferred.get_or_insert((now, now)).1 = now;
+        }
+    }
+
+    /// Sets the hosts to probe.
+    pub(super) fn probe(&mut self, peers: BTreeSet<Ipv4Addr>) {
+        let background = &mut self.background;
+        background.tester.take_if(|_| peers.is_empty());
+        background.is_tester_due = !peers.is_empty();
+        background.peers = Arc::new(peers);
+    }
+
+    /// Returns a bridge that lacks programs. A host that cannot use the fast path adds none.
+    fn unfinished(&self) -> Option<&String> {
+        let is_idle = self.obstacle.is_some() && self.background.peers.is_empty();
+        let lacks =
+            |kept: &KeptBridge| !is_idle && (!kept.is_connected || !kept.deferred.is_empty());
+        let mut bridges = self.bridges.iter();
+        bridges.find_map(|(id, kept)| lacks(kept).then_some(id))
+    }
+
+    /// Adds the programs that a bridge's ports share, or else that of one port.
+    fn add_programs(&mut self, id: &str) -> Result<(), String> {
+        let (mut session, file) = (Session::new(self.host.clone())?, self.file(id));
+        let mut sandbox = Sandbox::open(&mut session, &file)?.ok_or("the sandbox is gone")?;
+        let (kept, shared) =
+            { self.bridges.get_mut(id).zip(self.programs.as_ref()) }.ok_or("the bridge is gone")?;
+        if kept.is_connected {
+            let port = read::some_links(sandbox.session(), kept.deferred.pop_first())?;
+            return sandbox.attach_ports(&port, &kept.programs.port);
+        }
+        let portal = sandbox.connect(kept.stations.vni(), (shared, &kept.programs))?;
+        if portal != kept.stations.portal() {
+            return Err("the portal was replaced".to_owned());
+        }
+        kept.is_connected = true;
+        self.write_all(id);
+        Ok(())
+    }
+
+    fn keep_tester(&mut self) -> Result<(), String> {
+        let tester = self.background.tester.take();
+        if self.tunnels().any(|bridge| bridge.vni() == TEST_VNI) {
+            return Err(format!("a network has the probes' VNI {TEST_VNI}"));
+        }
+        let model = |it: &FastBridge| Some((it.tunnel()?, it.portal().source_ports));
+        let model = self.tunnels().find_map(model);
+        let (Some((tunnel, source_ports)), Some(programs)) = (model, &mut self.programs) else {
+            return Ok(());
+        };
+        let mut tester = match tester.and_then(|mut it| it.fits(tunnel).then_some(it)) {
+            Some(tester) => tester,
+            None => Tester::open((&self.host, programs), tunnel, source_ports)?,
+        };
+        tester.reach(&self.background.peers)?;
+        let (bridge, routes) = (&tester.bridge, &self.uplinks.routes);
+        let entries = bridge
+            .macs()
+            .map(|mac| (mac, bridge.station(mac, routes, false)));
+        fill(programs, bridge, entries)?;
+        self.background.tester = Some(tester);
+        Ok(())
+    }
+}

@@ -1,0 +1,123 @@
+//! The fast path's work in the background: it attaches programs, probes the other hosts, and follows the filters.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until};
+use weft_base::mutex::lock;
+use weft_base::tick;
+
+use super::FastPath;
+use super::bypassed::BypassMonitor;
+use super::host::FastHost;
+use super::trials::{Probe, ROUND, ROUTINE, Trials};
+use crate::reach::ProbeSocket;
+
+/// Pause between two steps of attaching programs, in which other programs can change links.
+const STEP: Duration = Duration::from_millis(25);
+
+/// What the host needs done.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Agenda {
+    /// Whether [`FastHost::advance`] has work.
+    pub(super) has_work: bool,
+    /// The hosts to probe.
+    pub(super) peers: Arc<BTreeSet<Ipv4Addr>>,
+    /// Its probes take the fast path.
+    pub(super) socket: Option<Arc<ProbeSocket>>,
+    /// Size of full-sized probes.
+    pub(super) mtu: u32,
+}
+
+impl FastPath {
+    /// Keeps [`FastMode::Auto`](super::FastMode::Auto) working; never returns. `ordinary` returns a socket of the
+    /// host's [`TunnelTest`](crate::reach::TunnelTest) while it has one.
+    pub async fn watch(&self, ordinary: impl Fn() -> Option<Arc<ProbeSocket>>) {
+        // Without eBPF, opening the monitor would load kernel modules in vain.
+        while lock(&self.0.agenda).peers.is_empty() && !lock(&self.0.agenda).has_work {
+            self.0.agenda_changed.notified().await;
+        }
+        tokio::join!(self.follow_filters(), self.work(ordinary));
+    }
+
+    /// Compares the two paths to a host soon, because its ordinary probes are being lost.
+    pub fn doubt(&self, peer: IpAddr) {
+        if let IpAddr::V4(peer) = peer
+            && lock(&self.0.agenda).peers.contains(&peer)
+        {
+            lock(&self.0.doubts).insert(peer);
+            self.0.agenda_changed.notify_one();
+        }
+    }
+
+    async fn follow_filters(&self) {
+        let mut monitor = BypassMonitor::open(&self.0.netns);
+        loop {
+            self.reroute().await;
+            // Changes come in bursts.
+            sleep(ROUND).await;
+            monitor.changed().await;
+        }
+    }
+
+    async fn work(&self, ordinary: impl Fn() -> Option<Arc<ProbeSocket>>) {
+        let (started, mut trials) = (Instant::now(), Trials::default());
+        let mut verdicts = trials.verdicts();
+        loop {
+            if lock(&self.0.agenda).has_work {
+                self.in_background(FastHost::advance).await;
+            }
+            let agenda = lock(&self.0.agenda).clone();
+            trials.set_peers(&agenda.peers);
+            for peer in std::mem::take(&mut *lock(&self.0.doubts)) {
+                trials.doubt(peer);
+            }
+            if let Some((ordinary, fast)) = ordinary().zip(agenda.socket) {
+                exchange(
+                    &mut trials,
+                    [&ordinary, &fast],
+                    agenda.mtu,
+                    started.elapsed(),
+                );
+            }
+            let now = trials.verdicts();
+            if std::mem::replace(&mut verdicts, now.clone()) != now {
+                self.in_background(|host| host.judge(now)).await;
+            }
+            if agenda.has_work {
+                sleep(STEP).await;
+                continue;
+            }
+            let next = if trials.is_busy() {
+                Instant::now() + ROUND
+            } else {
+                tick::next(ROUTINE)
+            };
+            tokio::select! {
+                () = sleep_until(next), if !agenda.peers.is_empty() => {}
+                () = self.0.agenda_changed.notified() => {}
+            }
+        }
+    }
+}
+
+/// Reads the replies and sends the next probes, on the ordinary and on the fast path.
+fn exchange(trials: &mut Trials, sockets: [&ProbeSocket; 2], mtu: u32, now: Duration) {
+    for (is_fast, socket) in [false, true].into_iter().zip(sockets) {
+        for reply in socket.replies() {
+            if let IpAddr::V4(peer) = reply.peer {
+                trials.answered(Probe {
+                    peer,
+                    is_fast,
+                    sequence: reply.sequence,
+                });
+            }
+        }
+    }
+    for probe in trials.advance(now) {
+        let size = probe.is_large().then_some(mtu);
+        sockets[usize::from(probe.is_fast)].send(probe.peer.into(), probe.sequence, size);
+    }
+}
