@@ -26,9 +26,9 @@ pub(super) struct Sandbox<'a> {
     file: &'a Path,
     /// Number of changes.
     pub(super) ops: usize,
-    /// Whether programs are only replaced. Adding one takes some 20 ms, which would delay a container's start.
+    /// Whether programs are only replaced. Adding one waits for an RCU grace period, which would delay a container's start.
     pub(super) defers: bool,
-    /// Interfaces that lack their program therefore.
+    /// Interfaces whose program is deferred.
     pub(super) deferred: BTreeSet<String>,
 }
 

@@ -113,7 +113,7 @@ impl Server {
 
     fn admit(self: &Arc<Self>, incoming: Incoming) {
         let from = plain(incoming.remote_address());
-        // The address only selects the queue. The handshake still proves who it is.
+        // The address only selects the quota and the runtime. TLS authenticates the peer.
         let is_manager = lock(&self.managers).contains(&from);
         let handshakes = if is_manager {
             &self.manager_handshakes
