@@ -40,8 +40,7 @@ fn request() -> libc::ifreq {
     unsafe { std::mem::zeroed() }
 }
 
-/// Attaches a newly opened `/dev/net/tun` to the named device, as one of its queues.
-pub(crate) fn attach(tun: &File, ifname: &str, flags: u16) -> io::Result<()> {
+fn request_for(ifname: &str) -> io::Result<libc::ifreq> {
     let mut ifr = request();
     // The last byte stays zero, as terminator.
     let room = ifr.ifr_name.len() - 1;
@@ -51,6 +50,12 @@ pub(crate) fn attach(tun: &File, ifname: &str, flags: u16) -> io::Result<()> {
     for (to, from) in ifr.ifr_name.iter_mut().zip(ifname.bytes()) {
         *to = from as libc::c_char;
     }
+    Ok(ifr)
+}
+
+/// Attaches a newly opened `/dev/net/tun` to the named device, as one of its queues.
+pub(crate) fn attach(tun: &File, ifname: &str, flags: u16) -> io::Result<()> {
+    let mut ifr = request_for(ifname)?;
     ifr.ifr_ifru.ifru_flags = flags.cast_signed();
     // SAFETY: TUNSETIFF reads and writes an ifreq, which lives until the call returns.
     result(unsafe { libc::ioctl(tun.as_raw_fd(), TUNSETIFF, &raw mut ifr) })
@@ -65,13 +70,15 @@ pub(crate) fn ifname(tap: &File) -> io::Result<String> {
     Ok(name.map(|byte| char::from(*byte as u8)).collect())
 }
 
-/// Returns the hardware address of the queue's device.
-pub(crate) fn hardware_address(tap: &File) -> io::Result<[u8; 6]> {
-    let mut ifr = request();
+/// Returns the hardware address of a queue's device, or of the named device in a socket's namespace.
+///
+/// A queue waits for the kernel's lock on all links, which the start of a container can hold for long. A socket does not.
+pub(crate) fn hardware_address(fd: BorrowedFd<'_>, ifname: &str) -> io::Result<[u8; 6]> {
+    let mut ifr = request_for(ifname)?;
     // SAFETY: SIOCGIFHWADDR writes an ifreq, which lives until the call returns.
     result(unsafe {
         libc::ioctl(
-            tap.as_raw_fd(),
+            fd.as_raw_fd(),
             libc::SIOCGIFHWADDR as libc::Ioctl,
             &raw mut ifr,
         )

@@ -211,8 +211,8 @@ impl Engine {
     }
 
     fn learn_mac(&mut self) {
-        if let DeviceQueues::Tunnel(tap) = &self.source
-            && let Ok(mac) = tap.hardware_address()
+        if let DeviceQueues::Tunnel(_) = &self.source
+            && let Ok(mac) = sys::hardware_address(self.socket.as_fd(), IFNAME)
         {
             self.receive.set_mac(mac);
         }

@@ -110,7 +110,7 @@ impl Tap {
 
     /// Returns the device's own address, the destination of frames to the kernel.
     pub(super) fn hardware_address(&self) -> io::Result<[u8; 6]> {
-        sys::hardware_address(&self.0)
+        sys::hardware_address(self.as_fd(), IFNAME)
     }
 }
 
