@@ -20,7 +20,7 @@ use netlink_packet_route::RouteNetlinkMessage;
 use nix::net::if_::if_nametoindex;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 use weft_netns::engine::{Setting, requests};
 use weft_netns::objects::{Entry, Forward, Route};
 use weft_netns::rtnl::{Rtnl, RtnlRequest};
@@ -47,7 +47,9 @@ const ATTEMPTS: usize = 4;
 const PATIENCE: Duration = Duration::from_millis(1500);
 /// Requests that are sent at once, and the pause after them. Their replies fit into a socket's default buffer.
 const BATCH: usize = 128;
-const PAUSE: Duration = Duration::from_millis(1);
+const PAUSE: Duration = Duration::from_millis(2);
+/// A busy host makes up for this much delay, so that it still sends enough requests to measure loss.
+const CATCH_UP: Duration = Duration::from_millis(20);
 /// Receive buffer in bytes, for replies that arrive while the agent waits for a processor.
 const RECEIVE_BUFFER: usize = 4 << 20;
 /// Requests to all hosts of a healthy cluster, within the limits for each host.
@@ -250,7 +252,7 @@ pub async fn ask(socket: &UdpSocket, peers: &BTreeSet<IpAddr>) -> BTreeMap<IpAdd
     let enough = (BUDGET / peers.len().max(1)).clamp(FEWEST, MOST);
     let mut all: BTreeMap<_, _> = { peers.iter().map(|peer| (*peer, Series::default())) }.collect();
     let mut waiting: VecDeque<IpAddr> = peers.iter().copied().collect();
-    let deadline = Instant::now() + PATIENCE;
+    let (mut next, deadline) = (Instant::now(), Instant::now() + PATIENCE);
     while !waiting.is_empty() && Instant::now() < deadline {
         let batch: Vec<IpAddr> = waiting.drain(..BATCH.min(waiting.len())).collect();
         for peer in batch {
@@ -263,8 +265,9 @@ pub async fn ask(socket: &UdpSocket, peers: &BTreeSet<IpAddr>) -> BTreeMap<IpAdd
             }
             waiting.push_back(peer);
         }
+        next = (next + PAUSE).max(Instant::now() - CATCH_UP);
         // Ends only by the timeout.
-        let _ = timeout(PAUSE, receive(socket, &mut all)).await;
+        let _ = timeout_at(next, receive(socket, &mut all)).await;
     }
     let results = all.into_iter();
     results
