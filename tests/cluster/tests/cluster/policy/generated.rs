@@ -94,12 +94,11 @@ fn packets_follow_the_verdict() -> Result<()> {
         })?;
     }
     ensure!(closed > 0, "{SEED_VARIABLE}={seed} has closed nothing");
-    generator.weft(&format!("policy rm {}", generator.policies.join(" ")))?;
-    let expectations = generator.world.expectations()?;
-    generator
-        .world
-        .verify(&expectations)
-        .context("after all policies")
+    while !generator.policies.is_empty() {
+        generator.remove_oldest()?;
+        generator.verify().context("while the policies go")?;
+    }
+    Ok(())
 }
 
 impl Generator {
@@ -169,8 +168,11 @@ impl Generator {
             Step::Audit => self.weft(&format!("policy update {} --audit", self.policies[known]))?,
             Step::Remove => {
                 // Old ones would soon close everything.
-                let old = Vec::from_iter(self.policies.drain(..self.policies.len() - 2));
-                self.weft(&format!("policy rm {}", old.join(" ")))?;
+                while self.policies.len() > 3 {
+                    self.remove_oldest()?;
+                    self.verify()?;
+                }
+                self.remove_oldest()?;
             }
             Step::Label => {
                 let tier = self.pick(&["a", "b", "c"]);
@@ -191,6 +193,17 @@ impl Generator {
                 self.world.cluster.settle(host)?;
             }
         }
+        self.verify()
+    }
+
+    /// Each removal needs its own check: it can close paths that the next one opens, and that ends their connections.
+    fn remove_oldest(&mut self) -> Result<()> {
+        let oldest = self.policies.remove(0);
+        self.weft(&format!("policy rm {oldest}"))
+    }
+
+    /// Returns the number of closed paths.
+    fn verify(&mut self) -> Result<usize> {
         let expectations = self.world.expectations()?;
         self.world.verify(&expectations)?;
         Ok(expectations
