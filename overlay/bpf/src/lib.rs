@@ -9,7 +9,7 @@ mod sys;
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use aya::programs::{ProgramFd, SchedClassifier};
@@ -40,7 +40,6 @@ pub struct HostPrograms {
     /// For the sandbox's end of a portal.
     pub deliver: Program,
     stations: HashMap<MapData, station::KeyWords, station::StationWords>,
-    /// Kept, because a new one parses the kernel's type information.
     loader: EbpfLoader<'static>,
     /// aya shares a map between objects only through a pin. This file system is mounted nowhere.
     _pins: OwnedFd,
@@ -65,9 +64,11 @@ impl HostPrograms {
         fsconfig_create(&context)?;
         let flags = FsMountFlags::FSMOUNT_CLOEXEC;
         let pins = fsmount(&context, flags, MountAttrFlags::empty())?;
-        let pin = PathBuf::from(format!("/proc/self/fd/{}/{STATIONS}", pins.as_raw_fd()));
-        let mut loader = EbpfLoader::new();
-        loader.btf(None).map_pin_path(STATIONS, pin);
+        let directory = PathBuf::from(format!("/proc/self/fd/{}", pins.as_raw_fd()));
+        let mut loader = new_loader(&directory);
+        loader
+            .btf(None)
+            .map_pin_path(STATIONS, directory.join(STATIONS));
         let mut object = loader.load(OBJECT).map_err(io::Error::other)?;
         Ok(Self {
             uplink: Program::load(&mut object, "weft_uplink")?,
@@ -133,6 +134,21 @@ impl Program {
             id: program.info().map_err(io::Error::other)?.id(),
         })
     }
+}
+
+/// aya always parses the kernel's type information, which these programs do not need. That takes long and needs many
+/// megabytes, so a thread with an `empty` root directory creates the loader.
+fn new_loader(empty: &Path) -> EbpfLoader<'static> {
+    let create = || {
+        sys::unshare_root()?;
+        std::os::unix::fs::chroot(empty)?;
+        io::Result::Ok(EbpfLoader::new())
+    };
+    let created = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, create);
+        thread.ok()?.join().ok()?.ok()
+    });
+    created.unwrap_or_default()
 }
 
 fn take_map<T: TryFrom<Map, Error = MapError>>(object: &mut Ebpf, name: &str) -> io::Result<T> {

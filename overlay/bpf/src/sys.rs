@@ -1,4 +1,4 @@
-//! System calls that aya lacks: it attaches to tcx only through links, which end with their process.
+//! System calls without a safe interface. aya attaches to tcx only through links, which end with their process.
 #![expect(unsafe_code, reason = "system calls")]
 
 use std::io;
@@ -31,6 +31,15 @@ pub(crate) fn attach(
 
 pub(crate) fn detach(interface: u32, program: BorrowedFd<'_>) -> io::Result<()> {
     call(BPF_PROG_DETACH, interface, program, None)
+}
+
+/// Lets the calling thread change its root directory alone.
+pub(crate) fn unshare_root() -> io::Result<()> {
+    // SAFETY: the call takes no pointer, and leaves descriptors and memory shared.
+    if unsafe { libc::unshare(libc::CLONE_FS) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(())
 }
 
 fn call(
