@@ -212,7 +212,9 @@ impl FastHost {
 
     /// Makes the entries follow a change of the host's obstacle, or of any route.
     fn follow_routes(&mut self, have_changed: bool) {
-        let obstacle = common_obstacle(&self.uplinks.routes);
+        let unprobed = self.background.tester_error.as_ref();
+        let unprobed = unprobed.map(|why| format!("it cannot be probed: {why}"));
+        let obstacle = unprobed.or_else(|| common_obstacle(&self.uplinks.routes));
         let is_new = self.obstacle != obstacle;
         if is_new && self.bridges.values().any(|it| it.stations.is_auto()) {
             match &obstacle {
@@ -283,6 +285,14 @@ impl FastHost {
 
     pub(super) fn pause(&mut self, id: &str) {
         *self.pauses.entry(id.to_owned()).or_default() += 1;
+        // The programs of a former agent use its map, and would go on forwarding.
+        let is_known = self.bridges.contains_key(id) || self.failed.contains_key(id);
+        if !is_known
+            && (id != GATEWAY || self.hub.is_some())
+            && let Err(error) = self.remove(id)
+        {
+            warn!(network = id, error, "cannot pause the fast path");
+        }
         self.write_all(id);
     }
 

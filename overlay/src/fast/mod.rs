@@ -20,7 +20,7 @@ mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -51,8 +51,9 @@ pub struct FastPath(Arc<Shared>);
 struct Shared {
     netns: Arc<Netns>,
     host: Mutex<FastHost>,
-    /// A copy of the host's states, which readers get without waiting for the kernel.
+    /// Copies of the host's states and faults, which readers get without waiting for the kernel.
     states: Mutex<BTreeMap<String, FastPathState>>,
+    faults: Mutex<FastPathFaults>,
     agenda: Mutex<Agenda>,
     agenda_changed: Notify,
     /// See [`FastPath::doubt`].
@@ -70,6 +71,15 @@ pub struct FastPathState {
     pub unobserved: Option<String>,
 }
 
+/// Results of the probes that need an operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FastPathFaults {
+    /// Why this host cannot probe its fast path.
+    pub probe_error: Option<String>,
+    /// Tunnel addresses of the hosts that answer only on the ordinary path.
+    pub failing: BTreeSet<IpAddr>,
+}
+
 /// Keeps a network's traffic on the ordinary path. Dropping it blocks.
 #[derive(Debug)]
 pub struct FastPathPause {
@@ -83,6 +93,7 @@ impl FastPath {
             netns: host.clone(),
             host: Mutex::new(FastHost::new(host, netns_dir)),
             states: Mutex::default(),
+            faults: Mutex::default(),
             agenda: Mutex::default(),
             agenda_changed: Notify::new(),
             doubts: Mutex::default(),
@@ -92,6 +103,11 @@ impl FastPath {
     /// Returns the state of a network; `None` unless its sandbox should have a fast path.
     pub fn state(&self, network: &str) -> Option<FastPathState> {
         lock(&self.0.states).get(network).cloned()
+    }
+
+    /// Returns the current faults.
+    pub fn faults(&self) -> FastPathFaults {
+        lock(&self.0.faults).clone()
     }
 
     /// Returns a network's traffic to the ordinary path, where packet filters observe it. This also applies to a
@@ -173,9 +189,12 @@ impl FastPath {
         let result = work(&mut host);
         host.unload_unused();
         *lock(&self.0.states) = host.states();
+        *lock(&self.0.faults) = host.faults();
         let agenda = host.agenda();
         let before = std::mem::replace(&mut *lock(&self.0.agenda), agenda.clone());
-        if agenda.has_work && !before.has_work || agenda.peers != before.peers {
+        let has_begun =
+            agenda.has_work && !before.has_work || agenda.is_loaded && !before.is_loaded;
+        if has_begun || agenda.peers != before.peers {
             self.0.agenda_changed.notify_one();
         }
         result

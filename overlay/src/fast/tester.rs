@@ -43,8 +43,7 @@ impl Tester {
         let anonymous = || Netns::anonymous().map_err(|error| error.to_string());
         let (sandbox, container) = (anonymous()?, Arc::new(anonymous()?));
         let (mut rtnl, host_end) = (Rtnl::open(&sandbox)?, names::host_portal(TEST_VNI));
-        // The kernel may not have removed that of a killed agent yet.
-        let _ = Rtnl::open(host)?.change(&requests::delete(&host_end));
+        remove_former(host, &host_end)?;
         let mut settings = quiet(Kind::Borrowed, reach::MTU).settings;
         settings.remove(&Setting::Up);
         let pairs = [(PORTAL, &*host_end, host), (PORT, INTERFACE, &container)];
@@ -113,6 +112,19 @@ impl Drop for Tester {
     fn drop(&mut self) {
         let _ = self.sandbox.change(&requests::delete(PORTAL));
     }
+}
+
+/// Removes the interface of a killed agent, which the kernel may not have done yet.
+fn remove_former(host: &Netns, name: &str) -> Result<(), String> {
+    let mut rtnl = Rtnl::open(host)?;
+    let link = rtnl.link(name).map_err(|error| error.to_string())?;
+    match link.map(|link| LinkView::new(link).link.kind) {
+        // It may vanish meanwhile.
+        Some(Kind::Veth(_)) => drop(rtnl.change(&requests::delete(name))),
+        Some(_) => return Err(format!("another program's interface has the name {name}")),
+        None => {}
+    }
+    Ok(())
 }
 
 /// Attaches a program to a new interface, starts that, and returns its index.

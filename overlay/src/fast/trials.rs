@@ -112,6 +112,17 @@ impl Trials {
         }
     }
 
+    /// Withdraws the good verdicts, because no probes can be sent.
+    pub(super) fn suspend(&mut self) {
+        self.routine = None;
+        for peer in self.peers.values_mut() {
+            (peer.trial, peer.due) = (None, Some(Moment::ZERO));
+            if peer.verdict == Verdict::Works {
+                peer.verdict = Verdict::Untested;
+            }
+        }
+    }
+
     pub(super) fn answered(&mut self, reply: Probe) {
         if let Some((probe, is_answered)) = &mut self.routine {
             *is_answered |= *probe == reply;
@@ -358,5 +369,15 @@ mod tests {
             network.run(1, |_| random.u32(..100) >= 30);
             assert!(network.all_are(Verdict::Works));
         }
+    }
+
+    #[test]
+    fn no_path_works_without_probes() {
+        let mut network = Network::of(3);
+        network.run(1, |_| true);
+        network.trials.suspend();
+        assert!(network.all_are(Verdict::Untested));
+        network.run(1, |_| true);
+        assert!(network.all_are(Verdict::Works));
     }
 }

@@ -21,12 +21,16 @@ const STEP: Duration = Duration::from_millis(25);
 /// What the host needs done.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Agenda {
+    /// Whether the host has programs.
+    pub(super) is_loaded: bool,
     /// Whether [`FastHost::advance`] has work.
     pub(super) has_work: bool,
     /// The hosts to probe.
     pub(super) peers: Arc<BTreeSet<Ipv4Addr>>,
     /// Its probes take the fast path.
     pub(super) socket: Option<Arc<ProbeSocket>>,
+    /// Whether the socket may not reach new hosts yet.
+    pub(super) is_outdated: bool,
     /// Size of full-sized probes.
     pub(super) mtu: u32,
 }
@@ -36,7 +40,7 @@ impl FastPath {
     /// host's [`TunnelTest`](crate::reach::TunnelTest) while it has one.
     pub async fn watch(&self, ordinary: impl Fn() -> Option<Arc<ProbeSocket>>) {
         // Without eBPF, opening the monitor would load kernel modules in vain.
-        while lock(&self.0.agenda).peers.is_empty() && !lock(&self.0.agenda).has_work {
+        while !lock(&self.0.agenda).is_loaded {
             self.0.agenda_changed.notified().await;
         }
         tokio::join!(self.follow_filters(), self.work(ordinary));
@@ -74,13 +78,17 @@ impl FastPath {
             for peer in std::mem::take(&mut *lock(&self.0.doubts)) {
                 trials.doubt(peer);
             }
-            if let Some((ordinary, fast)) = ordinary().zip(agenda.socket) {
-                exchange(
-                    &mut trials,
-                    [&ordinary, &fast],
-                    agenda.mtu,
-                    started.elapsed(),
-                );
+            match ordinary().zip(agenda.socket) {
+                None => trials.suspend(),
+                Some(_) if agenda.is_outdated => {}
+                Some((ordinary, fast)) => {
+                    exchange(
+                        &mut trials,
+                        [&ordinary, &fast],
+                        agenda.mtu,
+                        started.elapsed(),
+                    );
+                }
             }
             let now = trials.verdicts();
             if std::mem::replace(&mut verdicts, now.clone()) != now {

@@ -112,6 +112,8 @@ pub enum Cause {
     AddressConflict,
     /// A network has few free addresses.
     NetworkFull,
+    /// The probes of a host's fast path fail, or cannot be sent.
+    FastPath,
     /// Only the message describes the cause. It has no position, because no [`Explanation`] contains it.
     #[default]
     #[serde(other)]

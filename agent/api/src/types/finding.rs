@@ -131,6 +131,7 @@ fn check_of(cause: Cause) -> &'static str {
         Cause::Policy => "policy",
         Cause::FloatingIp | Cause::AddressConflict => "floating-ip",
         Cause::NetworkFull => "network-full",
+        Cause::FastPath => "fast-path",
         Cause::PortInUse | Cause::PortInUseByDocker => "port",
         Cause::PublishedPort => "published-port",
         Cause::Firewall | Cause::UnmanagedFirewall => "firewall",

@@ -98,6 +98,9 @@ async fn cheap(daemon: &Daemon) -> Diagnosis {
     let own = daemon.member_view(|view, this| Ok(view.nodes.get(&this).cloned()));
     warnings.extend(own.iter().flatten().flat_map(|own| lost_addresses(own)));
     warnings.extend(daemon.enforcer.warnings());
+    let (faults, tunnels) = (daemon.fast_path.faults(), daemon.tunnels.monitored(false));
+    let fault = |view: &_| super::fast_path::fault(&faults, view, &tunnels);
+    warnings.extend(daemon.control.with_view(fault));
     if own.iter().flatten().any(|own| own.role == Role::Manager) {
         warnings.extend(daemon.control.with_view(weft_translate::full_networks));
     }

@@ -1,8 +1,14 @@
-//! Reports where the fast path is active.
+//! Reports where the fast path is active, and its faults.
 
-use weft_api::types::FastPathStatus;
-use weft_model::{FastPathMode, Network, View};
-use weft_overlay::fast::{self, FastPath};
+use weft_api::types::{Advice, Cause, FastPathStatus};
+use weft_model::protocol::AUTO_FAST_PATH;
+use weft_model::{FastPathMode, Network, Node, View};
+use weft_overlay::fast::{self, FastPath, FastPathFaults};
+
+use crate::node::tunnels::MonitorReports;
+
+/// Hosts that a warning names.
+const NAMED: usize = 3;
 
 /// Returns this node's state of the networks that may have a fast path.
 pub(super) fn status(path: &FastPath, view: &View) -> Vec<FastPathStatus> {
@@ -28,6 +34,42 @@ pub(super) fn status(path: &FastPath, view: &View) -> Vec<FastPathStatus> {
     let mut states: Vec<_> = states.collect();
     states.sort_by(|a, b| a.network.cmp(&b.network));
     states
+}
+
+/// Describes a fault of this host's fast path. `tunnels` are the results of the ordinary one.
+pub(super) fn fault(
+    faults: &FastPathFaults,
+    view: &View,
+    tunnels: &MonitorReports,
+) -> Option<Advice> {
+    if let Some(error) = &faults.probe_error {
+        let reason = format!(
+            "networks with --fast-path=auto take the ordinary path, because the fast one cannot be probed: {error}"
+        );
+        let remedy = "remove that cause; the agent keeps trying";
+        return Some(Advice::new(Cause::FastPath, reason, remedy));
+    }
+    // Earlier versions do not answer these probes, and a lossy tunnel has its own finding.
+    let fails = |node: &&Node| {
+        faults.failing.contains(&node.data_path_addr)
+            && tunnels.get(&node.id).is_some_and(|it| it.fault.is_none())
+            && view.is_at(AUTO_FAST_PATH)
+    };
+    let nodes = view.nodes.values().map(|node| &**node).filter(fails);
+    let mut names: Vec<_> = nodes.map(|node| node.name.clone()).collect();
+    names.sort();
+    if names.len() > NAMED {
+        let further = names.split_off(NAMED).len();
+        names.push(format!("{further} more"));
+    }
+    let reason = format!(
+        "probes to {} fail only on the fast path: networks with --fast-path=auto avoid it, but those with \
+         --fast-path=true lose packets",
+        names.join(", ")
+    );
+    let remedy = "look for tc filters at the uplink's egress, and for switches that need marks of this host's \
+                  firewall, or set --fast-path=false with 'weft network update'";
+    (!names.is_empty()).then(|| Advice::new(Cause::FastPath, reason, remedy))
 }
 
 /// Warns of a setting without effect.

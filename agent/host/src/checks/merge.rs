@@ -30,6 +30,7 @@ pub fn subject(finding: &Finding) -> &str {
             | Cause::DataplaneStalled
             | Cause::DiskFull
             | Cause::EngineHung
+            | Cause::FastPath
             | Cause::NarrowPath
             | Cause::NeighboursFull
             | Cause::NoKeys

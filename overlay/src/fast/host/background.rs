@@ -9,7 +9,9 @@ use tracing::warn;
 use weft_netns::engine::Session;
 
 use super::{FastHost, KeptBridge, fill};
+use crate::fast::FastPathFaults;
 use crate::fast::bridge::FastBridge;
+use crate::fast::route::UplinkRoute;
 use crate::fast::sandbox::Sandbox;
 use crate::fast::tester::Tester;
 use crate::fast::trials::Verdict;
@@ -31,7 +33,7 @@ pub(super) struct Background {
     tester: Option<Tester>,
     /// Whether the tester must be compared with the routes.
     is_tester_due: bool,
-    tester_error: Option<String>,
+    pub(super) tester_error: Option<String>,
 }
 
 impl Background {
@@ -45,12 +47,22 @@ impl FastHost {
         let background = &self.background;
         let tester = background.tester.as_ref();
         Agenda {
+            is_loaded: self.programs.is_some(),
             has_work: background.is_tester_due || self.unfinished().is_some(),
             peers: background.peers.clone(),
-            socket: tester
-                .filter(|_| !background.is_tester_due)
-                .map(|it| it.socket.clone()),
+            socket: tester.map(|it| it.socket.clone()),
+            is_outdated: background.is_tester_due,
             mtu: self.tunnels().map(FastBridge::mtu).min().unwrap_or(0),
+        }
+    }
+
+    pub(in crate::fast) fn faults(&self) -> FastPathFaults {
+        let routes = self.uplinks.routes.iter();
+        let fails = |route: &UplinkRoute| route.verdict == Verdict::FastFails;
+        let failing = routes.filter(|(_, route)| route.as_ref().is_ok_and(fails));
+        FastPathFaults {
+            probe_error: self.background.tester_error.clone(),
+            failing: failing.map(|(path, _)| path.1.into()).collect(),
         }
     }
 
@@ -66,10 +78,13 @@ impl FastHost {
         if self.background.is_tester_due && is_tester_next {
             self.background.is_tester_due = false;
             let error = self.keep_tester().err();
-            if error.is_some() && error != self.background.tester_error {
-                warn!(error, "cannot probe the fast path");
+            if error != self.background.tester_error {
+                if let Some(error) = &error {
+                    warn!(error, "cannot probe the fast path");
+                }
+                self.background.tester_error = error;
+                self.follow_routes(false);
             }
-            self.background.tester_error = error;
         } else if let Some(id) = unfinished.filter(|_| is_quiet)
             && let Err(reason) = self.add_programs(&id)
         {
@@ -98,6 +113,7 @@ impl FastHost {
     pub(super) fn probe(&mut self, peers: BTreeSet<Ipv4Addr>) {
         let background = &mut self.background;
         background.tester.take_if(|_| peers.is_empty());
+        background.tester_error.take_if(|_| peers.is_empty());
         background.is_tester_due = !peers.is_empty();
         background.peers = Arc::new(peers);
     }

@@ -3,6 +3,7 @@
 mod batches;
 mod cards;
 mod frames;
+mod restart;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -23,6 +24,10 @@ use crate::lab::*;
 pub(crate) const CASES: &[(&str, fn())] = &[
     ("fast_path_delivers_the_same_frames", same_frames),
     ("fast_path_delivers_batched_datagrams", batches::all_arrive),
+    (
+        "fast_path_of_a_former_agent_pauses",
+        restart::pause_applies_at_once,
+    ),
 ];
 
 const FRAMES: u16 = 6000;

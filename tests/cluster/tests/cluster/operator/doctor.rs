@@ -16,7 +16,7 @@ cases![network_faults_are_found, host_faults_are_found];
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// Expected finding: its check, its node or `-`, and a part of its message.
-pub(super) type Expected<'a> = (&'a str, &'a str, &'a str);
+pub(crate) type Expected<'a> = (&'a str, &'a str, &'a str);
 
 pub(super) fn findings(cluster: &Cluster, host: usize) -> Result<Vec<Value>> {
     let started = Instant::now();

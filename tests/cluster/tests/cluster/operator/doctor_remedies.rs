@@ -22,7 +22,7 @@ cases![
 ];
 
 /// Waits until a host has exactly these findings. Returns them in the same order.
-pub(super) fn finds_only(
+pub(crate) fn finds_only(
     cluster: &Cluster,
     host: usize,
     expected: &[Expected<'_>],

@@ -2,7 +2,7 @@
 
 mod api;
 mod doctor;
-mod doctor_remedies;
+pub(crate) mod doctor_remedies;
 mod invalid_input;
 pub(crate) mod quickstart;
 mod second_agent;

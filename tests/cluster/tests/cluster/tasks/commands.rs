@@ -134,6 +134,10 @@ fn stack(swarm: &Swarm) -> Result<()> {
     swarm.on(1, &format!("echo first >page; echo old >key; {DEPLOY}"))?;
     let list = "docker stack services --format '{{.Name}} {{.Replicas}}' shop";
     swarm.until(2, list, "shop_client 1/1\nshop_web 2/2")?;
+    for (network, mode) in [("shop_default", "auto"), ("shop_back", "off")] {
+        let shown = swarm.json(1, &format!("network inspect {network}"))?;
+        ensure!(shown["fast_path_mode"] == mode, "{shown}");
+    }
     swarm.until_serves(3, "8081/page", "first")
 }
 

@@ -6,12 +6,14 @@ use weft_cluster_tests::eventually;
 use weft_cluster_tests::ping::steady;
 
 use super::pair::Pair;
+use crate::operator::doctor_remedies::finds_only;
 
 cases![
     new_networks_have_it,
     firewall_applies,
     filters_and_drivers_are_followed,
     faults_end_it,
+    it_needs_its_probes,
 ];
 
 pub(super) const CLOSED_FIREWALL: &str = "nft 'table ip closed { chain c { type filter hook input priority 0; \
@@ -105,6 +107,25 @@ fn faults_end_it() -> Result<()> {
     pair.until_state(1, false, "fail only on the fast path")?;
     pair.ask("tcp far 80 3")?;
     pair.until_state(2, true, "")?;
+    finds_only(&pair, 1, &[("fast-path", "-", "probes to h2 fail only")])?;
     pair.on(1, "tc filter del dev eth0 egress")?;
+    pair.until_bypassed()?;
+    finds_only(&pair, 1, &[]).map(drop)
+}
+
+/// Without probes, a worker would not notice a new firewall rule.
+fn it_needs_its_probes() -> Result<()> {
+    const NAME: &str = "wffp16777215";
+    let pair = Pair::with("")?;
+    pair.until_bypassed()?;
+    let take = format!("ip link delete {NAME}; ip link add {NAME} type bridge");
+    eventually("another interface has the name", || pair.on(2, &take))?;
+    pair.until_state(2, false, "cannot be probed")?;
+    finds_only(&pair, 1, &[("fast-path", "h2", NAME)])?;
+    pair.ask("tcp far 80")?;
+    pair.on(2, CLOSED_FIREWALL)?;
+    ensure!(pair.host(1)?.ping(Some("a.web"), &pair.ping("far")?)?.lost == 1);
+    pair.on(2, "nft delete table ip closed")?;
+    pair.on(2, &format!("ip link delete {NAME} type bridge"))?;
     pair.until_bypassed()
 }

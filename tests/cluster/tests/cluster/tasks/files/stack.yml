@@ -14,6 +14,6 @@ services:
     image: localhost:1/box
     networks: [back]
     deploy: {placement: {constraints: [node.role == worker]}}
-networks: {back: {internal: true}}
+networks: {back: {internal: true, driver_opts: {weft.fast-path: "false"}}}
 configs: {page: {file: ./page}}
 secrets: {key: {file: ./key}}
