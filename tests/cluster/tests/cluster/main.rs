@@ -87,15 +87,21 @@ fn main() -> ExitCode {
     let cases: Vec<Case> = cases
         .map(|&(path, case)| (path.split_once("::").map_or(path, |(_, name)| name), case))
         .collect();
-    let repeated = ON_EACH_PATH.iter().flat_map(|wanted| {
-        let (name, case) = *cases.iter().find(|it| it.0 == *wanted).expect(wanted);
-        [("fast", true), ("ordinary", false)]
-            .map(|(path, is_fast)| (format!("{path}::{name}"), case, Some(is_fast)))
-    });
+    let repeated = |path: &'static str, is_fast| {
+        let cases = &cases;
+        ON_EACH_PATH.iter().map(move |wanted| {
+            let (name, case) = *cases.iter().find(|it| it.0 == *wanted).expect(wanted);
+            (format!("{path}::{name}"), case, Some(is_fast))
+        })
+    };
     let plain = cases
         .iter()
         .map(|&(name, case)| (name.to_owned(), case, None));
-    let trials = plain.chain(repeated).map(|(name, case, is_fast)| {
+    // Far apart, because two copies of a case with heavy traffic saturate two cores.
+    let all = repeated("fast", true)
+        .chain(plain)
+        .chain(repeated("ordinary", false));
+    let trials = all.map(|(name, case, is_fast)| {
         fallible_trial(&name.clone(), move || {
             let started = Instant::now();
             let outcome = match is_fast {
