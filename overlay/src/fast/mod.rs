@@ -9,6 +9,7 @@
 
 mod bridge;
 mod bypassed;
+mod firewall;
 mod host;
 mod route;
 mod sandbox;

@@ -1,7 +1,7 @@
 //! Compares the fast and the ordinary path to each host by probes.
 //!
 //! A trial sends small and full-sized probes both ways until all are answered. A host gets one when it is new, when a
-//! routine probe is lost, and repeatedly while it fails.
+//! routine probe is lost or the firewall changes, and repeatedly while it fails.
 
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
@@ -79,7 +79,7 @@ impl Verdict {
     pub(super) fn describe(self) -> Option<&'static str> {
         Some(match self {
             Self::Works => return None,
-            Self::Untested => "the tunnel has not been probed yet",
+            Self::Untested => "the tunnel is being probed",
             Self::FastFails => "the tunnel's probes fail only on the fast path",
             Self::OrdinaryFails => "this host's firewall does not admit the tunnel",
             Self::BothFail => "the tunnel's probes fail; a firewall may block it",
@@ -112,7 +112,7 @@ impl Trials {
         }
     }
 
-    /// Withdraws the good verdicts, because no probes can be sent.
+    /// Withdraws the good verdicts, because the firewall has changed or no probes can be sent.
     pub(super) fn suspend(&mut self) {
         self.routine = None;
         for peer in self.peers.values_mut() {
@@ -136,7 +136,8 @@ impl Trials {
 
     /// Whether [`Self::advance`] is needed in every [`ROUND`].
     pub(super) fn is_busy(&self) -> bool {
-        self.peers.values().any(|peer| peer.trial.is_some())
+        let is_waiting = |peer: &Peer| peer.trial.is_some() || peer.due == Some(Moment::ZERO);
+        self.peers.values().any(is_waiting)
     }
 
     pub(super) fn verdicts(&self) -> BTreeMap<Ipv4Addr, Verdict> {

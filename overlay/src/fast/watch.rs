@@ -11,6 +11,7 @@ use weft_base::tick;
 
 use super::FastPath;
 use super::bypassed::BypassMonitor;
+use super::firewall::FirewallMonitor;
 use super::host::FastHost;
 use super::trials::{Probe, ROUND, ROUTINE, Trials};
 use crate::reach::ProbeSocket;
@@ -69,6 +70,7 @@ impl FastPath {
     async fn work(&self, ordinary: impl Fn() -> Option<Arc<ProbeSocket>>) {
         let (started, mut trials) = (Instant::now(), Trials::default());
         let mut verdicts = trials.verdicts();
+        let firewall = FirewallMonitor::open(&self.0.netns);
         loop {
             if lock(&self.0.agenda).has_work {
                 self.in_background(FastHost::advance).await;
@@ -78,34 +80,32 @@ impl FastPath {
             for peer in std::mem::take(&mut *lock(&self.0.doubts)) {
                 trials.doubt(peer);
             }
-            match ordinary().zip(agenda.socket) {
+            let sockets = ordinary().zip(agenda.socket);
+            match &sockets {
                 None => trials.suspend(),
                 Some(_) if agenda.is_outdated => {}
                 Some((ordinary, fast)) => {
-                    exchange(
-                        &mut trials,
-                        [&ordinary, &fast],
-                        agenda.mtu,
-                        started.elapsed(),
-                    );
+                    exchange(&mut trials, [ordinary, fast], agenda.mtu, started.elapsed());
                 }
             }
+            let is_busy = sockets.is_some_and(|_| trials.is_busy());
             let now = trials.verdicts();
             if std::mem::replace(&mut verdicts, now.clone()) != now {
                 self.in_background(|host| host.judge(now)).await;
             }
-            if agenda.has_work {
-                sleep(STEP).await;
-                continue;
-            }
-            let next = if trials.is_busy() {
+            let next = if agenda.has_work {
+                Instant::now() + STEP
+            } else if is_busy {
                 Instant::now() + ROUND
             } else {
                 tick::next(ROUTINE)
             };
             tokio::select! {
-                () = sleep_until(next), if !agenda.peers.is_empty() => {}
-                () = self.0.agenda_changed.notified() => {}
+                biased;
+                // A new rule applies at once, and not only when probes have found it.
+                () = firewall.changed() => trials.suspend(),
+                () = sleep_until(next), if agenda.has_work || !agenda.peers.is_empty() => {}
+                () = self.0.agenda_changed.notified(), if !agenda.has_work => {}
             }
         }
     }

@@ -58,6 +58,19 @@ fn firewall_applies() -> Result<()> {
     pair.until_state(2, false, "this host's firewall")?;
     ensure!(pair.host(1)?.ping(Some("a.web"), &pair.ping("far")?)?.lost == 1);
     pair.on(2, "nft delete table ip closed")?;
+    pair.until_bypassed()?;
+
+    // The probes pass this rule, so only the report of the change explains the pause.
+    let pauses = || -> Result<usize> {
+        let log = std::fs::read_to_string(pair.host(2)?.log())?;
+        Ok(log.matches("the tunnel is being probed").count())
+    };
+    let before = pauses()?;
+    pair.on(2, "nft add table inet other")?;
+    eventually("h2 pauses the fast path", || {
+        ensure!(pauses()? > before);
+        Ok(())
+    })?;
     pair.until_bypassed()
 }
 
