@@ -67,13 +67,18 @@ fn broken_tunnel_is_avoided() -> Result<()> {
         "Probed 2 of 2 pairs of hosts; all work",
     )?;
     provider(&mesh, 3, &["ip saddr 198.18.0.2 udp dport 4789"])?;
-    let listed = until_listed(&mesh, &[(Cause::TunnelBlocked, "h2 h3")])?;
-    says(
-        &listed[0].message,
-        &["from h2 (198.18.0.2) to h3 (198.18.0.3)"],
-    )?;
-    ensure!(mesh.json(1, "doctor")? == serde_json::to_value(&listed)?);
-    says(&mesh.weft(1, "status")?, &[&listed[0].message])?;
+    // The message may change until both workers have reported.
+    eventually("the doctor agrees with the status", || {
+        let listed = until_listed(&mesh, &[(Cause::TunnelBlocked, "h2 h3")])?;
+        let message = &listed[0].message;
+        says(message, &["from h2 (198.18.0.2) to h3 (198.18.0.3)"])?;
+        let found = mesh.json(1, "doctor")?;
+        ensure!(
+            found == serde_json::to_value(&listed)?,
+            "{found:#} {listed:#?}"
+        );
+        says(&mesh.weft(1, "status")?, &[message])
+    })?;
     // A connection to the other worker would hang.
     let loses_nothing = || {
         mesh.on(3, &format!("timeout 20 {FAR} {PEER} tcp db 80 20"))?;
