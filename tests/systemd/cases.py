@@ -159,7 +159,7 @@ def restrictions(cluster):
     h1.sh(f"weft service create site --network web {ports} --health 'exec:{check}'")
     h2.write("/usr/local/bin/echo-server", ECHO_SERVER, 0o755)
     nobody = "-p User=nobody -p PrivateNetwork=yes -p AmbientCapabilities=CAP_NET_BIND_SERVICE"
-    h2.sh(f"systemd-run --unit site {nobody} echo-server")
+    h2.sh(f"systemd-run --service-type exec --unit site {nobody} echo-server")
     h2.sh("weft attach web --service site --name site --pid $(systemctl show --value --property MainPID site)")
     ask = "bash -c 'exec 3<>/dev/tcp/h3/{}; echo hello >&3; head -n 1 <&3 | od -An -c'"
     eventually("the published port answers", lambda: h1.require(ask.format(80), "h   e   l   l   o"))
