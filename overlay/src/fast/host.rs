@@ -250,10 +250,7 @@ impl FastHost {
     pub(super) fn remove(&mut self, id: &str) -> Result<usize, String> {
         self.failed.remove(id);
         if let Some((kept, programs)) = self.bridges.remove(id).zip(self.programs.as_mut()) {
-            for mac in kept.stations.macs() {
-                // `repair` removes an entry that remains. Without the portal, it forwards nothing.
-                let _ = programs.set(kept.stations.key(mac), None);
-            }
+            remove_entries(programs, &kept.stations);
         }
         if self.cleared.contains(id) || !crate::names::is_id(id) || weft_bpf::probe().is_err() {
             return Ok(0);
@@ -372,6 +369,13 @@ fn fill(
         ops += usize::from(set.map_err(|e| format!("cannot fill the map: {}", describe(e)))?);
     }
     Ok(ops)
+}
+
+fn remove_entries(programs: &mut HostPrograms, bridge: &FastBridge) {
+    for mac in bridge.macs() {
+        // `repair` removes an entry that remains. Without the portal, it forwards nothing.
+        let _ = programs.set(bridge.key(mac), None);
+    }
 }
 
 fn inactive(reason: &str) -> FastPathState {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 use weft_netns::engine::Session;
 
-use super::{FastHost, KeptBridge, fill};
+use super::{FastHost, KeptBridge, fill, remove_entries};
 use crate::fast::FastPathFaults;
 use crate::fast::bridge::FastBridge;
 use crate::fast::route::UplinkRoute;
@@ -78,6 +78,9 @@ impl FastHost {
         if self.background.is_tester_due && is_tester_next {
             self.background.is_tester_due = false;
             let error = self.keep_tester().err();
+            if error.is_some() {
+                self.remove_tester();
+            }
             if error != self.background.tester_error {
                 if let Some(error) = &error {
                     warn!(error, "cannot probe the fast path");
@@ -111,8 +114,10 @@ impl FastHost {
 
     /// Sets the hosts to probe.
     pub(super) fn probe(&mut self, peers: BTreeSet<Ipv4Addr>) {
+        if peers.is_empty() {
+            self.remove_tester();
+        }
         let background = &mut self.background;
-        background.tester.take_if(|_| peers.is_empty());
         background.tester_error.take_if(|_| peers.is_empty());
         background.is_tester_due = !peers.is_empty();
         background.peers = Arc::new(peers);
@@ -147,26 +152,35 @@ impl FastHost {
     }
 
     fn keep_tester(&mut self) -> Result<(), String> {
-        let tester = self.background.tester.take();
         if self.tunnels().any(|bridge| bridge.vni() == TEST_VNI) {
             return Err(format!("a network has the probes' VNI {TEST_VNI}"));
         }
         let model = |it: &FastBridge| Some((it.tunnel()?, it.portal().source_ports));
         let model = self.tunnels().find_map(model);
+        let known = self.background.tester.as_mut().zip(model);
+        if !known.is_some_and(|(tester, (tunnel, _))| tester.fits(tunnel)) {
+            self.remove_tester();
+        }
         let (Some((tunnel, source_ports)), Some(programs)) = (model, &mut self.programs) else {
             return Ok(());
         };
-        let mut tester = match tester.and_then(|mut it| it.fits(tunnel).then_some(it)) {
+        let tester = match &mut self.background.tester {
             Some(tester) => tester,
-            None => Tester::open((&self.host, programs), tunnel, source_ports)?,
+            absent => absent.insert(Tester::open((&self.host, programs), tunnel, source_ports)?),
         };
         tester.reach(&self.background.peers)?;
         let (bridge, routes) = (&tester.bridge, &self.uplinks.routes);
         let entries = bridge
             .macs()
             .map(|mac| (mac, bridge.station(mac, routes, false)));
-        fill(programs, bridge, entries)?;
-        self.background.tester = Some(tester);
-        Ok(())
+        fill(programs, bridge, entries).map(drop)
+    }
+
+    /// Removes the entries too, which [`FastHost::repair`] would count as another program's.
+    fn remove_tester(&mut self) {
+        if let Some((tester, programs)) = self.background.tester.take().zip(self.programs.as_mut())
+        {
+            remove_entries(programs, &tester.bridge);
+        }
     }
 }
