@@ -97,7 +97,11 @@ impl Observer {
 
     /// Keeps a network's packets on the path that is observed. Blocks.
     fn pause_fast_path(&self, network: NetworkId) -> FastPathPause {
-        self.state.fast_path.pause(network.to_string())
+        let is_forced = self.plugin().with_view(|view| {
+            let row = view.networks.get(&network);
+            row.is_some_and(|row| row.settings.fast_path)
+        });
+        self.state.fast_path.pause(network.to_string(), is_forced)
     }
 
     async fn scope(&self) -> Result<Scope, ApiError> {

@@ -8,6 +8,7 @@ use weft_bpf::{LocalStation, RemoteStation, Station, StationKey};
 
 use super::route::{self, Path, Routes};
 use super::spec::{BridgeSpec, LocalSpec};
+use super::trials::Verdict;
 use super::{FastPathState, VXLAN_OVERHEAD_V4};
 use crate::Mac;
 
@@ -189,6 +190,12 @@ impl FastBridge {
                 path.1
             ))
         })
+    }
+
+    /// Whether only missing probes keep some of its traffic on the fast path while it is watched.
+    pub(super) fn awaits_probes(&self, routes: &Routes) -> bool {
+        let mut routes = self.paths().filter_map(|it| routes.get(&it)?.as_ref().ok());
+        !self.is_auto && routes.any(|route| route.verdict == Verdict::Untested)
     }
 
     /// Returns the state while its entries are in the map.

@@ -1,6 +1,7 @@
 //! Keeps the programs and the map of all networks. Every function blocks.
 
 mod background;
+mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use super::route::common_obstacle;
 use super::sandbox::Sandbox;
 use super::spec::BridgeSpec;
 use super::uplinks::Uplinks;
-use super::{FastPathState, GATEWAY, describe};
+use super::{GATEWAY, describe};
 use crate::Mac;
 
 #[derive(Debug)]
@@ -37,6 +38,8 @@ pub(super) struct FastHost {
     failed: BTreeMap<String, String>,
     /// Sandboxes without programs. Any other may have those of a former agent.
     cleared: BTreeSet<String>,
+    /// Whether all sandboxes have been reconciled, so that none has the programs of a former agent.
+    has_taken_over: bool,
     /// Number of pauses of each network.
     pauses: BTreeMap<String, usize>,
     /// Ports of each network that stay on the ordinary path.
@@ -74,44 +77,11 @@ impl FastHost {
             hub: None,
             failed: BTreeMap::new(),
             cleared: BTreeSet::new(),
+            has_taken_over: false,
             pauses: BTreeMap::new(),
             excluded: BTreeMap::new(),
             background: Background::default(),
         }
-    }
-
-    pub(super) fn states(&self) -> BTreeMap<String, FastPathState> {
-        let bridges = { self.bridges.iter() }.map(|(id, kept)| (id.clone(), self.state(id, kept)));
-        let failed = { self.failed.iter() }.map(|(id, why)| (id.clone(), inactive(why)));
-        bridges.chain(failed).collect()
-    }
-
-    fn state(&self, id: &str, kept: &KeptBridge) -> FastPathState {
-        let routes = &self.uplinks.routes;
-        if let Some(why) = kept.obstacle(self.obstacle.as_deref()) {
-            return inactive(why);
-        }
-        if self.pauses.contains_key(id) {
-            let unobserved = kept.stations.unobserved(routes);
-            return unobserved.map_or_else(
-                || inactive("trace, flows or capture watch it"),
-                |what| FastPathState {
-                    is_active: true,
-                    reason: Some(what.clone()),
-                    unobserved: Some(what),
-                },
-            );
-        }
-        let mut state = kept.stations.state(routes);
-        let exceptions = [
-            self.excluded
-                .get(id)
-                .map(|_| "not for endpoints with a policy"),
-            kept.deferred.first().map(|_| "not yet for new endpoints"),
-        ];
-        let exception = exceptions.into_iter().flatten().next();
-        state.reason = state.reason.or(exception.map(str::to_owned));
-        state
     }
 
     pub(super) fn unload_unused(&mut self) {
@@ -280,12 +250,12 @@ impl FastHost {
         }
     }
 
-    pub(super) fn pause(&mut self, id: &str) {
+    pub(super) fn pause(&mut self, id: &str, is_forced: bool) {
         *self.pauses.entry(id.to_owned()).or_default() += 1;
-        // The programs of a former agent use its map, and would go on forwarding.
-        let is_known = self.bridges.contains_key(id) || self.failed.contains_key(id);
-        if !is_known
-            && (id != GATEWAY || self.hub.is_some())
+        // A forced fast path may be the only one that delivers.
+        if !is_forced
+            && id != GATEWAY
+            && self.may_have_former(id)
             && let Err(error) = self.remove(id)
         {
             warn!(network = id, error, "cannot pause the fast path");
@@ -336,6 +306,7 @@ impl FastHost {
 
     /// Follows the routes, and removes unknown entries. Returns the number of changes.
     pub(super) fn repair(&mut self) -> usize {
+        self.has_taken_over = true;
         self.cleared
             .retain(|id| id == GATEWAY || self.netns_dir.join(id).exists());
         if weft_bpf::probe().is_err() {
@@ -375,14 +346,6 @@ fn remove_entries(programs: &mut HostPrograms, bridge: &FastBridge) {
     for mac in bridge.macs() {
         // `repair` removes an entry that remains. Without the portal, it forwards nothing.
         let _ = programs.set(bridge.key(mac), None);
-    }
-}
-
-fn inactive(reason: &str) -> FastPathState {
-    FastPathState {
-        is_active: false,
-        reason: Some(reason.to_owned()),
-        unobserved: None,
     }
 }
 

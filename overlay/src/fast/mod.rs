@@ -44,6 +44,9 @@ pub const VXLAN_OVERHEAD_V4: u32 = 50;
 /// Stands for the gateway's bridge in the place of a network.
 pub const GATEWAY: &str = "gateway";
 
+/// Rounds of probes for which a new pause waits until it applies to all traffic.
+const PAUSE_CHECKS: u32 = 10;
+
 /// Handle of this host's fast path. [`Overlay`](crate::Overlay) keeps it as the specs say.
 #[derive(Clone, Debug)]
 pub struct FastPath(Arc<Shared>);
@@ -112,9 +115,15 @@ impl FastPath {
     }
 
     /// Returns a network's traffic to the ordinary path, where packet filters observe it. This also applies to a
-    /// fast path that the network gets later. Blocks.
-    pub fn pause(&self, network: String) -> FastPathPause {
-        self.with_host(|host| host.pause(&network));
+    /// fast path that the network gets later. `is_forced`: its mode is [`FastMode::On`]. Blocks.
+    pub fn pause(&self, network: String, is_forced: bool) -> FastPathPause {
+        self.with_host(|host| host.pause(&network, is_forced));
+        for _ in 0..PAUSE_CHECKS {
+            if !lock(&self.0.host).is_pause_pending(&network) {
+                break;
+            }
+            std::thread::sleep(trials::ROUND);
+        }
         FastPathPause {
             path: self.clone(),
             network,

@@ -43,9 +43,9 @@ impl UplinkRoute {
 
     /// Returns why the ordinary path may lose packets that the fast path delivers.
     pub(super) fn ordinary_risk(&self) -> Option<&str> {
-        let is_blocked = matches!(self.verdict, Verdict::OrdinaryFails | Verdict::BothFail);
-        let blocked = self.verdict.describe().filter(|_| is_blocked);
-        self.bypassed.as_deref().or(blocked)
+        let has_passed = matches!(self.verdict, Verdict::Works | Verdict::FastFails);
+        let doubt = self.verdict.describe().filter(|_| !has_passed);
+        self.bypassed.as_deref().or(doubt)
     }
 }
 
@@ -86,7 +86,7 @@ mod tests {
         };
         for (route, is_used, is_risky) in [
             (route(Verdict::Works), true, false),
-            (route(Verdict::Untested), false, false),
+            (route(Verdict::Untested), false, true),
             (route(Verdict::FastFails), false, false),
             (route(Verdict::OrdinaryFails), false, true),
             (route(Verdict::BothFail), false, true),

@@ -124,7 +124,7 @@ impl ArmedTrace {
     fn add(&mut self, observer: &Observer, place: Place) -> Result<()> {
         self.pauses.extend(match place {
             Place::Sandbox(network) => Some(observer.pause_fast_path(network)),
-            Place::Gateway => Some(observer.state.fast_path.pause(GATEWAY.to_owned())),
+            Place::Gateway => Some(observer.state.fast_path.pause(GATEWAY.to_owned(), false)),
             Place::Host | Place::Container(_) => None,
         });
         if let Some(netns) = observer.state.places.open(observer.plugin(), place)? {

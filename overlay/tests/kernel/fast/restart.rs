@@ -1,6 +1,6 @@
 //! The programs that an agent finds at its start.
 
-use weft_overlay::fast::FastMode;
+use weft_overlay::fast::{FastMode, GATEWAY};
 
 use crate::lab::*;
 
@@ -25,7 +25,12 @@ pub(super) fn pause_applies_at_once() {
         };
         assert!(!is_bridged());
         let overlay = host.overlay().await;
-        let _pause = overlay.fast_path().pause(NETWORK.to_owned());
-        assert!(is_bridged());
+        // The host's firewall may drop what a forced fast path delivers.
+        let forced = overlay.fast_path().pause(NETWORK.to_owned(), true);
+        assert!(!is_bridged() && forced.unobserved().is_some());
+        let gateway = overlay.fast_path().pause(GATEWAY.to_owned(), false);
+        assert!(gateway.unobserved().is_some());
+        let pause = overlay.fast_path().pause(NETWORK.to_owned(), false);
+        assert!(is_bridged() && pause.unobserved().is_none());
     });
 }
