@@ -48,6 +48,11 @@ pub fn trace_table(number: u32) -> String {
     format!("{TRACE_PREFIX}{number:08x}")
 }
 
+/// Whether an nftables table is weft's.
+pub(crate) fn is_own_table(name: &str) -> bool {
+    name == "weft" || name.starts_with("weft-")
+}
+
 /// Whether a table only observes packets, and is no part of the desired state.
 pub fn is_observing_table(name: &str) -> bool {
     let number = name

@@ -14,9 +14,6 @@ use super::{DriftLocation, HOST_PROTOCOLS};
 use crate::host::{is_own_link, link_name};
 use crate::names;
 
-/// Prefix of the names of weft's nf_tables tables.
-const TABLE_PREFIX: &str = "weft";
-
 /// Returns whether a received datagram may concern weft's objects.
 pub(super) fn is_news(place: &DriftLocation, received: io::Result<&[u8]>) -> bool {
     let datagram = match received {
@@ -27,7 +24,7 @@ pub(super) fn is_news(place: &DriftLocation, received: io::Result<&[u8]>) -> boo
     match place {
         DriftLocation::HostFilter => changed_tables(datagram).any(|table| {
             table.is_none_or(|table| {
-                table.starts_with(TABLE_PREFIX) && !names::is_observing_table(&table)
+                names::is_own_table(&table) && !names::is_observing_table(&table)
             })
         }),
         DriftLocation::Host => any_message(datagram, is_of_host),

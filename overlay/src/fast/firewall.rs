@@ -5,6 +5,8 @@ use netlink_sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 use weft_netns::Netns;
 use weft_netns::nft::notifications::{GROUP, changed_tables};
 
+use crate::names;
+
 /// Size of one read. The rest of a longer datagram counts as a change.
 const READ_LEN: usize = 16 << 10;
 
@@ -31,5 +33,5 @@ impl FirewallMonitor {
 }
 
 fn is_own(table: Option<String>) -> bool {
-    table.is_some_and(|name| name == "weft" || name.starts_with("weft-"))
+    table.is_some_and(|name| names::is_own_table(&name))
 }
