@@ -143,9 +143,12 @@ fn add_allowed(content: &mut TableContent, spec: &HostSpec, family: Family) {
 fn add_senders(content: &mut TableContent, spec: &HostSpec, family: Family) {
     let name = senders(family);
     let key = [KeyType::address(family)];
-    content
-        .maps
-        .push(Map::new(TABLE, name, &key, MapTarget::Counted));
+    content.maps.push(Map::new(
+        TABLE,
+        name,
+        &key,
+        MapTarget::Counted { size: None },
+    ));
     let zero = || MapData::Counter(Counter::default());
     let elements: Elements = { peers(spec, family) }
         .map(|(peer, _)| (octets(peer), zero()))

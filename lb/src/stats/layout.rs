@@ -17,6 +17,7 @@ use crate::spec::Family;
 /// `LOOPBACK_IFINDEX`.
 const LOOPBACK: u32 = 1;
 const R: Register = Register::R1;
+const SET_SIZE_MIN: usize = 32;
 
 const INPUT: &str = "input";
 pub(super) const OUTPUT: &str = "output";
@@ -107,7 +108,8 @@ impl StatsLayout {
                 BackendKey::Address(family) => &[KeyType::address(family)],
                 BackendKey::Port => &[KeyType::PROTOCOL, KeyType::PORT],
             };
-            Map::new(&self.table, set_name(set), key, MapTarget::Counted)
+            let size = Some(set_size(self.keys(set).len()));
+            Map::new(&self.table, set_name(set), key, MapTarget::Counted { size })
         };
         SETS.map(map).to_vec()
     }
@@ -185,6 +187,13 @@ impl StatsLayout {
         let rule = |(chain, exprs): (&str, Vec<Expr>)| Rule::new(&self.table, chain, exprs);
         rules.into_iter().map(rule).collect()
     }
+}
+
+/// Returns the size of a set. Another size replaces the table, so it changes rarely. A set has room for its old and
+/// its new keys together.
+fn set_size(keys: usize) -> u32 {
+    let size = (2 * keys).next_power_of_two().max(SET_SIZE_MIN);
+    u32::try_from(size).unwrap_or(u32::MAX)
 }
 
 /// `ip version 4`, in the form that the kernel evaluates inline.
@@ -280,5 +289,10 @@ mod tests {
         assert_eq!(read_port_key(&[1, 0, 0, 0, 0, 80, 0, 0]), None);
         assert_eq!(read_port_key(&[6, 0, 0, 0, 0, 0, 0, 0]), None);
         assert_eq!(read_port_key(&[6, 0, 0, 1, 0, 80, 0, 0]), None);
+    }
+
+    #[test]
+    fn sets_have_room_for_a_change() {
+        assert_eq!([0, 16, 17, 1000].map(set_size), [32, 32, 64, 2048]);
     }
 }

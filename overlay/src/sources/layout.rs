@@ -78,7 +78,7 @@ impl SourceSet {
             Self::Senders => &[device],
         };
         let target = match self {
-            Self::Senders => MapTarget::Counted,
+            Self::Senders => MapTarget::Counted { size: None },
             _ => MapTarget::Nothing,
         };
         Map::new(TABLE, self.name(), key, target)

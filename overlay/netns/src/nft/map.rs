@@ -58,7 +58,10 @@ pub enum MapTarget {
         size: u32,
     },
     /// No value: a set with a packet counter per element. Linux 5.7 and later.
-    Counted,
+    Counted {
+        /// Maximum number of elements. With one, the kernel uses a faster hash table.
+        size: Option<u32>,
+    },
     /// No value: a set to which rules add elements.
     Dynamic {
         /// Maximum number of elements.
@@ -134,7 +137,8 @@ impl NftObject for Map {
         attrs.string(1, &self.table);
         attrs.string(2, &self.name);
         let (target_flag, target, size) = match self.target {
-            MapTarget::Nothing | MapTarget::Counted => (0, None, None),
+            MapTarget::Nothing => (0, None, None),
+            MapTarget::Counted { size } => (0, None, size),
             MapTarget::Limited { size } => (0, None, Some(size)),
             MapTarget::Dynamic { size, .. } => (FLAGS_LEARNED, None, Some(size)),
             MapTarget::RangeEnd => (FLAG_INTERVAL, None, None),
@@ -169,7 +173,7 @@ impl NftObject for Map {
         attrs.u32(10, 1);
         if matches!(
             self.target,
-            MapTarget::Counted | MapTarget::Dynamic { counted: true, .. }
+            MapTarget::Counted { .. } | MapTarget::Dynamic { counted: true, .. }
         ) {
             Expr::Counter(Counter::default()).write_as(SET_EXPR, attrs);
         }
@@ -202,7 +206,7 @@ impl NftObject for Map {
                 size: size.unwrap_or(0),
                 counted,
             },
-            (0, _) if counted => MapTarget::Counted,
+            (0, _) if counted => MapTarget::Counted { size },
             (0, _) if flags & FLAG_INTERVAL != 0 => MapTarget::RangeEnd,
             (0, _) if object_type == TYPE_TIMEOUT => MapTarget::Timeout,
             (0, _) => size.map_or(MapTarget::Nothing, |size| MapTarget::Limited { size }),
@@ -357,7 +361,8 @@ mod tests {
         for target in [
             MapTarget::Nothing,
             MapTarget::Limited { size: 100 },
-            MapTarget::Counted,
+            MapTarget::Counted { size: None },
+            MapTarget::Counted { size: Some(16) },
             MapTarget::RangeEnd,
             value,
             MapTarget::Verdict,
