@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_netns::Netns;
-use weft_netns::nft::{NftError, NftSocket, OwnedTable, TableError, TableFlags, TableOwnership};
+use weft_netns::nft::{NftError, NftSocket, OwnedTable, TableError, TableOwnership};
 
 use crate::error::BalancerError;
 use crate::idle::{ConntrackSupport, SYSCTL_ESTABLISHED, USUAL_ESTABLISHED};
@@ -206,17 +206,12 @@ impl Balancer {
         let Some(known) = self.known.take() else {
             return self.read();
         };
-        let generation = self.generation()?;
         // Other processes cannot change an owned table.
-        let ours = generation == known.generation
-            || self.table.head()?.is_some_and(|table| {
-                table.flags == TableFlags::OWNED_AND_PERSISTENT && table.owner.is_some()
-            });
-        if !ours {
+        if !self.table.exclusive() && self.generation()? != known.generation {
             return self.read();
         }
         Ok(TableSnapshot {
-            generation,
+            generation: known.generation,
             observed: known.observed,
             preface: TransactionStart::None,
         })

@@ -260,11 +260,12 @@ pub fn published(
     // A retired service may share its ports with a new one, and only adds its draining backends.
     let (retired, current): (Vec<_>, Vec<_>) =
         view.services.values().partition(|row| row.is_retired());
+    let gateway = host_addresses(gateway4, SUBNET6);
     for service in current.into_iter().chain(retired) {
-        let gateway = host_addresses(gateway4, SUBNET6);
+        let is_retired = service.is_retired();
         let backends = Backends::of((view, index), ingress, local, service, gateway, legs);
         for port in service.ports.iter().filter(|port| backends.is_needed(port)) {
-            if !service.is_retired() {
+            if !is_retired {
                 backends.add_rules(service, port, &mut rules);
             }
             let families = [Family::V4, Family::V6].into_iter();
@@ -276,7 +277,7 @@ pub fn published(
                 yielding.extend(made.keys().filter(|key| Some(key.address) == own));
                 down.extend(backends.at_down_nodes(service, port, family));
                 let listener = backends.listener(view, service, port, family);
-                if service.is_retired() {
+                if is_retired {
                     retired::add_backends(&mut balance, made);
                     retired::add_listener(&mut relay, listener);
                 } else {

@@ -21,6 +21,8 @@ use super::table::{self, TableChange, TableJob, TableOutcome, TableResult};
 
 /// Maximum number of containers processed concurrently; most of the time is spent waiting for the kernel.
 const AT_A_TIME: usize = 4;
+/// Maximum number of containers that one thread takes at once. Waking a thread costs as much as a small change.
+const BATCH: usize = 16;
 /// A table that turns out to be missing is created in the second round.
 const ROUNDS: usize = 2;
 
@@ -34,7 +36,7 @@ pub(super) struct Containers {
     failed: BTreeMap<NamespaceIdentity, String>,
     backlog: Backlog,
     /// Updates from the backlog in progress.
-    started: FuturesUnordered<JoinHandle<TableResult>>,
+    started: FuturesUnordered<JoinHandle<Vec<TableResult>>>,
     /// Containers of the backlog whose tables were missing. The next reconciliation completes them.
     lost: BTreeSet<NamespaceIdentity>,
     /// Number of changes that were made for the backlog.
@@ -110,22 +112,26 @@ impl Containers {
             tokio::time::sleep_until(due).await;
         }
         loop {
-            while self.started.len() < AT_A_TIME
-                && let Some((place, vips)) = self.backlog.pop()
-            {
-                let known = self.tables.get_key_value(&place);
-                let known = known.map(|(place, _)| *place).into_iter().collect();
-                let work = plan(wanted, &known, PlanScope::Part(place, &vips));
-                for (place, (work, netns)) in work {
-                    let job = self.job(place, work, netns);
-                    self.started.push(weft_base::task::spawn(run(job)));
-                }
+            while self.started.len() < AT_A_TIME && !self.backlog.is_empty() {
+                let jobs = self.next_batch(wanted);
+                self.started.push(weft_base::task::spawn(run(jobs)));
             }
             match self.started.next().await {
                 Some(done) => self.record_started(done),
                 None => return,
             }
         }
+    }
+
+    /// Takes the next containers from the backlog.
+    fn next_batch(&mut self, wanted: TableInputs<'_>) -> Vec<TableJob> {
+        let mut work = ContainerPlan::new();
+        for (place, vips) in std::iter::from_fn(|| self.backlog.pop()).take(BATCH) {
+            let known = self.tables.get_key_value(&place);
+            let known = known.map(|(place, _)| *place).into_iter().collect();
+            work.extend(plan(wanted, &known, PlanScope::Part(place, &vips)));
+        }
+        self.jobs(work)
     }
 
     /// Waits for the updates in progress: each table has one owner at a time.
@@ -135,13 +141,15 @@ impl Containers {
         }
     }
 
-    fn record_started(&mut self, done: Result<TableResult, JoinError>) {
+    fn record_started(&mut self, done: Result<Vec<TableResult>, JoinError>) {
         match done {
-            Ok(done) => {
-                if matches!(done.outcome, TableOutcome::Lost(_)) {
-                    self.lost.insert(done.place);
+            Ok(results) => {
+                for done in results {
+                    if matches!(done.outcome, TableOutcome::Lost(_)) {
+                        self.lost.insert(done.place);
+                    }
+                    self.ops += self.record_result(done);
                 }
-                self.ops += self.record_result(done);
             }
             Err(error) => warn!(%error, "cannot add a backend to a container's service addresses"),
         }
@@ -198,12 +206,18 @@ impl Containers {
     }
 
     async fn execute(&mut self, work: ContainerPlan) -> Vec<TableResult> {
-        let mut jobs = Vec::new();
-        for (place, (work, netns)) in work {
-            jobs.push(self.job(place, work, netns));
-        }
-        let done = stream::iter(jobs.into_iter().map(run)).buffer_unordered(AT_A_TIME);
-        done.collect().await
+        let size = work.len().div_ceil(AT_A_TIME).min(BATCH);
+        let mut jobs = self.jobs(work).into_iter();
+        let batches = std::iter::repeat_with(|| jobs.by_ref().take(size).collect::<Vec<_>>());
+        let batches: Vec<_> = batches.take_while(|batch| !batch.is_empty()).collect();
+        let done = stream::iter(batches.into_iter().map(run)).buffer_unordered(AT_A_TIME);
+        done.concat().await
+    }
+
+    fn jobs(&mut self, work: ContainerPlan) -> Vec<TableJob> {
+        let work = work.into_iter();
+        work.map(|(place, (work, netns))| self.job(place, work, netns))
+            .collect()
     }
 
     async fn forget(&self, wanted: TableInputs<'_>, departed: &BTreeSet<(Vip, IpAddr)>) {
@@ -311,14 +325,18 @@ impl Containers {
     }
 }
 
-/// Executes a job on a blocking thread.
-async fn run(job: TableJob) -> TableResult {
-    let place = job.place;
-    let done = tokio::task::spawn_blocking(move || table::execute(job)).await;
-    done.unwrap_or_else(|error| TableResult {
-        place,
-        balancer: None,
-        outcome: TableOutcome::Failed(error.to_string()),
-        lacking: None,
+/// Executes jobs on one blocking thread.
+async fn run(jobs: Vec<TableJob>) -> Vec<TableResult> {
+    let places: Vec<NamespaceIdentity> = jobs.iter().map(|job| job.place).collect();
+    let work = move || jobs.into_iter().map(table::execute).collect();
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|error| {
+        let failed = |place| TableResult {
+            place,
+            balancer: None,
+            outcome: TableOutcome::Failed(error.to_string()),
+            lacking: None,
+        };
+        places.into_iter().map(failed).collect()
     })
 }

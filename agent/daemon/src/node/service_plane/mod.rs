@@ -381,3 +381,30 @@ fn concerns_ports(before: &View, local: Option<NodeId>, change: &Change) -> bool
         Change::Policy(_) | Change::PolicyGone(_) => false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use weft_model::samples::{member, view};
+
+    use super::*;
+
+    #[test]
+    fn ports_ignore_what_cannot_change_them() {
+        let view = view();
+        let node = view.nodes.values().next().unwrap();
+        let concerns = |change| concerns_ports(&view, Some(node.id), &change);
+        let mut changed = Node::clone(node);
+        changed.revision += 1;
+        assert!(!concerns(Change::Node(changed.clone().into())));
+        changed.ingress = Some([10, 0, 0, 99].into());
+        assert!(concerns(Change::Node(changed.into())));
+
+        let backend = |node, backend| {
+            let row = member(99, 1, node, 1);
+            Change::Endpoint(Endpoint { backend, ..row }.into())
+        };
+        assert!(!concerns(backend(2, BackendState::Starting)));
+        assert!(concerns(backend(2, BackendState::Ready)));
+        assert!(concerns(backend(1, BackendState::Starting)));
+    }
+}
