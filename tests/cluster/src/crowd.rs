@@ -87,19 +87,21 @@ pub fn managers(hosts: usize) -> Result<LabOptions> {
 
 /// Returns the number of nodes that follow the state through each of these hosts.
 pub fn followers(cluster: &Cluster, hosts: impl IntoIterator<Item = usize>) -> Result<Vec<usize>> {
+    let count = |host| metric(cluster, host, "weft_followers");
+    hosts.into_iter().map(count).collect()
+}
+
+/// Returns a metric without labels, of an agent that serves them at 127.0.0.1:9100.
+pub fn metric(cluster: &Cluster, host: usize, name: &str) -> Result<usize> {
     const FETCH: &str = r"exec 3<>/dev/tcp/127.0.0.1/9100 &&
         printf 'GET /metrics HTTP/1.1
 Host: x
 
 ' >&3 && cat <&3";
-    let count = |host| {
-        let page = cluster.sh(host, &["bash", "-c", FETCH])?;
-        let line = page
-            .lines()
-            .find_map(|line| line.strip_prefix("weft_followers "));
-        Ok(line.context("no such line")?.parse()?)
-    };
-    hosts.into_iter().map(count).collect()
+    let page = cluster.sh(host, &["bash", "-c", FETCH])?;
+    let mut lines = page.lines();
+    let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    Ok(line.context("no such line")?.parse()?)
 }
 
 /// Adds `count` workers to the cluster and prints `ready`. For every line on standard input, one of

@@ -135,6 +135,16 @@ fn mistakes_are_refused_or_reported() -> Result<()> {
     cluster.start_agent(1)?;
     cluster.weft(1, "restore /run/backup")?;
     ensure!(cluster.json(1, "policy inspect p")?["rules"] == before);
+
+    cluster.weft(1, "policy create q --for label=y --allow-from none")?;
+    cluster.refused(1, "policy rm p absent q", 1, &["absent"])?;
+    for removed in ["p", "q"] {
+        ensure!(
+            cluster
+                .weft(1, &format!("policy inspect {removed}"))
+                .is_err()
+        );
+    }
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::crowd::metric;
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::ping::steady;
 
@@ -14,10 +15,14 @@ cases![
     filters_and_drivers_are_followed,
     faults_end_it,
     it_needs_its_probes,
+    end_of_probes_is_no_repair,
 ];
 
 pub(super) const CLOSED_FIREWALL: &str = "nft 'table ip closed { chain c { type filter hook input priority 0; \
     udp dport 4789 drop; }; }'";
+
+/// The host's interface for probes.
+const PROBES: &str = "wffp16777215";
 
 fn new_networks_have_it() -> Result<()> {
     let cluster = Cluster::up(1)?;
@@ -128,17 +133,40 @@ fn faults_end_it() -> Result<()> {
 
 /// Without probes, a worker would not notice a new firewall rule.
 fn it_needs_its_probes() -> Result<()> {
-    const NAME: &str = "wffp16777215";
     let pair = Pair::with("")?;
     pair.until_bypassed()?;
-    let take = format!("ip link delete {NAME}; ip link add {NAME} type bridge");
+    let take = format!("ip link delete {PROBES}; ip link add {PROBES} type bridge");
     eventually("another interface has the name", || pair.on(2, &take))?;
     pair.until_state(2, false, "cannot be probed")?;
-    finds_only(&pair, 1, &[("fast-path", "h2", NAME)])?;
+    finds_only(&pair, 1, &[("fast-path", "h2", PROBES)])?;
     pair.ask("tcp far 80")?;
     pair.on(2, CLOSED_FIREWALL)?;
     ensure!(pair.host(1)?.ping(Some("a.web"), &pair.ping("far")?)?.lost == 1);
     pair.on(2, "nft delete table ip closed")?;
-    pair.on(2, &format!("ip link delete {NAME} type bridge"))?;
+    pair.on(2, &format!("ip link delete {PROBES} type bridge"))?;
     pair.until_bypassed()
+}
+
+fn end_of_probes_is_no_repair() -> Result<()> {
+    let pair = Pair::with("")?;
+    pair.until_bypassed()?;
+    // It keeps the map, but has no other host to probe.
+    pair.weft(1, "network create solo")?;
+    pair.container(2, "solo", "c")?;
+    pair.settle(1)?;
+    let repairs = metric(&pair, 2, "weft_kernel_repairs_total")?;
+    for network in ["ingress", "web"] {
+        pair.weft(1, &format!("network update {network} --fast-path=false"))?;
+    }
+    eventually("the probes end", || {
+        pair.on(2, &format!("! ip link show {PROBES}"))
+    })?;
+    let passes = || metric(&pair, 2, "weft_reconcile_passes_total");
+    let before = passes()?;
+    eventually("the agent compares everything", || {
+        ensure!(passes()? > before + 5);
+        Ok(())
+    })?;
+    ensure!(metric(&pair, 2, "weft_kernel_repairs_total")? == repairs);
+    Ok(())
 }

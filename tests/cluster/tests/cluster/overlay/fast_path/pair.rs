@@ -31,7 +31,10 @@ impl Pair {
         if !fast_path::has_tcx()? {
             return Err(tools::ignore("the kernel has no tcx").into());
         }
-        let pair = Self(Cluster::looking_again_every("1s")?);
+        let pair = Self(Cluster::looking_again_with(
+            "1s",
+            &["--metrics", "127.0.0.1:9100"],
+        )?);
         for host in OUTSIDE..=2 {
             let peer = include_str!("../../observe/peer.py");
             std::fs::write(pair.file(host, "/run/peer.py")?, peer)?;
