@@ -4,7 +4,8 @@
 //! client ─▶ server ─┬─▶ routes ─┬─▶ services, tasks, nodes, ..         answered from the cluster's state
 //!                   │           ├─▶ containers, networks, events ─┐    translated by `identity`
 //!                   │           └────────────────────────────────▶┴─▶ proxy ─▶ engine
-//!                   └─▶ sessions ─▶ data-plane process ──────────────────────▶ engine
+//!                   ├─▶ sessions ─▶ data-plane process ──────────────────────▶ engine
+//!                   └─▶ reach ─▶ remote ─▶ server on the task's node
 //! ```
 
 mod call;
@@ -14,9 +15,11 @@ mod container_fields;
 mod containers;
 mod definition;
 mod events;
+mod exec;
 mod fields;
 mod files;
 mod identity;
+mod images;
 mod logs;
 mod membership;
 mod network_spec;
@@ -24,6 +27,8 @@ mod networks;
 mod nodes;
 mod proxy;
 mod prune;
+mod reach;
+mod remote;
 mod routes;
 mod server;
 mod services;
@@ -36,5 +41,5 @@ mod tests;
 mod wire;
 
 pub(crate) use self::changes::record;
-pub(crate) use self::server::serve;
+pub(crate) use self::server::{serve, serve_manager};
 pub(crate) use self::sessions::forget_cuts;

@@ -7,6 +7,7 @@ use futures_util::stream::BoxStream;
 use tokio::sync::watch;
 use weft_api::ApiFuture;
 use weft_api::plugin::PluginBackend;
+use weft_api::types::Event;
 use weft_base::session::Session;
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
@@ -55,4 +56,14 @@ pub trait SwarmBackend: PluginBackend {
     fn call(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Vec<u8>>;
     /// Opens a stream from another node.
     fn open(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Frames>;
+    /// Like [`Self::open`], and sends frames too.
+    fn connect(
+        &self,
+        node: NodeId,
+        topic: Topic,
+        body: Vec<u8>,
+        outgoing: Frames,
+    ) -> ApiFuture<'_, Frames>;
+    /// Adds an event to this node's history.
+    fn record(&self, event: Event);
 }

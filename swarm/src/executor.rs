@@ -126,6 +126,7 @@ impl Executor {
             if may_have_leftovers {
                 self.docker.forget_definitions(&assignment);
                 self.sweep_due.notify_one();
+                self.shared.transfers.cleanup_due.notify_one();
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Carries tasks from the managers to their nodes. A node learns nothing about the tasks of others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,12 +10,14 @@ use serde::{Deserialize, Serialize};
 use weft_model::topic::Topic;
 use weft_model::workload::{EngineInfo, Hidden, Task, Workloads};
 use weft_model::{FileId, NodeId, NodeStatus, Revision, Role, TaskId, codec};
+use weft_tasks::image_use::ImageUse;
 
 use crate::backend::Frames;
-use crate::shared::Shared;
+use crate::shared::{Shared, random};
 
 /// Interval at which a manager checks that it still has a leader. Without one, its nodes try another manager.
 const LEADER_CHECK: Duration = Duration::from_secs(3);
+const NO_MANAGER: &str = "this node is not a manager";
 
 /// All tasks of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -43,6 +45,17 @@ pub(crate) enum Question {
     File(TaskId, FileId),
     /// Whether a workload has this name.
     HasWorkload(String),
+}
+
+/// A call of [`Topic::ImageUse`]. Images are named by their [tag](weft_tasks::image::ImageKey::tag).
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum ImageQuestion {
+    /// The nodes to ask for it.
+    Sources(String),
+    /// Whether that node may get it.
+    MayReceive(NodeId, String),
+    /// Those of these images that the caller can remove.
+    Unneeded(BTreeSet<String>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -115,11 +128,39 @@ fn assignment(workloads: &Workloads, node: NodeId, revision: Revision) -> Assign
 
 /// Answers a [`Question`].
 pub(crate) fn details(shared: &Shared, caller: NodeId, body: &[u8]) -> Result<Vec<u8>, String> {
-    let workloads = shared
-        .backend
-        .workloads()
-        .ok_or("this node is not a manager")?;
+    let workloads = shared.backend.workloads().ok_or(NO_MANAGER)?;
     answer(&workloads, caller, &decode(body)?)
+}
+
+/// Answers an [`ImageQuestion`].
+pub(crate) async fn image_use(
+    shared: &Shared,
+    caller: NodeId,
+    body: &[u8],
+) -> Result<Vec<u8>, String> {
+    let question = decode(body)?;
+    // An old state would refuse new tasks, and call their images unneeded.
+    if !shared.backend.catch_up().await {
+        return Err("this manager has no leader".to_owned());
+    }
+    let answer = shared.image_use(|all| about_image(all, caller, &question));
+    answer.await.ok_or(NO_MANAGER)?
+}
+
+fn about_image(
+    all: ImageUse<'_>,
+    caller: NodeId,
+    question: &ImageQuestion,
+) -> Result<Vec<u8>, String> {
+    match question {
+        ImageQuestion::Sources(tag) if all.may_receive(caller, tag) => {
+            let seed = random().map_err(|error| error.message)?;
+            encode(&all.sources(caller, tag, u64::from_le_bytes(seed)))
+        }
+        ImageQuestion::Sources(tag) => Err(format!("no task of this node has image {tag}")),
+        ImageQuestion::MayReceive(node, tag) => encode(&all.may_receive(*node, tag)),
+        ImageQuestion::Unneeded(tags) => encode(&(tags - &all.needed(caller))),
+    }
 }
 
 fn answer(workloads: &Workloads, caller: NodeId, question: &Question) -> Result<Vec<u8>, String> {
@@ -175,16 +216,31 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     shared: &Shared,
     question: &Question,
 ) -> Result<T, String> {
-    let (body, mut failure) = (encode(question)?, "no manager is known".to_owned());
+    ask_managers(shared, Topic::TaskDetails, encode(question)?).await
+}
+
+/// Like [`ask`].
+pub(crate) async fn ask_about_image<T: DeserializeOwned>(
+    shared: &Shared,
+    question: &ImageQuestion,
+) -> Result<T, String> {
+    ask_managers(shared, Topic::ImageUse, encode(question)?).await
+}
+
+async fn ask_managers<T: DeserializeOwned>(
+    shared: &Shared,
+    topic: Topic,
+    body: Vec<u8>,
+) -> Result<T, String> {
+    let mut failure = "no manager is known".to_owned();
     for manager in managers(shared) {
-        let answer = if Some(manager) == shared.backend.local_node() {
-            details(shared, manager, &body)
+        let answer = if Some(manager) != shared.backend.local_node() {
+            let calling = shared.backend.call(manager, topic, body.clone());
+            calling.await.map_err(|error| error.message)
+        } else if topic == Topic::ImageUse {
+            image_use(shared, manager, &body).await
         } else {
-            shared
-                .backend
-                .call(manager, Topic::TaskDetails, body.clone())
-                .await
-                .map_err(|error| error.message)
+            details(shared, manager, &body)
         };
         match answer {
             Ok(answer) => return decode(&answer),
@@ -228,6 +284,7 @@ mod tests {
             registry_auth: hush,
             service: service_spec(1, &[], "web"),
             files: [(FileId::MIN, 1)].into(),
+            pin: None,
         };
         all.definitions
             .insert((ServiceId::MIN, 1), Arc::new(definition));

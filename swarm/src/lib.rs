@@ -12,16 +12,20 @@ mod api;
 mod backend;
 mod beside;
 mod deployments;
+mod execs;
 mod executor;
 mod feed;
+mod images;
 mod leader;
 mod leftovers;
 mod liveness;
 mod output;
+mod pipe;
 #[cfg(test)]
 mod samples;
 mod shared;
 mod sockets;
+mod transfers;
 
 use std::sync::Arc;
 
@@ -35,6 +39,10 @@ use weft_model::topic::Topic;
 use self::shared::Shared;
 
 pub use self::backend::{Departure, Frames, SwarmBackend};
+pub use self::images::remove_images;
+
+/// Takes the frames that a caller sends, and returns those for it.
+pub type Responder = Box<dyn FnOnce(Frames) -> Frames + Send>;
 
 /// This node's part in running services. Clones share it.
 #[derive(Clone)]
@@ -59,6 +67,7 @@ impl Swarm {
             leftovers::remove(self.0.clone()).boxed(),
             deployments::follow(self.0.clone()).boxed(),
             executor::run(self.0.clone()).boxed(),
+            images::keep(self.0.clone()).boxed(),
             sockets::provide(self.0.clone()).boxed(),
             api::record(self.0.clone()).boxed(),
         ];
@@ -70,9 +79,19 @@ impl Swarm {
         select_all(parts).map(drop).boxed()
     }
 
+    /// Ends the transfers of images from this node, in a way that is safe for Docker.
+    pub async fn stop(&self) {
+        self.0.transfers.stop().await;
+    }
+
     /// Answers another node's call of [`Topic::TaskDetails`].
     pub fn details(&self, caller: NodeId, body: &[u8]) -> Result<Vec<u8>, String> {
         feed::details(&self.0, caller, body)
+    }
+
+    /// Answers another node's call of [`Topic::ImageUse`].
+    pub async fn image_use(&self, caller: NodeId, body: &[u8]) -> Result<Vec<u8>, String> {
+        feed::image_use(&self.0, caller, body).await
     }
 
     /// Answers another node's call of [`Topic::TaskContainers`].
@@ -81,12 +100,24 @@ impl Swarm {
         feed::encode(&found.map_err(|error| error.to_string())?)
     }
 
-    /// Returns the stream that another node requests.
-    pub fn stream(&self, caller: NodeId, topic: Topic, body: &[u8]) -> Result<Frames, String> {
-        match topic {
-            Topic::Assignments => Ok(feed::assignments(self.0.clone(), caller)),
-            Topic::TaskLogs => Ok(output::read(self.0.clone(), feed::decode(body)?)),
-            _ => Err(format!("topic {topic:?} has no stream; send a call")),
-        }
+    /// Accepts the stream that another node requests.
+    pub fn stream(&self, caller: NodeId, topic: Topic, body: &[u8]) -> Result<Responder, String> {
+        let shared = self.0.clone();
+        Ok(match topic {
+            Topic::Assignments => Box::new(move |_| feed::assignments(shared, caller)),
+            Topic::TaskLogs => {
+                let request = feed::decode(body)?;
+                Box::new(|_| output::read(shared, request))
+            }
+            Topic::Container => {
+                let task = feed::decode(body)?;
+                Box::new(move |incoming| api::serve_manager(shared, caller, task, incoming))
+            }
+            Topic::Image => {
+                let request = feed::decode(body)?;
+                Box::new(move |incoming| images::serve(shared, caller, request, incoming))
+            }
+            _ => return Err(format!("topic {topic:?} has no stream; send a call")),
+        })
     }
 }

@@ -9,21 +9,26 @@ use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use weft_api::plugin::{Findings, PluginBackend};
-use weft_api::types::ApiError;
+use weft_api::types::{ApiError, Event, EventAction, EventType};
 use weft_base::mutex::lock;
 use weft_engine::{Engine, EngineError};
 use weft_host::config::Config;
 use weft_model::workload::Workloads;
 use weft_model::{Labels, NodeId, TaskId, View, WatchItem};
+use weft_tasks::image_use::ImageUse;
 use weft_tasks::version::Versions;
 
 use crate::activity::Activity;
 use crate::backend::{Departure, SwarmBackend};
+use crate::execs::Execs;
+use crate::transfers::Transfers;
 
 /// Clients that read logs or events at the same time.
 pub(crate) const READERS: usize = 512;
 /// Streams of logs from other nodes. Each may hold its flow-control window in memory.
 pub(crate) const LOG_STREAMS: usize = 2048;
+/// Open requests about containers on other nodes. Each may hold its window in memory.
+pub(crate) const REMOTE_REQUESTS: usize = 512;
 
 /// The latest events of the cluster, as numbered lines.
 pub(crate) type ClusterEvents = VecDeque<(u64, String)>;
@@ -44,6 +49,9 @@ pub(crate) struct Shared {
     pub(crate) activity: Activity,
     pub(crate) readers: Arc<Semaphore>,
     pub(crate) log_streams: Semaphore,
+    pub(crate) remote_requests: Arc<Semaphore>,
+    pub(crate) execs: Execs,
+    pub(crate) transfers: Transfers,
     versions: Mutex<Arc<Versions>>,
 }
 
@@ -61,6 +69,9 @@ impl Shared {
             activity: Activity::default(),
             readers: Arc::new(Semaphore::new(READERS)),
             log_streams: Semaphore::new(LOG_STREAMS),
+            remote_requests: Arc::new(Semaphore::new(REMOTE_REQUESTS)),
+            execs: Execs::default(),
+            transfers: Transfers::default(),
             versions: Mutex::default(),
         }
     }
@@ -81,6 +92,37 @@ impl Shared {
     pub(crate) async fn until(&self, holds: impl Fn() -> bool) {
         let mut items = self.backend.watch();
         while items.next().await.is_some() && !holds() {}
+    }
+
+    /// Returns the name of a node, or its ID if it has been removed.
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
+        let name = |view: &View| Some(view.nodes.get(&node)?.name.clone());
+        let name = self.plugin().with_view(name);
+        name.unwrap_or_else(|| node.to_string())
+    }
+
+    /// Whether all nodes speak this version of the protocol.
+    pub(crate) fn is_at(&self, protocol: u16) -> bool {
+        self.plugin().with_view(|view| view.is_at(protocol))
+    }
+
+    /// Returns an event about an object, whose ID is `id`, at the current revision.
+    pub(crate) fn event(&self, object: EventType, id: impl ToString, reason: String) -> Event {
+        let revision = self.plugin().with_view(|view| view.revision);
+        Event {
+            reason: Some(reason),
+            ..Event::new(revision, object, EventAction::Changed, id)
+        }
+    }
+
+    /// Reads who uses which image; `None` unless this node is a manager.
+    pub(crate) async fn image_use<T>(&self, read: impl FnOnce(ImageUse<'_>) -> T) -> Option<T> {
+        let (workloads, view) = (self.backend.workloads()?, self.view().await);
+        Some(read(ImageUse {
+            view: &view,
+            workloads: &workloads,
+            versions: &self.versions(&workloads),
+        }))
     }
 
     pub(crate) fn is_engine_hung(&self) -> bool {

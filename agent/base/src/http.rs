@@ -2,19 +2,21 @@
 
 pub mod server;
 
+use std::error::Error;
+
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
+use http_body_util::BodyExt;
+use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 
 /// Sends a request and returns the head of the response.
-pub async fn send(
-    stream: UnixStream,
-    request: Request<Full<Bytes>>,
-) -> hyper::Result<Response<Incoming>> {
+pub async fn send<B>(stream: UnixStream, request: Request<B>) -> hyper::Result<Response<Incoming>>
+where
+    B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
+{
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     crate::task::spawn(connection);
     sender.send_request(request).await

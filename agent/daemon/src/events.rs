@@ -209,7 +209,7 @@ impl EventBroadcaster {
     }
 
     /// Sends and records an event that does not follow from the cluster's state.
-    fn send_own(&self, event: Event) {
+    pub(super) fn send_own(&self, event: Event) {
         self.history.add(event.clone());
         self.send(event);
     }

@@ -287,13 +287,14 @@ fn start_swarm(
         daemon: daemon.clone(),
         swarm: swarm.clone(),
     }));
-    let running = swarm.run(sockets.listeners()?);
+    let running = swarm.clone().run(sockets.listeners()?);
     let running = stop.clone().run_until_cancelled_owned(running);
     tasks.spawn("tasks", async move {
         running.await;
         if sockets.are_kept() {
             socket.leave();
         }
+        swarm.stop().await;
     });
     Ok(())
 }

@@ -44,6 +44,9 @@ pub(super) async fn finished(
     while kernel.changed().await.is_ok() {
         let left = leftovers(config).await?;
         if left.is_empty() {
+            if config.docker.enabled {
+                weft_swarm::remove_images(config).await;
+            }
             return Ok(());
         }
         if let Some((_, signal)) = signals.next_if(|(delay, _)| started.elapsed() > *delay) {

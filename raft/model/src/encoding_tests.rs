@@ -294,6 +294,7 @@ fn commands() -> Vec<Command> {
                 registry_auth: Hidden(b"e30="[..].into()),
                 service: service_spec(1, &[1], "web"),
                 files: [(crate::rows::FileId::MAX, 2)].into(),
+                pin: None,
             }),
         })),
         Command::PutPolicy(Box::new(policy(1, "db"))),

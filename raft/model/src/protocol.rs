@@ -64,3 +64,9 @@ pub const GROWING_NETWORKS: u16 = 13;
 
 /// Protocol version from which networks can leave the fast path to each host, and nodes answer its probes.
 pub const AUTO_FAST_PATH: u16 = 13;
+
+/// Protocol version from which managers reach the containers of tasks on other nodes.
+pub const REMOTE_CONTAINERS: u16 = 13;
+
+/// Protocol version from which deployments pin images, and nodes get images from each other.
+pub const PEER_IMAGES: u16 = 13;

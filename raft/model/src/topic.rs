@@ -34,12 +34,23 @@ pub enum Topic {
     TestPath,
     /// Asks the receiver's segment for an address that is to become a floating IP. It needs protocol 13.
     ProbeAddress,
+    /// One request of Docker's API about a task's container on the receiving node. It needs protocol 13.
+    Container,
+    /// Stream of an image that the receiving node has. It needs protocol 13.
+    Image,
+    /// Which nodes need, may get or may have an image, from a manager. It needs protocol 13.
+    ImageUse,
 }
 
 impl Topic {
     /// Whether its streams advance only as fast as an operator's program reads.
     pub fn is_paced_by_client(self) -> bool {
         matches!(self, Self::TaskLogs | Self::Observe)
+    }
+
+    /// Whether the agents limit the unread bytes of its streams themselves, in both directions.
+    pub fn is_paced_by_agents(self) -> bool {
+        matches!(self, Self::Container | Self::Image)
     }
 
     /// Whether its calls are too rare to keep a connection, whose keep-alives would cost more.
@@ -64,7 +75,11 @@ impl Topic {
             // Only managers create floating IPs.
             Self::ProbeAddress => false,
             // Output and packets may contain secrets.
-            Self::TaskLogs | Self::Observe => false,
+            Self::TaskLogs | Self::Observe | Self::Container => false,
+            // The receiver asks a manager whether the caller has a task with that image.
+            Self::Image => true,
+            // The caller must know the image's digest already.
+            Self::ImageUse => true,
             // The answers concern only the caller.
             Self::Assignments | Self::TaskDetails | Self::ReportFindings => true,
             // A manager limits its gatherings, and a test costs only a few packets to the caller.

@@ -152,7 +152,7 @@ impl ControlPlane {
                 .map_err(NodeCallError::unreachable)?;
             let at = running.locator.of(node.id, node.addr);
             let transport = &running.transport;
-            let mut stream = if topic.is_paced_by_client() {
+            let mut stream = if topic.is_paced_by_client() || topic.is_paced_by_agents() {
                 transport
                     .open_bulk(at, node.id, topic, first, limit)
                     .await?

@@ -73,7 +73,13 @@ impl Core {
         if let Some(connection) = lease.open() {
             return Ok((connection, lease.clone()));
         }
-        let dialled = self.dial_for(to, Some(node), ConnectionPurpose::Bulk);
+        // The small windows are only for streams that may remain unread.
+        let purpose = if topic.is_paced_by_agents() {
+            ConnectionPurpose::Calls
+        } else {
+            ConnectionPurpose::Bulk
+        };
+        let dialled = self.dial_for(to, Some(node), purpose);
         let connection = dialled.await?.connection;
         *lock(&lease.connection) = Some(connection.clone());
         Ok((connection, lease.clone()))

@@ -5,11 +5,14 @@
 //! nothing at all. Hence the short [`DURING_CALL`].
 
 mod activation;
+mod containerd;
+mod images;
 pub mod messages;
 pub mod objects;
 mod tasks;
 mod turns;
 
+use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Response, StatusCode};
 use serde::de::DeserializeOwned;
@@ -31,6 +34,7 @@ use weft_model::Labels;
 use self::activation::Listener;
 use self::objects::{Connection, Container, Event, Image, Info, Listed, Membership, Network};
 
+pub use self::containerd::ContentStore;
 pub use self::turns::Turns;
 
 /// Timeout for questions during a call to the plugin.
@@ -43,6 +47,8 @@ pub const REQUESTS: usize = 16;
 pub const OWNER: &str = "weft.owner";
 /// Timeout for starting a container, which includes several calls to the plugin.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time without progress after which a pull, or other work on a whole image, fails.
+pub const STALLED: Duration = Duration::from_mins(10);
 /// Maximum size of a response, for a host with thousands of containers.
 pub const MAX_ANSWER_BYTES: usize = 64 << 20;
 /// Maximum size of an event.
@@ -261,6 +267,14 @@ impl Engine {
         head: hyper::http::request::Builder,
         body: Vec<u8>,
     ) -> Result<Response<Incoming>, EngineError> {
+        self.send_body(head, Full::new(Bytes::from(body))).await
+    }
+
+    async fn send_body(
+        &self,
+        head: hyper::http::request::Builder,
+        body: impl Body<Data = Bytes, Error = Infallible> + Send + 'static,
+    ) -> Result<Response<Incoming>, EngineError> {
         let unreachable = |error: io::Error| EngineError::Unreachable(error.to_string());
         if !self.listener.is_served().await {
             return Err(EngineError::Unreachable("it is stopped".to_owned()));
@@ -269,7 +283,7 @@ impl Engine {
         let request = head
             .header(HOST, "docker")
             .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(Bytes::from(body)))
+            .body(body)
             .map_err(|error| unreachable(io::Error::other(error)))?;
         let response = http::send(stream.map_err(unreachable)?, request)
             .await

@@ -28,6 +28,26 @@ pub fn is_name_in_use(error: &str) -> bool {
     error.contains("is already in use by container")
 }
 
+/// Whether a pull has failed because its registry cannot be reached or is overloaded, and not because it refuses.
+pub fn blames_registry(error: &str) -> bool {
+    let causes = [
+        "dial tcp",
+        "read tcp",
+        "timeout",
+        "deadline exceeded",
+        ": eof",
+        "unexpected eof",
+        "toomanyrequests",
+        "too many requests",
+        "internal server error",
+        "bad gateway",
+        "service unavailable",
+        "gateway time-out",
+    ];
+    let error = error.to_ascii_lowercase();
+    causes.iter().any(|cause| error.contains(cause))
+}
+
 /// Removes arguments from Docker's error about a command. Docker quotes the program, which is the whole command if that
 /// was written as one word, and may then contain a password.
 pub fn without_arguments(error: &str) -> String {
@@ -74,5 +94,23 @@ mod tests {
             assert!(!without_arguments(&error(program)).contains("hush"));
         }
         assert_eq!(without_arguments(&error("/db")), error("/db"));
+    }
+
+    #[test]
+    fn refusal_of_a_registry_is_no_outage() {
+        for outage in [
+            "Get \"http://127.0.0.1:1/v2/\": dial tcp 127.0.0.1:1: connect: connection refused",
+            "net/http: request canceled while waiting for connection (Client.Timeout exceeded)",
+            "received unexpected HTTP status: 503 Service Unavailable",
+        ] {
+            assert!(blames_registry(outage), "{outage}");
+        }
+        for refusal in [
+            "no basic auth credentials",
+            "unauthorized",
+            "manifest unknown",
+        ] {
+            assert!(!blames_registry(refusal), "{refusal}");
+        }
     }
 }

@@ -1,12 +1,16 @@
 //! Objects of Docker's API, reduced to the fields that weft reads.
 #![expect(missing_docs, reason = "Docker documents the fields")]
 
+mod image;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Deserializer};
 use weft_model::name::SHORT_ID;
 use weft_model::{Labels, Protocol};
+
+pub use self::image::{Descriptor, Image, ListedImage, RootFs};
 
 /// A network of Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -103,21 +107,12 @@ pub struct Volume {
     pub options: Labels,
 }
 
-/// An image when inspected.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Image {
-    pub id: String,
-    /// Without the containerd image store, only an image from a registry has any.
-    #[serde(default, deserialize_with = "or_default")]
-    pub repo_digests: Vec<String>,
-    #[serde(default, deserialize_with = "or_default")]
-    pub config: ContainerConfig,
-}
-
 /// Information about the engine.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Info {
+    /// As `uname -m` prints it.
+    #[serde(rename = "Architecture", default)]
+    pub architecture: String,
     #[serde(rename = "DockerRootDir", default)]
     pub root: PathBuf,
     #[serde(rename = "Swarm", default)]

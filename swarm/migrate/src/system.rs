@@ -19,6 +19,8 @@ use crate::objects::{Node, Task, TaskContainers};
 pub(crate) const POLL: Duration = Duration::from_millis(250);
 /// Attempts of an update. The cluster itself changes versions, for example when it frees a port.
 const ATTEMPTS: u32 = 10;
+/// Makes weft leave each node its own image, as in Swarm: this manager may have another build. Swarm ignores it.
+const KEEP_PIN: &str = "keepPin=1";
 /// Nodes that are asked at the same time.
 const AT_ONCE: usize = 32;
 
@@ -123,7 +125,10 @@ impl System {
 
     /// Returns an object with the new ID.
     pub(crate) async fn create(&self, kind: &str, spec: &Value) -> Result<Value> {
-        let created = self.engine.post(&format!("/{kind}s/create"), spec).await;
+        let created = self
+            .engine
+            .post(&format!("/{kind}s/create?{KEEP_PIN}"), spec)
+            .await;
         created.with_context(|| format!("cannot create {kind} {} in {}", name(spec), self.name))
     }
 
@@ -160,7 +165,10 @@ impl System {
         let (path, mut attempts) = (format!("/{kind}s/{id}"), 1);
         loop {
             let current: Value = self.get(&path).await?;
-            let route = format!("{path}/update?version={}", current["Version"]["Index"]);
+            let route = format!(
+                "{path}/update?version={}&{KEEP_PIN}",
+                current["Version"]["Index"]
+            );
             match self
                 .engine
                 .post(&route, &change(&serde_json::from_value(current)?))

@@ -15,12 +15,13 @@ use tokio::sync::Semaphore;
 use weft_api::types::{ApiError, Cause, ErrorCode};
 use weft_base::http::segment;
 use weft_engine::EngineError;
-use weft_model::Revision;
 use weft_model::workload::Stamp;
+use weft_model::{NodeId, Revision};
 use weft_tasks::filter::Filters;
 use weft_tasks::http1::RequestHead;
 use weft_tasks::short_line;
 
+use crate::execs::Remote;
 use crate::shared::{READERS, Shared};
 
 /// Longest URL of the requests that [`weft_engine::Engine`] sends.
@@ -32,6 +33,10 @@ pub(super) type Answer<T = Response> = Result<T, Failure>;
 pub(super) struct Call {
     pub(super) shared: Arc<Shared>,
     pub(super) head: RequestHead,
+    /// Set if another node answers it.
+    pub(super) remote: Option<Remote>,
+    /// Set if it comes from another node, which is a manager.
+    pub(super) manager: Option<NodeId>,
     /// Decoded segments of the path.
     path: Vec<String>,
     query: Vec<(String, String)>,
@@ -55,7 +60,17 @@ impl Call {
                 .into_owned()
                 .collect(),
             head,
+            remote: None,
+            manager: None,
         }
+    }
+
+    /// Returns the same request with this path, which has no version.
+    pub(super) fn with_path(&self, path: &str) -> Self {
+        let mut head = self.head.clone();
+        let query = head.target.find('?').map_or("", |at| &head.target[at..]);
+        head.target = self.versioned(path) + query;
+        Self::new(self.shared.clone(), head)
     }
 
     /// Returns the first segment of the path if it names a version of the API.

@@ -24,9 +24,10 @@ use weft_tasks::spec::{PortConfig, Spec};
 use weft_tasks::version::Version;
 use weft_tasks::{short_line, volumes};
 
-use super::call::{Answer, Failure};
+use super::call::{Answer, Call, Failure};
 use super::cluster::Cluster;
 use super::identity::{self, BUILT_IN};
+use super::images;
 use crate::shared::Shared;
 
 const SCHEDULER: &str = "weft.scheduler";
@@ -37,14 +38,15 @@ const SOURCE: &str = "weft.source";
 const PUBLISH_IP: &str = "weft.publish-ip";
 
 pub(super) async fn define(
-    shared: &Shared,
+    call: &Call,
     cluster: &Cluster,
     id: ServiceId,
     mut spec: Spec,
     registry_auth: Hidden,
     warnings: &mut Vec<String>,
 ) -> Answer<Box<Definition>> {
-    let mut service = service(id, &spec)?;
+    let (shared, mut service) = (&call.shared, service(id, &spec)?);
+    let pin = images::pin(call, cluster, id, &spec, warnings).await?;
     resolve_engine_ids(shared, &cluster.view, &mut spec).await;
     resolve_networks(&cluster.view, &mut spec, &mut service)?;
     // Clients that send networks at the top also read them there.
@@ -67,6 +69,7 @@ pub(super) async fn define(
         registry_auth,
         service,
         files,
+        pin,
     }))
 }
 

@@ -1,4 +1,4 @@
-//! Passes requests to this host's engine, and streams its answers.
+//! Passes requests to this host's engine or to a task's node, and streams its answers.
 
 use std::io;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use weft_engine::{EngineError, MAX_ANSWER_BYTES};
 use weft_tasks::http1::{self, Framing, RequestHead};
 
 use super::call::{Answer, Call, Failure};
-use super::identity;
 use super::wire::{self, Wire};
+use super::{identity, remote};
 
 /// An answer of the engine that weft changes.
 pub(super) struct Document<T> {
@@ -53,11 +53,17 @@ pub(super) async fn pass_to(call: &Call, target: String, body: Bytes) -> Answer 
 }
 
 pub(super) async fn connect(call: &Call) -> Answer<UnixStream> {
+    if let Some(task) = &call.remote {
+        return remote::connect(&call.shared, task, || Ok(None)).await;
+    }
     let stream = UnixStream::connect(&call.shared.config.docker.socket).await;
     stream.map_err(|error| unreachable(call, error))
 }
 
 fn unreachable(call: &Call, error: impl std::fmt::Display) -> Failure {
+    if let Some(task) = &call.remote {
+        return remote::unreachable(&call.shared, task, error);
+    }
     let socket = call.shared.config.docker.socket.display();
     let message = format!("cannot reach this host's Docker at {socket}: {error}");
     Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
@@ -92,7 +98,7 @@ async fn exchange(stream: UnixStream, mut head: RequestHead, body: &[u8]) -> io:
     Ok((status, headers, Body::from_stream(parts)).into_response())
 }
 
-async fn read(call: &Call, body: Body) -> Answer<Bytes> {
+pub(super) async fn read(call: &Call, body: Body) -> Answer<Bytes> {
     let bytes = to_bytes(body, MAX_ANSWER_BYTES).await;
     bytes.map_err(|error| unreachable(call, error))
 }

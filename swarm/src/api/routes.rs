@@ -7,8 +7,8 @@ use weft_model::workload::FileKind;
 use super::call::{Answer, Call, Failure};
 use super::cluster::Cluster;
 use super::{
-    containers, events, files, logs, membership, networks, nodes, proxy, prune, services, sessions,
-    settings, system, tasks,
+    containers, events, exec, files, images, logs, membership, networks, nodes, proxy, prune,
+    services, sessions, settings, system, tasks,
 };
 
 /// Largest body of Swarm's routes: the largest config in base64, with room for labels.
@@ -28,7 +28,14 @@ pub(super) async fn answer(call: &Call, body: Bytes) -> Answer {
         ("GET", ["events"]) => events::stream(call).await,
         ("GET", ["system", "df"]) => containers::usage(call).await,
         ("GET", ["containers", "json"]) => containers::list(call).await,
-        ("GET", ["containers", .., "json"]) => containers::inspect(call).await,
+        // The task's node translates its answer.
+        ("GET", ["containers", .., "json"]) if call.remote.is_none() => {
+            containers::inspect(call).await
+        }
+        ("POST", ["containers", id, "exec"]) => exec::create(call, id, body).await,
+        ("GET", ["distribution", name @ .., "json"]) => {
+            images::resolve(call, &name.join("/")).await
+        }
         ("POST", ["containers", "create"]) => containers::create(call, body).await,
         ("GET", ["exec", id, "json"]) => sessions::inspect_exec(call, id).await,
         ("GET", ["networks"]) => networks::list(call).await,

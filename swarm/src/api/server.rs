@@ -16,11 +16,14 @@ use tokio::task::JoinSet;
 use tracing::{debug, warn};
 use weft_base::http::server::ACCEPT_PAUSE;
 use weft_base::session::{close, hung_up};
+use weft_model::{NodeId, TaskId};
 use weft_tasks::http1::{self, Framing, Malformed, RequestHead};
 
 use super::call::{Answer, Call, Failure};
 use super::wire::{self, Wire};
-use super::{routes, sessions};
+use super::{reach, remote, routes, sessions};
+use crate::backend::Frames;
+use crate::pipe::Pipe;
 use crate::shared::Shared;
 
 /// Connections of one socket, without sessions. Further ones wait in the kernel's queue.
@@ -36,7 +39,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, listener: UnixListener) {
         tokio::select! {
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < CONNECTIONS => match accepted {
-                Ok((stream, _)) => _ = connections.spawn(converse(shared.clone(), stream).boxed()),
+                Ok((stream, _)) => _ = connections.spawn(converse(shared.clone(), stream, None).boxed()),
                 Err(error) => {
                     warn!(%error, "cannot accept connections to the Docker socket");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -46,16 +49,41 @@ pub(crate) async fn serve(shared: Arc<Shared>, listener: UnixListener) {
     }
 }
 
-async fn converse(shared: Arc<Shared>, stream: UnixStream) {
+/// Answers a manager's request about a task of this node.
+pub(crate) fn serve_manager(
+    shared: Arc<Shared>,
+    manager: NodeId,
+    task: TaskId,
+    incoming: Frames,
+) -> Frames {
+    Pipe::accept(incoming, remote::WINDOW, move |pipe| async move {
+        // The manager sees a failure as a cut.
+        if let Ok((near, far)) = UnixStream::pair() {
+            let answering = converse(shared, near, Some((manager, task)));
+            tokio::join!(answering, remote::bridge(pipe, far, None));
+        }
+    })
+}
+
+/// `origin` is set if the connection comes from another node, for one task.
+async fn converse(shared: Arc<Shared>, stream: UnixStream, origin: Option<(NodeId, TaskId)>) {
     let mut client = Wire::new(stream);
     let failure = loop {
         let call = match client.head(RequestHead::parse).await {
             Ok(head) => Call::new(shared.clone(), head),
             Err(error) => break unreadable(error),
         };
+        let call = match origin {
+            Some((manager, task)) => reach::admit(call, manager, task).await,
+            None => reach::direct(call).await,
+        };
+        let call = match call {
+            Ok(call) => call,
+            Err(failure) => break Some(failure),
+        };
         if sessions::is_session(&call) {
             match sessions::open(&call, &client.buffer).await {
-                Ok(opened) => return shared.backend.relay(opened.with(client.stream)).await,
+                Ok(opened) => return opened.run(&call, client.stream).await,
                 Err(failure) => break Some(failure),
             }
         }

@@ -92,7 +92,7 @@ pub(super) async fn create(call: &Call, cluster: &Cluster, body: &[u8]) -> Answe
         ));
     }
     let definition = define(
-        &call.shared,
+        call,
         cluster,
         id,
         spec,
@@ -128,7 +128,7 @@ pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]
             };
             let credentials = credentials(call).or_else(|| Some(kept?.registry_auth.clone()));
             let definition = define(
-                &call.shared,
+                call,
                 cluster,
                 id,
                 spec,

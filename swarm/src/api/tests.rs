@@ -94,6 +94,7 @@ impl World {
 fn definition(number: u8, spec: &Spec) -> Box<Definition> {
     let ports = spec.ports(PublishMode::Ingress);
     Box::new(Definition {
+        pin: None,
         spec: Hidden(spec.to_json().into()),
         registry_auth: Hidden::default(),
         service: ServiceSpec {

@@ -16,6 +16,7 @@ fn with_file_of(stack: Option<&str>) -> Workloads {
         registry_auth: Hidden::default(),
         service: service_spec(1, &[], "web"),
         files: [(FileId::MIN, 0)].into(),
+        pin: None,
     };
     let workload = Workload {
         id: ServiceId::MIN,

@@ -18,8 +18,8 @@ use weft_tasks::short_line;
 use weft_tasks::template::Context;
 use weft_tasks::version::Version;
 
-use super::image::Pull;
-use super::runner::{End, Fault, Runtime, Step};
+use super::image::{Provided, Pull};
+use super::runner::{End, Fault, Progress, Runtime, Step, transient};
 use super::{endpoints, files, volumes, writers};
 use crate::feed::{self, Assigned, Assignment, FileContent, Question};
 use crate::shared::Shared;
@@ -62,10 +62,6 @@ impl From<EngineError> for Fault {
             error => transient(error),
         }
     }
-}
-
-pub(super) fn transient(error: impl ToString) -> Fault {
-    Fault::Transient(error.to_string())
 }
 
 fn number(container: &Container, label: &str) -> u64 {
@@ -150,7 +146,7 @@ impl Docker {
         &self,
         assigned: &Assigned,
         version: &Version,
-        of_image: Option<String>,
+        image: Provided,
     ) -> Step<Value> {
         let (config, id, context) = (
             &self.shared.config,
@@ -195,8 +191,9 @@ impl Docker {
             volumes::warning(engine, &spec)
                 .await
                 .into_iter()
-                .chain(of_image),
+                .chain(image.warning),
         );
+        body["Image"] = image.name.into();
         body["Labels"][WARNING] = warnings.join("; ").into();
         body["Labels"][OWNER] = self.shared.owner().into();
         body["Labels"][STOP_DELAY] = version.options.stop_delay.as_millis().to_string().into();
@@ -240,7 +237,7 @@ impl Runtime for Docker {
         }
     }
 
-    async fn prepare(&self, assigned: &Assigned) -> Step {
+    async fn prepare(&self, assigned: &Assigned, progress: &Progress) -> Step {
         let (shared, task) = (&self.shared, &assigned.task);
         let is_current = || {
             shared
@@ -254,10 +251,11 @@ impl Runtime for Docker {
             .await
             .map_err(transient)?;
         let version = Version::of(&definition).map_err(Fault::Final)?;
-        let (image, credentials) = (&version.spec.container().image, &definition.registry_auth.0);
-        let pull = &self.for_definition(task).pull;
-        let warning = pull.provide(&shared.engine, image, credentials).await?;
-        let mut body = self.request(assigned, &version, warning).await?;
+        let (pull, credentials) = (&self.for_definition(task).pull, &definition.registry_auth.0);
+        let image = pull
+            .image_of(shared, &version, credentials, progress)
+            .await?;
+        let mut body = self.request(assigned, &version, image).await?;
         let networks = endpoints::connections(shared, assigned, &definition, &version.spec).await?;
         body["Labels"][NETWORKS] = networks.len().to_string().into();
         if let Some((name, first)) = networks.first() {

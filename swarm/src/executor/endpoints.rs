@@ -24,7 +24,7 @@ use weft_netns::listeners::{IPPROTO_TCP, parse_table_line};
 use weft_tasks::plan::LOST_AFTER;
 use weft_tasks::spec::Spec;
 
-use super::docker::transient;
+use super::runner::transient;
 use super::runner::{Fault, Step};
 use crate::feed::Assigned;
 use crate::shared::Shared;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::info;
 use weft_base::backoff::Backoff;
 use weft_engine::objects::Container;
@@ -41,6 +41,13 @@ pub(super) enum Fault {
 
 pub(super) type Step<T = ()> = Result<T, Fault>;
 
+/// Takes short texts about a step that advances.
+pub(super) type Progress = watch::Sender<String>;
+
+pub(super) fn transient(error: impl ToString) -> Fault {
+    Fault::Transient(error.to_string())
+}
+
 /// Why a task that should run ends.
 pub(super) enum End {
     /// It counts as an attempt of the restart policy.
@@ -54,7 +61,7 @@ pub(super) trait Runtime: Send + Sync + 'static {
     /// Returns the task's container, if it exists.
     fn inspect(&self, task: &Assigned) -> impl Future<Output = Step<Option<Container>>> + Send;
     /// Creates it, with its image and files.
-    fn prepare(&self, task: &Assigned) -> impl Future<Output = Step> + Send;
+    fn prepare(&self, task: &Assigned, progress: &Progress) -> impl Future<Output = Step> + Send;
     fn start(&self, task: &Assigned, container: &Container) -> impl Future<Output = Step> + Send;
     /// Makes its names resolve.
     fn announce(&self, task: &Assigned, container: &Container)
@@ -100,7 +107,11 @@ impl<R: Runtime> TaskRunner<R> {
         task: watch::Receiver<Assigned>,
         statuses: Statuses,
     ) -> Self {
-        let status = task.borrow().task.status.clone();
+        let mut status = task.borrow().task.status.clone();
+        // That transfer has ended with the previous agent.
+        if std::mem::take(&mut status.is_progress) {
+            status.error.clear();
+        }
         Self {
             runtime,
             task,
@@ -159,6 +170,7 @@ impl<R: Runtime> TaskRunner<R> {
             .await
             .inspect_err(|_| self.was_docker_down = true)?;
         let must_end = !task.task.is_wanted() || self.failure.is_some();
+        let progress = Progress::default();
         match container {
             Some(container) if container.is_started() => {
                 return self.supervise(task, &container).await;
@@ -182,32 +194,42 @@ impl<R: Runtime> TaskRunner<R> {
                 let why =
                     "Docker has not started its container yet; check the storage of its mounts";
                 let start = self.runtime.start(task, &container);
-                self.explain_if_slow(start, SLOW_START, why).await?;
+                self.explain(start, &progress, SLOW_START, why).await?;
             }
             None => {
                 self.reach(TaskState::Preparing, &self.status.error.clone());
                 let why = "Docker is still pulling its image, or filling its volumes";
-                let prepare = self.runtime.prepare(task);
-                self.explain_if_slow(prepare, SLOW_PREPARATION, why).await?;
+                let prepare = self.runtime.prepare(task, &progress);
+                self.explain(prepare, &progress, SLOW_PREPARATION, why)
+                    .await?;
             }
         }
         Ok(Next::Step)
     }
 
-    /// The next status replaces the explanation.
-    async fn explain_if_slow(
+    /// Shows the progress of a step, or `why` if it makes none for some time. The next status replaces the text.
+    async fn explain(
         &self,
         step: impl Future<Output = Step>,
+        progress: &Progress,
         after: Duration,
         why: &str,
     ) -> Step {
+        let mut news = progress.subscribe();
         let explain = async {
-            sleep(after).await;
-            self.publish(TaskStatus {
-                error: why.to_owned(),
-                ..self.status.clone()
-            });
-            std::future::pending().await
+            loop {
+                let is_progress = timeout(after, news.changed()).await.is_ok();
+                let error = if is_progress {
+                    news.borrow_and_update().clone()
+                } else {
+                    why.to_owned()
+                };
+                self.publish(TaskStatus {
+                    error,
+                    is_progress,
+                    ..self.status.clone()
+                });
+            }
         };
         tokio::select! {
             stepped = step => stepped,

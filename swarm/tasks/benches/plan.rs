@@ -78,6 +78,7 @@ fn cluster() -> (Workloads, Nodes) {
                 registry_auth: Hidden::default(),
                 service,
                 files: [].into(),
+                pin: None,
             }),
         );
         all.services.insert(

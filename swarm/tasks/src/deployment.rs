@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use crate::image::short_hex;
 use crate::spec::Spec;
 use crate::version::Version;
 
@@ -60,6 +61,11 @@ pub fn changes(old: Option<&Version>, new: &Version) -> Vec<FieldChange> {
             };
             changes.push((name.clone(), values[0].map(text), values[1].map(text)));
         }
+    }
+    let [old_pin, new_pin] =
+        [old, new].map(|version| version.pin.as_ref().map(|pin| short_hex(&pin.config)));
+    if old_pin != new_pin {
+        changes.push(("pinned image".to_owned(), old_pin, new_pin));
     }
     if changes.is_empty() && old.fingerprint != new.fingerprint {
         let hidden = Some(HIDDEN.to_owned());

@@ -178,7 +178,7 @@ fn problem_of(slot: &[&Task], now_ms: u64) -> Option<String> {
     let task = slot.iter().find(|task| task.is_wanted()).or(slot.first())?;
     let error = slot
         .iter()
-        .filter(|task| task.status.state != TaskState::Running)
+        .filter(|task| task.status.state != TaskState::Running && !task.status.is_progress)
         .map(|task| &task.status.error)
         .find(|error| !error.is_empty());
     let plan = &task.plan;
@@ -203,7 +203,10 @@ fn problem_of(slot: &[&Task], now_ms: u64) -> Option<String> {
         })
     } else if task.is_serving() {
         task.remark().cloned()
-    } else if !task.status.error.is_empty() && !task.status.state.has_ended() {
+    } else if !task.status.error.is_empty()
+        && !task.status.is_progress
+        && !task.status.state.has_ended()
+    {
         Some(format!("does not start: {}", task.status.error))
     } else {
         Some(plan.warning.clone()).filter(|warning| !warning.is_empty())

@@ -5,11 +5,14 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use serde_json::json;
-use weft_model::workload::{Definition, EngineInfo, Hidden, Task, TaskState, Workload, Workloads};
+use weft_model::workload::{
+    Definition, EngineInfo, Hidden, ImagePin, Task, TaskState, Workload, Workloads,
+};
 use weft_model::{Node, PublishMode, Revision, ServiceId};
 
 use crate::constraint::{Constraint, Property, architecture};
 use crate::decode::decode;
+use crate::image::ImageKey;
 use crate::options::{TaskOptions, home_index, home_of};
 use crate::spec::{Placement, Platform, STOP_GRACE, Spec};
 
@@ -20,6 +23,10 @@ pub struct Version {
     pub spec: Spec,
     /// Options from its labels.
     pub options: TaskOptions,
+    /// Its image, if that comes from a manager instead of a registry.
+    pub pin: Option<Arc<ImagePin>>,
+    /// Set if a pin or a digest fixes its image, so that nodes can get it from each other.
+    pub image: Option<ImageKey>,
     constraints: Vec<Constraint>,
     pub(crate) preferences: Vec<Property>,
     /// Equal for versions whose containers are equal. It is never stored.
@@ -51,6 +58,8 @@ impl Version {
             preferences: descriptors
                 .filter_map(|text| Property::parse(text).ok())
                 .collect(),
+            pin: None,
+            image: None,
             fingerprint: 0,
             registry_auth: Hidden::default(),
             spec,
@@ -91,7 +100,10 @@ impl Version {
             settings,
             networks,
             &definition.files,
+            definition.pin.as_ref().map(|pin| pin.config),
         ));
+        version.image = ImageKey::new(&version.spec.container().image, definition.pin.as_deref());
+        version.pin.clone_from(&definition.pin);
         version.registry_auth = definition.registry_auth.clone();
         Ok(version)
     }

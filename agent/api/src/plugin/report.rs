@@ -22,6 +22,8 @@ pub struct DockerReport {
     pub is_hung: bool,
     /// Containers with findings, by id.
     pub containers: BTreeMap<String, Findings>,
+    /// Why this manager lacks its copies of pinned images, by their names.
+    pub images: BTreeMap<String, String>,
 }
 
 /// Differences between a container's settings and its endpoints.
@@ -59,12 +61,16 @@ impl DockerReport {
         shadowed.chain(held)
     }
 
-    /// Returns the warnings about all networks and containers.
+    /// Returns the warnings about all networks, images and containers.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let networks = self.networks_in_swarm().map(|advice| advice.to_string());
-        networks.chain(self.containers.values().flat_map(|findings| {
-            let warnings = findings.warnings.iter();
-            warnings.map(|warning| format!("container {}: {warning}", findings.name))
-        }))
+        let images = self.images.iter();
+        let images = images.map(|(name, warning)| format!("image {name}: {warning}"));
+        networks
+            .chain(images)
+            .chain(self.containers.values().flat_map(|findings| {
+                let warnings = findings.warnings.iter();
+                warnings.map(|warning| format!("container {}: {warning}", findings.name))
+            }))
     }
 }

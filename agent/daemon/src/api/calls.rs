@@ -1,8 +1,8 @@
 //! Answers the agents of other nodes.
 
 use anyhow::ensure;
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, TryFutureExt};
 use weft_model::codec::{decode, encode};
 use weft_model::topic::Topic;
 use weft_model::{NodeId, Role, View};
@@ -11,6 +11,7 @@ use weft_raft::control::{NodeHandler, StreamTask};
 use weft_swarm::Swarm;
 
 use super::daemon::Daemon;
+use super::frames::{received, send_all};
 use crate::events::replay::reasons;
 
 /// The components that other nodes can call.
@@ -39,24 +40,11 @@ impl NodeHandler for Callees {
                 Box::pin(daemon.serve_session(caller, stream))
             }));
         }
-        let mut frames = self.swarm.stream(caller, topic, &body)?;
+        let answer = self.swarm.stream(caller, topic, &body)?;
         Ok(Box::new(|stream| {
             Box::pin(async move {
-                let (mut sender, _receiver) = stream.split();
-                loop {
-                    let frame = tokio::select! {
-                        frame = frames.next() => frame,
-                        () = sender.closed() => return,
-                    };
-                    let Some(frame) = frame else {
-                        return sender.finish();
-                    };
-                    // Dropping the stream tells the caller of the failure.
-                    let Ok(frame) = frame else { return };
-                    if sender.send(frame).await.is_err() {
-                        return;
-                    }
-                }
+                let (sender, receiver) = stream.split();
+                send_all(sender, answer(received(receiver))).await;
             })
         }))
     }
@@ -82,12 +70,20 @@ impl Callees {
                 .swarm
                 .details(caller, &body)
                 .map_err(anyhow::Error::msg)?,
+            Topic::ImageUse => {
+                let answer = self.swarm.image_use(caller, &body).await;
+                answer.map_err(anyhow::Error::msg)?
+            }
             Topic::TaskContainers => {
                 let found = self.swarm.task_containers().await;
                 found.map_err(anyhow::Error::msg)?
             }
             Topic::EventReasons => encode(&reasons(&daemon.events.history, decode(&body)?).await?)?,
-            Topic::Assignments | Topic::TaskLogs | Topic::Observe => {
+            Topic::Assignments
+            | Topic::TaskLogs
+            | Topic::Observe
+            | Topic::Container
+            | Topic::Image => {
                 anyhow::bail!("topic {topic:?} has no call; open a stream")
             }
             Topic::TestTunnel => encode(&test(false).map(|(arrives, _)| arrives))?,

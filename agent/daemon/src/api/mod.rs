@@ -14,6 +14,7 @@ pub(super) mod fast_path;
 pub(crate) mod findings;
 mod floating_ips;
 mod former;
+mod frames;
 mod host_ports;
 pub(crate) mod idle_services;
 pub(super) mod member;

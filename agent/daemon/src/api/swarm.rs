@@ -4,18 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use weft_api::ApiFuture;
-use weft_api::types::{ApiError, Port};
+use weft_api::types::{ApiError, Event, Port};
 use weft_base::session::Session;
 use weft_model::command::{Command, NodeChange, ServiceSpec};
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
 use weft_model::{BackendState, Endpoint, EndpointId, NodeId, Role, SwarmNames};
+use weft_raft::transport::FrameStream;
 use weft_swarm::{Departure, Frames, SwarmBackend};
 
 use super::daemon::Daemon;
+use super::frames::{received, send_all};
 use super::service_spec::check_ports;
 use super::services::{PriorState, new_warnings};
 use super::{drain, idle_services};
@@ -107,26 +108,44 @@ impl SwarmBackend for Daemon {
     }
 
     fn open(&self, node: NodeId, topic: Topic, body: Vec<u8>) -> ApiFuture<'_, Frames> {
-        let opening = self.control.open_stream(
-            node,
-            topic,
-            body,
-            self.control.timing().scaled(OPEN_TIMEOUT),
-        );
-        Box::pin(async {
-            let opened = opening
-                .await
-                .map_err(|error| ApiError::failed(error.to_string()))?;
-            let frames = stream::try_unfold(opened, |mut opened| async {
-                let frame = opened.recv().await.map_err(|error| error.to_string())?;
-                Ok(frame.map(|frame| (frame.into(), opened)))
-            });
-            Ok(frames.boxed())
+        Box::pin(async move {
+            let (sender, receiver) = self.open_stream(node, topic, body).await?.split();
+            sender.finish();
+            Ok(received(receiver))
         })
+    }
+
+    fn connect(
+        &self,
+        node: NodeId,
+        topic: Topic,
+        body: Vec<u8>,
+        outgoing: Frames,
+    ) -> ApiFuture<'_, Frames> {
+        Box::pin(async move {
+            let (sender, receiver) = self.open_stream(node, topic, body).await?.split();
+            weft_base::task::spawn(send_all(sender, outgoing));
+            Ok(received(receiver))
+        })
+    }
+
+    fn record(&self, event: Event) {
+        self.events.send_own(event);
     }
 }
 
 impl Daemon {
+    async fn open_stream(
+        &self,
+        node: NodeId,
+        topic: Topic,
+        body: Vec<u8>,
+    ) -> Result<FrameStream, ApiError> {
+        let limit = self.control.timing().scaled(OPEN_TIMEOUT);
+        let opened = self.control.open_stream(node, topic, body, limit).await;
+        opened.map_err(|error| ApiError::failed(error.to_string()))
+    }
+
     /// Leaves the cluster. Its floating IPs move first, and its tasks stop while they still have their networks.
     pub(super) async fn depart(self, force: bool) -> Result<(), ApiError> {
         let is_permitted = |role| force || (role == Role::Worker && self.leader().is_some());

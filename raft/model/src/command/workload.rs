@@ -3,6 +3,7 @@
 //! Only managers have these rows. They are no part of the [`View`](crate::View), because specs contain passwords.
 
 mod apply;
+mod image;
 mod task;
 mod volume;
 
@@ -17,6 +18,7 @@ use crate::codec::{self, since};
 use crate::protocol::{DEPLOYMENTS, POLICIES, TASKS};
 use crate::rows::{FileId, Labels, NetworkId, NodeId, Revision, ServiceId, TaskId};
 
+pub use image::{Digest, ImagePin, Layer};
 pub use task::{Cause, Desired, Restarts, Slot, Task, TaskPlan, TaskState, TaskStatus};
 pub use volume::{VolumeKey, VolumeRecord, VolumeUse};
 
@@ -124,6 +126,12 @@ pub struct Definition {
     pub service: ServiceSpec,
     /// Its secrets and configs. The state machine sets the version of their data.
     pub files: BTreeMap<FileId, Revision>,
+    /// Its image, if that comes from a manager instead of a registry.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub pin: Option<Arc<ImagePin>>,
 }
 
 /// Progress of a rolling update or rollback.
@@ -328,7 +336,9 @@ impl WorkloadCommand {
     /// Returns the protocol version that it requires.
     pub(crate) fn protocol(&self) -> u16 {
         match self {
-            Self::Plan { .. } | Self::SetEngine(..) => codec::required_version(self).max(TASKS),
+            Self::Put { .. } | Self::Plan { .. } | Self::Report(..) | Self::SetEngine(..) => {
+                codec::required_version(self).max(TASKS)
+            }
             Self::TakeFiles(_) | Self::RetireNetwork(_) => DEPLOYMENTS,
             Self::Describe(..) => POLICIES,
             _ => TASKS,

@@ -1,5 +1,6 @@
 use std::sync::Mutex;
 
+use tokio::time::sleep;
 use weft_base::mutex::lock;
 
 use super::*;
@@ -33,8 +34,9 @@ impl Runtime for Fake {
         Ok(Some(container))
     }
 
-    async fn prepare(&self, _: &Assigned) -> Step {
+    async fn prepare(&self, _: &Assigned, progress: &Progress) -> Step {
         if lock(&self.0).0 == "pulling" {
+            progress.send_replace("40%".to_owned());
             return std::future::pending().await;
         }
         self.act("prepare", "created")
@@ -156,5 +158,16 @@ async fn status_names_a_stuck_start_and_a_warning() {
     for (container, text) in [("mounting", "check the storage"), ("running", "differs")] {
         let (status, _) = run(&[(container, Desired::Running)]).await;
         assert!(status.error.contains(text), "{status:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_that_stalls_becomes_a_problem() {
+    for (minutes, text, is_progress) in [(1, "40%", true), (3, "still pulling", false)] {
+        let (status, _) = run(&vec![("pulling", Desired::Running); minutes]).await;
+        assert!(
+            status.error.contains(text) && status.is_progress == is_progress,
+            "{status:?}"
+        );
     }
 }

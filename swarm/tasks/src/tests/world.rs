@@ -63,6 +63,7 @@ pub(super) fn definition(number: u8, spec: &Value) -> Definition {
         registry_auth: Hidden::default(),
         service,
         files: BTreeMap::new(),
+        pin: None,
     }
 }
 

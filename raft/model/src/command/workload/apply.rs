@@ -24,7 +24,11 @@ impl Stamp {
 impl Definition {
     /// Approximate memory. The service repeats parts of the spec.
     pub(crate) fn bytes(&self) -> usize {
-        ROW + 2 * self.spec.0.len() + self.registry_auth.0.len()
+        let pin = self
+            .pin
+            .as_ref()
+            .map_or(0, |pin| size_of_val(&pin.layers[..]));
+        ROW + 2 * self.spec.0.len() + self.registry_auth.0.len() + pin
     }
 }
 

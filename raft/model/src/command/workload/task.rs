@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Stamp;
+use crate::codec::since;
 use crate::rows::{NodeId, Protocol, Revision, ServiceId, TaskId};
 
 /// One container of a workload. It runs once, on one node.
@@ -148,6 +149,12 @@ pub struct TaskStatus {
     pub exit_code: i32,
     /// Ports on its host: protocol, target and published port.
     pub ports: Vec<(Protocol, u16, u16)>,
+    /// Whether `error` only tells how far the transfer of its image has come.
+    #[serde(
+        serialize_with = "since::write::<13, _, _>",
+        deserialize_with = "since::read::<13, _, _>"
+    )]
+    pub is_progress: bool,
 }
 
 impl Task {

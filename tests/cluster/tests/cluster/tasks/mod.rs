@@ -7,9 +7,11 @@ mod commands;
 mod data;
 mod differential;
 mod endings;
+mod images;
 mod membership;
 mod placement;
 mod policy;
+mod reach;
 mod recovery;
 mod secrets;
 mod sessions;
@@ -20,6 +22,7 @@ mod traffic;
 /// Test cases of this folder.
 pub(crate) const CASES: &[&[crate::Case]] = &[
     chaos::CASES,
+    images::CASES,
     traffic::CASES,
     placement::CASES,
     policy::CASES,
@@ -31,6 +34,7 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     api::CASES,
     clients::CASES,
     sessions::CASES,
+    reach::CASES,
     differential::CASES,
     slow_link::CASES,
 ];

@@ -145,6 +145,9 @@ impl Swarm {
         for host in self.hosts().unwrap_or_default() {
             let log = host.log_tail(8).into_iter();
             lines.extend(log.map(|line| format!("{}: {line}", host.name())));
+            let crash = ["grep", "-EA40", "^(panic|fatal error)", "/run/docker/log"];
+            let crash = host.run(&crash).map(|it| it.stdout).unwrap_or_default();
+            lines.extend(String::from_utf8(crash).ok().filter(|it| !it.is_empty()));
         }
         lines.join("\n")
     }
@@ -244,6 +247,16 @@ impl Swarm {
             task.host,
             &format!("docker exec {} sh -ec '{script}'", task.container),
         )
+    }
+
+    /// Fails unless an interactive shell works in a container, also after a change of its terminal's size.
+    pub(super) fn has_terminal(&self, host: usize, container: &str) -> Result<()> {
+        std::fs::write(
+            self.file(host, "/run/terminal.py")?,
+            include_str!("files/terminal.py"),
+        )?;
+        let script = format!("/usr/bin/python3 terminal.py {container} || echo $?");
+        self.prints(host, &script, "5")
     }
 
     /// Waits until a client outside the cluster gets `wanted` from `PORT/PATH` of a host.

@@ -1,4 +1,4 @@
-"""A registry on 127.0.0.1:5000 with the layer /run/box.tar under every name. The argument is USER:PASSWORD."""
+"""A registry on 127.0.0.1:5000 with the layer /run/box.tar under every name. USER:PASSWORD makes it private."""
 
 import base64
 import gzip
@@ -35,16 +35,18 @@ manifest = {
 class Registry(BaseHTTPRequestHandler):
     def handle(self) -> None:
         # Docker tries TLS first, whose greeting need not contain a line break.
-        if self.rfile.peek(1)[:1] != b"\x16":  # type: ignore[attr-defined]
+        if self.rfile.peek(1)[:1] == b"\x16":  # type: ignore[attr-defined]
+            self.wfile.write(b"HTTP/1.0 400 Bad Request\r\n\r\n")
+        else:
             super().handle()
 
     def do_GET(self) -> None:
-        if self.headers["Authorization"] != "Basic " + base64.b64encode(sys.argv[1].encode()).decode():
+        if sys.argv[1:] and self.headers["Authorization"] != "Basic " + base64.b64encode(sys.argv[1].encode()).decode():
             self.answer(401, "application/json", b'{"errors": [{"code": "UNAUTHORIZED"}]}')
         elif "/manifests/" in self.path:
             self.answer(200, MANIFEST, json.dumps(manifest).encode())
         else:
-            self.answer(200, "application/octet-stream", blobs.get(self.path.rsplit("/", 1)[1], b""))
+            self.answer(200, "application/octet-stream", blobs.get(self.path.split("?")[0].rsplit("/", 1)[1], b""))
 
     do_HEAD = do_GET
 

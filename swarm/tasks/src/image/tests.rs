@@ -1,0 +1,235 @@
+use std::collections::BTreeMap;
+use std::io::Read;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+use tar::{Archive, Builder, Header};
+use weft_model::workload::Layer;
+
+use super::archive::{Malformed, Part, Reader};
+use super::import::{Import, Mismatch};
+use super::manifest::Documents;
+use super::*;
+
+type File = (String, Vec<u8>);
+
+const CONFIG: &[u8] = br#"{"rootfs": {}}"#;
+const PLAIN: &[u8] = &[1; 1300];
+const COMPRESSED: &[u8] = b"the same, compressed";
+const TOP: &[u8] = &[2; 1024];
+
+fn archive(files: &[File]) -> Vec<u8> {
+    let mut builder = Builder::new(Vec::new());
+    for (name, content) in files {
+        let mut header = Header::new_ustar();
+        header.set_size(content.len() as u64);
+        builder
+            .append_data(&mut header, name, &content[..])
+            .unwrap();
+    }
+    builder.into_inner().unwrap()
+}
+
+fn blob(content: &[u8]) -> File {
+    (
+        format!("blobs/sha256/{}", hex(&sha256(content))),
+        content.to_vec(),
+    )
+}
+
+fn file(name: &str, content: &[u8]) -> File {
+    (name.to_owned(), content.to_vec())
+}
+
+/// Imports an image whose top layer occurs twice. Returns the files that Docker gets.
+fn import(archive: &[u8], piece: usize) -> Result<BTreeMap<String, Vec<u8>>, Mismatch> {
+    let layers = [(PLAIN, COMPRESSED), (TOP, TOP), (TOP, TOP)].map(|(plain, blob)| Layer {
+        diff_id: sha256(plain),
+        blob: sha256(blob),
+    });
+    let pin = ImagePin {
+        config: sha256(CONFIG),
+        layers: layers.into(),
+        ..ImagePin::default()
+    };
+    let (mut import, mut output) = (Import::new(&pin, 7), Vec::new());
+    for piece in archive.chunks(piece) {
+        output.extend(import.feed(Bytes::copy_from_slice(piece))?.concat());
+    }
+    output.extend(import.finish("own:tag")?);
+    let mut output = Archive::new(&output[..]);
+    let files = output
+        .entries()
+        .unwrap()
+        .map(Result::unwrap)
+        .map(|mut entry| {
+            let mut content = Vec::new();
+            entry.read_to_end(&mut content).unwrap();
+            (entry.path().unwrap().display().to_string(), content)
+        });
+    Ok(files.collect())
+}
+
+#[test]
+fn docker_gets_only_the_pinned_files_and_our_tag() {
+    let theirs = file("manifest.json", br#"[{"RepoTags": ["nginx:latest"]}]"#);
+    let config = file(&format!("{}.json", hex(&sha256(CONFIG))), CONFIG);
+    for (files, lowest) in [
+        (
+            vec![
+                blob(TOP),
+                blob(b"other"),
+                blob(PLAIN),
+                blob(CONFIG),
+                theirs.clone(),
+            ],
+            PLAIN,
+        ),
+        (
+            vec![theirs.clone(), blob(CONFIG), blob(COMPRESSED), blob(TOP)],
+            COMPRESSED,
+        ),
+        (
+            vec![
+                file("a/layer.tar", PLAIN),
+                config,
+                file("b/layer.tar", TOP),
+                theirs,
+            ],
+            PLAIN,
+        ),
+    ] {
+        for piece in [1, 511, 513, 1 << 20] {
+            let output = import(&archive(&files), piece).unwrap();
+            let manifest: Value = serde_json::from_slice(&output["manifest.json"]).unwrap();
+            let content = |name: &Value| &output[name.as_str().unwrap()][..];
+            let layers = manifest[0]["Layers"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(content);
+            assert_eq!(Vec::from_iter(layers), [lowest, TOP, TOP]);
+            assert_eq!(content(&manifest[0]["Config"]), CONFIG);
+            assert_eq!(
+                (output.len(), &manifest[0]["RepoTags"]),
+                (4, &json!(["own:tag"]))
+            );
+        }
+    }
+}
+
+#[test]
+fn other_content_gets_no_manifest() {
+    use Mismatch::{Content, Incomplete};
+    let right = [
+        blob(CONFIG),
+        blob(PLAIN),
+        blob(TOP),
+        file("manifest.json", b"[]"),
+    ];
+    for (at, without) in [Content, Incomplete, Incomplete].into_iter().enumerate() {
+        let (mut changed, mut lacking) = (right.to_vec(), right.to_vec());
+        changed[at].1[3] ^= 1;
+        assert_eq!(import(&archive(&changed), 700), Err(Content));
+        lacking.remove(at);
+        assert_eq!(import(&archive(&lacking), 700), Err(without));
+    }
+    assert_eq!(import(&archive(&right)[..4000], 700), Err(Incomplete));
+    assert_eq!(import(&[b'x'; 4096], 700), Err(Content));
+}
+
+#[test]
+fn extended_header_sets_the_size_of_a_large_file() {
+    let first_part = |fields: &[(&str, &[u8])]| {
+        let mut builder = Builder::new(Vec::new());
+        builder
+            .append_pax_extensions(fields.iter().copied())
+            .unwrap();
+        builder
+            .append_data(&mut Header::new_ustar(), "large", &[][..])
+            .unwrap();
+        Reader::default().next(&mut builder.into_inner().unwrap().into())
+    };
+    let begin = Part::Begin("large".to_owned(), 9_000_000_000);
+    assert_eq!(
+        first_part(&[("mtime", b"1"), ("size", b"9000000000")]),
+        Ok(Some(begin))
+    );
+    assert_eq!(first_part(&[("comment", &[b'x'; 1 << 20])]), Err(Malformed));
+}
+
+#[test]
+fn digest_of_an_index_leads_to_the_image_of_one_architecture() {
+    let link =
+        |content: &[u8]| json!({"digest": format!("sha256:{}", hex(&sha256(content))), "size": 5});
+    let encode = |document: Value| document.to_string().into_bytes();
+    let configs = ["unknown", "arm64", "amd64"].map(|architecture| {
+        encode(
+            json!({"architecture": architecture, "rootfs": {"diff_ids": [link(PLAIN)["digest"]]}}),
+        )
+    });
+    let manifests = configs
+        .each_ref()
+        .map(|it| encode(json!({"config": link(it), "layers": [link(COMPRESSED)]})));
+    let index = encode(json!({"manifests": manifests.each_ref().map(|it| link(it))}));
+    let mut all = Vec::from_iter(configs.iter().chain(&manifests).chain([&index]).cloned());
+    let resolve = |all: &[Vec<u8>], host| {
+        let mut documents = Documents::default();
+        all.iter().for_each(|it| drop(documents.add(it.clone())));
+        documents.resolve(sha256(&index), host)
+    };
+    let pin = resolve(&all, "x86_64").unwrap();
+    assert_eq!(
+        (pin.config, pin.layers[0].blob),
+        (sha256(&configs[2]), sha256(COMPRESSED))
+    );
+    assert_eq!(resolve(&all, "s390x"), None);
+    all[5] = encode(json!({"config": link(&configs[2]), "layers": [link(TOP)]}));
+    assert_eq!(resolve(&all, "x86_64"), None);
+    assert_eq!(
+        Documents::default().add(index),
+        manifests.each_ref().map(|it| sha256(it))
+    );
+}
+
+#[test]
+fn only_names_without_a_host_and_a_digest_are_pinned() {
+    for (name, path, may_be_pinned) in [
+        ("app", "app", true),
+        ("library/app:1.2", "app", true),
+        ("shop/app:latest", "shop/app", true),
+        ("shop/app:1@sha256:0", "shop/app", false),
+        ("localhost/app", "app", false),
+        ("registry:5000/shop/app:1", "shop/app", false),
+        ("docker.io/shop/app", "shop/app", false),
+    ] {
+        let parsed = Reference::parse(name);
+        assert_eq!(
+            (parsed.path, parsed.may_be_pinned()),
+            (path, may_be_pinned),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn only_our_tags_are_recognised() {
+    let name = format!("registry:5000/shop/app:1@sha256:{}", "ab".repeat(32));
+    let key = ImageKey::new(&name, None).unwrap();
+    assert_eq!(key.tag(), "weft.internal/shop/app:abababababababababab");
+    for tag in [key.tag(), key.own_tag()] {
+        assert_eq!(plain_tag(&tag), Some(key.tag().as_str()));
+    }
+    for other in [
+        "shop/app:abababababababababab",
+        "weft.internal/shop/app:latest",
+    ] {
+        assert_eq!(plain_tag(other), None);
+    }
+    // A node that may get one digest must not ask for another name with it.
+    let other = ImageKey {
+        name: "secret".to_owned(),
+        ..key.clone()
+    };
+    assert!(key.is_from_registry() && !other.is_from_registry());
+}
