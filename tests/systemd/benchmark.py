@@ -17,12 +17,26 @@ from urllib.parse import quote
 
 import engines
 from bootstrap import WEFT, Fresh
-from hosts import Failure, eventually
+from hosts import Failure, Host, eventually
 
 ROUNDS = int(os.environ.get("WEFT_ROUNDS", "9"))
 SOCKETS = {"weft": "/run/weft/docker.sock", "Swarm": "/run/docker.sock"}
 REPLICAS = 20
 MEASURES = ["create until running", "container killed until its replacement runs", f"scale from 1 to {REPLICAS}"]
+
+
+def request(host: Host, place: str, method: str, path: str, body: object = None) -> Any:
+    """Asks the Docker API at a socket of a host, without starting a process."""
+    connection = http.client.HTTPConnection("docker")
+    with socket.socket(socket.AF_UNIX) as connection.sock:
+        connection.sock.connect(f"/proc/{host.first}/root{place}")
+        content = None if body is None else json.dumps(body)
+        connection.request(method, f"/v1.41{path}", content, {"Content-Type": "application/json"})
+        response = connection.getresponse()
+        answer = response.read().decode()
+    if response.status >= 300:
+        raise Failure(f"{place}: {method} {path}: {answer}")
+    return json.loads(answer or "null")
 
 
 class System:
@@ -34,16 +48,7 @@ class System:
         self.network = self.call("POST", "/networks/create", {"Name": self.service, "Driver": "overlay"})["Id"]
 
     def call(self, method: str, path: str, body: object = None) -> Any:
-        connection = http.client.HTTPConnection("docker")
-        with socket.socket(socket.AF_UNIX) as connection.sock:
-            connection.sock.connect(f"/proc/{self.fresh.hosts[0].first}/root{SOCKETS[self.name]}")
-            content = None if body is None else json.dumps(body)
-            connection.request(method, f"/v1.41{path}", content, {"Content-Type": "application/json"})
-            response = connection.getresponse()
-            answer = response.read().decode()
-        if response.status >= 300:
-            raise Failure(f"{self.name}: {method} {path}: {answer}")
-        return json.loads(answer or "null")
+        return request(self.fresh.hosts[0], SOCKETS[self.name], method, path, body)
 
     def running(self) -> set[str]:
         tasks = self.call("GET", "/tasks?filters=" + quote(json.dumps({"service": [self.service]})))

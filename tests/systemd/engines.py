@@ -55,9 +55,10 @@ def select() -> None:
     hosts.OPTIONS = hosts.FOR_CONTAINERS
 
 
-def boot(weft: Path, current: bool = False) -> Fresh:
-    """Boots three hosts that have the images."""
+def boot(weft: Path, current: bool = False, count: int = 3, options: Iterable[str] = ()) -> Fresh:
+    """Boots hosts that have the images, with further options of systemd-nspawn."""
     select()
+    hosts.OPTIONS = [*hosts.OPTIONS, *options]
     if current:
         source = current_docker()
         hosts.OPTIONS = hosts.OPTIONS + [f"--bind-ro={source}/{Path(it).name}:/usr/{it}" for it in PROGRAMS]
@@ -65,7 +66,7 @@ def boot(weft: Path, current: bool = False) -> Fresh:
         "/etc/systemd/system/noexec.service": NOEXEC,
         "/etc/systemd/system/sysinit.target.d/noexec.conf": "[Unit]\nRequires=noexec.service\n",
     }
-    fresh = Fresh(weft, 3)
+    fresh = Fresh(weft, count)
     fresh.desk.sh("ln -s /root/target/release/weft /usr/local/bin")
     fresh.desk.write("/root/.curlrc", "silent\nshow-error\nmax-time = 5\n")
     at_once(lambda host: host.sh(f"findmnt --options noexec /run\n{IMAGES}"), fresh.hosts)

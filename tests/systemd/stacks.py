@@ -19,6 +19,7 @@ PASSWORD = "open-sesame-4711"
 # Prints what weft has left on a host. Forwarding and its filter stay until a reboot, since Docker's bridges need them.
 REMAINS = """
 docker --context default ps --all --format '{{.Names}}' --filter label=weft.owner
+docker --context default images --format '{{.Repository}}' | grep weft || true
 docker --context default network ls --format '{{.Name}}' --filter type=custom | grep -vx docker_gwbridge || true
 { cat /proc/self/mounts /proc/[0-9]*/comm; ip link; nft list tables; iptables-save; ls /run /etc /var/lib; } |
     grep -i weft | grep -v "^table inet weft-forward[46]$" || true

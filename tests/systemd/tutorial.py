@@ -9,7 +9,6 @@ import shown
 import stacks
 from bootstrap import Fresh
 from engines import containers, require_equal
-from hosts import Host
 
 PAGE = "docs/tutorial.md"
 # A real Redis, since the tutorial stores a value. Debian's server is a link to the program of redis-tools.
@@ -36,16 +35,12 @@ def run(weft: Path) -> None:
         elif step.block == "# on h3\nsystemctl poweroff\n":
             h3.shut_down()
         else:
-            if step.block.startswith("# on h3") and is_off(h3):
+            if "redis-cli get" in step.block:
                 h3.power_on()
             shown.type_step(fresh, step)
     for host in fresh.hosts:
         require_equal(f"remains on {host.name}", host.sh(stacks.REMAINS), "")
     fresh.report("the tutorial works")
-
-
-def is_off(host: Host) -> bool:
-    return host.process.poll() is not None
 
 
 @contextmanager
