@@ -81,8 +81,26 @@ pub(super) async fn pin(
         Some(kept) => Some(kept),
         None => latest_pin(shared, name).await,
     };
+    pin_anew(shared, cluster, name, known, warnings).await
+}
+
+/// Pins what this manager has under a name. If it has nothing, the `known` pin stays.
+async fn pin_anew(
+    shared: &Shared,
+    cluster: &Cluster,
+    name: &str,
+    known: Option<Arc<ImagePin>>,
+    warnings: &mut Vec<String>,
+) -> Answer<Option<Arc<ImagePin>>> {
     match images::origin(shared, name).await {
         Ok(Origin::Here(id, pin)) => {
+            if let Some(known) = &known
+                && images::is_older(shared, name, &id, known).await == Some(true)
+            {
+                warnings.push(short_line(&format!(
+                    "the service now gets this manager's image {name}, which is older than the one that was deployed; to undo that, run 'docker service rollback'"
+                )));
+            }
             images::adopt(shared, name, &id, &pin).await?;
             Ok(Some(Arc::new(pin)))
         }

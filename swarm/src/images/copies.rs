@@ -106,12 +106,8 @@ impl Replica {
         } else {
             None
         };
-        self.due = Instant::now()
-            + if is_running && failure.is_none() {
-                RECHECK
-            } else {
-                RETRY
-            };
+        let has_copy = is_running && failure.is_none();
+        self.due = Instant::now() + if has_copy { RECHECK } else { RETRY };
         let had_failed = std::mem::replace(&mut self.has_failed, failure.is_some());
         self.warning = failure.filter(|_| had_failed).map(|why| {
             short_line(&format!(

@@ -140,6 +140,21 @@ pub(crate) async fn adopt(
     shared.engine.tag(id, &key.own_tag()).await
 }
 
+/// Whether an image was built before the pinned one of the same name. That is known only while this host has both.
+pub(crate) async fn is_older(
+    shared: &Shared,
+    name: &str,
+    id: &str,
+    pin: &ImagePin,
+) -> Option<bool> {
+    let built_at = |image: &Image| image.created.parse::<jiff::Timestamp>().ok();
+    let pinned = tagged(shared, &ImageKey::new(name, Some(pin))?)
+        .await
+        .ok()?;
+    let image = shared.engine.image(id).await.ok()??;
+    Some(built_at(&image)? < built_at(&pinned.first()?.1)?)
+}
+
 /// Returns the images that have one of weft's two tags, with these.
 pub(super) async fn tagged(
     shared: &Shared,

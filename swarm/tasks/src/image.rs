@@ -11,6 +11,8 @@ use crate::constraint::architecture;
 
 /// Registry host in weft's tags. No public registry can have it.
 const HOST: &str = "weft.internal";
+/// Start of weft's tags. Without it, `docker ps` would take them for IDs, and omit the name.
+const PREFIX: &str = "pin-";
 /// End of weft's tag on an image that its host had already.
 const OWN: &str = "-own";
 /// Digits of a digest in a tag: too many to forge.
@@ -83,7 +85,7 @@ impl ImageKey {
     /// each build.
     pub fn tag(&self) -> String {
         let path = Reference::parse(&self.name).path;
-        format!("{HOST}/{path}:{}", short_hex(&self.digest))
+        format!("{HOST}/{path}:{PREFIX}{}", short_hex(&self.digest))
     }
 
     /// Returns the tag for an image that its host had already, and that weft must therefore never delete.
@@ -95,7 +97,7 @@ impl ImageKey {
 /// Returns [`ImageKey::tag`] for either of weft's tags, and `None` for other names.
 pub fn plain_tag(name: &str) -> Option<&str> {
     let plain = name.strip_suffix(OWN).unwrap_or(name);
-    let (_, digits) = plain.rsplit_once(':')?;
+    let digits = plain.rsplit_once(':')?.1.strip_prefix(PREFIX)?;
     let is_digest = digits.len() == TAG_DIGITS && digits.bytes().all(|it| it.is_ascii_hexdigit());
     (is_digest && Reference::parse(name).host == Some(HOST)).then_some(plain)
 }

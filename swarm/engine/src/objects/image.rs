@@ -17,6 +17,9 @@ pub struct Image {
     pub repo_digests: Vec<String>,
     #[serde(default, deserialize_with = "or_default")]
     pub config: ContainerConfig,
+    /// RFC 3339.
+    #[serde(default)]
+    pub created: String,
     #[serde(default)]
     pub architecture: String,
     #[serde(default)]

@@ -216,12 +216,12 @@ fn only_names_without_a_host_and_a_digest_are_pinned() {
 fn only_our_tags_are_recognised() {
     let name = format!("registry:5000/shop/app:1@sha256:{}", "ab".repeat(32));
     let key = ImageKey::new(&name, None).unwrap();
-    assert_eq!(key.tag(), "weft.internal/shop/app:abababababababababab");
+    assert_eq!(key.tag(), "weft.internal/shop/app:pin-abababababababababab");
     for tag in [key.tag(), key.own_tag()] {
         assert_eq!(plain_tag(&tag), Some(key.tag().as_str()));
     }
     for other in [
-        "shop/app:abababababababababab",
+        "shop/app:pin-abababababababababab",
         "weft.internal/shop/app:latest",
     ] {
         assert_eq!(plain_tag(other), None);

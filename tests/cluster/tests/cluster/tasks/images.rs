@@ -123,6 +123,7 @@ fn stack_runs_on_all_hosts(swarm: &Swarm) -> Result<()> {
     ensure!(hosts(&swarm.running::<4>("shop_app")?) == [1, 2, 3, 4]);
     runs(swarm, "shop_app", 4, "1")?;
     swarm.has_terminal(2, "shop_app.2")?;
+    swarm.until_says(1, "docker ps", &["weft.internal/shop/app:"])?;
     swarm.prints(4, "docker run --rm shop/app cat /release", "own")?;
     let shown = "docker service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} shop_app";
     swarm.prints(1, shown, "shop/app:latest")
@@ -159,7 +160,15 @@ fn rollback_returns_to_the_former_image(swarm: &Swarm) -> Result<()> {
     )?;
     runs(swarm, "shop_app", 4, "3")?;
     swarm.on(1, "docker service rollback --detach shop_app")?;
-    runs(swarm, "shop_app", 4, "2")
+    runs(swarm, "shop_app", 4, "2")?;
+
+    build(swarm, 1, "stale", "1")?;
+    build(swarm, 2, "stale", "2")?;
+    swarm.on(2, &format!("{CREATE} --name stale --replicas 0 stale"))?;
+    has_tags(swarm, 1, "stale", 1)?;
+    let said = swarm.on(1, "docker service update --detach --force stale 2>&1")?;
+    ensure!(said.contains("is older than"), "{said}");
+    swarm.remove("stale")
 }
 
 fn other_content_is_refused(swarm: &Swarm) -> Result<()> {
@@ -284,7 +293,6 @@ fn slow_transfer_changes_its_source(swarm: &Swarm) -> Result<()> {
     )?;
     (1..=3).try_for_each(|host| has_tags(swarm, host, "large", 1).map(drop))?;
     has_tags(swarm, 4, "large", 0)?;
-    // Unpaced, the transfer would fill this queue for longer than an election takes.
     for host in 1..=3 {
         swarm.on(
             host,
