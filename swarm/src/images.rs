@@ -24,7 +24,7 @@ use crate::shared::Shared;
 
 pub use self::cleanup::remove_all as remove_images;
 pub(crate) use self::fetch::{Missing, provide};
-pub(crate) use self::local::{Origin, adopt, architecture, find, is_older, origin};
+pub(crate) use self::local::{Origin, adopt, architecture, find, is_older, origin, tagged_ms};
 pub(crate) use self::serve::serve;
 
 /// Largest window of a transfer: 560 Mbit/s with a round trip of 30 ms.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 use weft_model::name::SHORT_ID;
 use weft_model::{Labels, Protocol};
 
-pub use self::image::{Descriptor, Image, ListedImage, RootFs};
+pub use self::image::{Descriptor, Image, ListedImage, Metadata, RootFs};
 
 /// A network of Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

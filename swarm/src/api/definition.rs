@@ -46,7 +46,7 @@ pub(super) async fn define(
     warnings: &mut Vec<String>,
 ) -> Answer<Box<Definition>> {
     let (shared, mut service) = (&call.shared, service(id, &spec)?);
-    let pin = images::pin(call, cluster, id, &spec, warnings).await?;
+    let sent = spec.clone();
     resolve_engine_ids(shared, &cluster.view, &mut spec).await;
     resolve_networks(&cluster.view, &mut spec, &mut service)?;
     // Clients that send networks at the top also read them there.
@@ -64,13 +64,15 @@ pub(super) async fn define(
     if service.networks.is_empty() && !service.ports.is_empty() {
         service.networks.push(task_network(shared).await?);
     }
-    Ok(Box::new(Definition {
+    let mut definition = Box::new(Definition {
         spec: Hidden(spec.to_json().into()),
         registry_auth,
         service,
         files,
-        pin,
-    }))
+        pin: None,
+    });
+    definition.pin = images::pin(call, cluster, &definition, &sent, warnings).await?;
+    Ok(definition)
 }
 
 fn unknown_labels(spec: &Spec) -> Option<String> {

@@ -8,11 +8,10 @@ use hyper::StatusCode;
 use serde_json::json;
 use tokio::time::timeout;
 use weft_engine::EngineError;
-use weft_model::ServiceId;
 use weft_model::protocol::PEER_IMAGES;
-use weft_model::workload::ImagePin;
+use weft_model::workload::{Definition, ImagePin};
 use weft_tasks::image::Reference;
-use weft_tasks::image_use::is_adjustment;
+use weft_tasks::image_use::{is_adjustment, undisturbed_since};
 use weft_tasks::short_line;
 use weft_tasks::spec::Spec;
 
@@ -48,11 +47,11 @@ pub(super) async fn resolve(call: &Call, name: &str) -> Answer {
     proxy::pass(call, Bytes::new()).await
 }
 
-/// Returns the pin for a spec as its client has sent it.
+/// Returns the pin for a `definition` without one. `sent` is its spec as the client has sent it.
 pub(super) async fn pin(
     call: &Call,
     cluster: &Cluster,
-    id: ServiceId,
+    definition: &Definition,
     sent: &Spec,
     warnings: &mut Vec<String>,
 ) -> Answer<Option<Arc<ImagePin>>> {
@@ -60,7 +59,7 @@ pub(super) async fn pin(
     if !may_be_pinned(shared, name) {
         return Ok(None);
     }
-    let row = cluster.workloads.services.get(&id);
+    let row = cluster.workloads.services.get(&definition.service.id);
     let stored = row.and_then(|row| cluster.versions.current(row));
     let stored = stored.filter(|it| it.spec.container().image == *name);
     let kept = stored.and_then(|it| it.pin.clone());
@@ -75,6 +74,15 @@ pub(super) async fn pin(
             )));
         }
         return Ok(kept);
+    }
+    // A service from Swarm or from 0.3.0 has no pin. Adding one would restart it although nothing has changed.
+    if let Some(stored) = stored.filter(|it| it.pin.is_none())
+        && let Some(since_ms) = undisturbed_since(&cluster.workloads, stored, definition)
+        && images::tagged_ms(shared, name)
+            .await
+            .is_some_and(|ms| ms < since_ms)
+    {
+        return Ok(None);
     }
     // Another manager may have built it.
     let known = match kept {

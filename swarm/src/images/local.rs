@@ -140,6 +140,13 @@ pub(crate) async fn adopt(
     shared.engine.tag(id, &key.own_tag()).await
 }
 
+/// Returns when an image last got a name, in milliseconds since the Unix epoch, if Docker knows that.
+pub(crate) async fn tagged_ms(shared: &Shared, name: &str) -> Option<u64> {
+    let image = shared.unless_hung(shared.engine.image(name)).await.ok()??;
+    let time: jiff::Timestamp = image.metadata.tagged.parse().ok()?;
+    time.as_millisecond().try_into().ok()
+}
+
 /// Whether an image was built before the pinned one of the same name. That is known only while this host has both.
 pub(crate) async fn is_older(
     shared: &Shared,

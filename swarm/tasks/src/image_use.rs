@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use weft_model::workload::{ImagePin, Task, TaskState, Workloads};
+use weft_model::workload::{Definition, ImagePin, Task, TaskState, Workloads};
 use weft_model::{NodeId, Role, View};
 
 use crate::image::ImageKey;
@@ -48,6 +48,15 @@ pub fn is_adjustment(stored: &Spec, sent: &Spec) -> bool {
         task
     };
     stored != sent && containers(stored) == containers(sent)
+}
+
+/// Returns when the oldest task of a service was created, if all its tasks serve, and `new` would replace none of them.
+pub fn undisturbed_since(all: &Workloads, stored: &Version, new: &Definition) -> Option<u64> {
+    let tasks = all.tasks.values();
+    let mut own = tasks.filter(|task| task.service == new.service.id && task.is_wanted());
+    let since = own.clone().map(|task| task.stamp.created_ms).min();
+    let is_same = Version::of(new).is_ok_and(|new| new.fingerprint == stored.fingerprint);
+    since.filter(|_| is_same && own.all(|task| task.is_serving()))
 }
 
 impl<'a> ImageUse<'a> {

@@ -26,6 +26,8 @@ pub struct Image {
     pub size: u64,
     #[serde(rename = "RootFS", default)]
     pub root: RootFs,
+    #[serde(default)]
+    pub metadata: Metadata,
     /// Only in the containerd store, since Docker 28.
     pub descriptor: Option<Descriptor>,
 }
@@ -41,6 +43,13 @@ impl Image {
         let descriptor = self.descriptor.as_ref();
         descriptor.is_some_and(|it| it.annotations.contains_key("io.containerd.image.name"))
     }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+pub struct Metadata {
+    /// RFC 3339. The classic store has the year 1 for an image that was only loaded.
+    #[serde(rename = "LastTagTime", default)]
+    pub tagged: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

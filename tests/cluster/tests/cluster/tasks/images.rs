@@ -3,6 +3,7 @@
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
+use serde_json::json;
 use weft_cluster_tests::cluster::Running;
 use weft_cluster_tests::eventually;
 
@@ -27,6 +28,7 @@ fn built_images_reach_all_nodes() -> Result<()> {
             stack_runs_on_all_hosts,
             only_a_new_build_rolls_the_service,
             rollback_returns_to_the_former_image,
+            first_pin_waits_for_a_change,
             other_content_is_refused,
             other_architecture_uses_its_own_image,
             pulled_images_are_not_pinned,
@@ -169,6 +171,24 @@ fn rollback_returns_to_the_former_image(swarm: &Swarm) -> Result<()> {
     let said = swarm.on(1, "docker service update --detach --force stale 2>&1")?;
     ensure!(said.contains("is older than"), "{said}");
     swarm.remove("stale")
+}
+
+/// For services from Swarm and from 0.3.0.
+fn first_pin_waits_for_a_change(swarm: &Swarm) -> Result<()> {
+    build(swarm, 1, "moved", "1")?;
+    let placement = json!({"Constraints": ["node.hostname==h1"]});
+    let template = json!({"ContainerSpec": {"Image": "moved:latest"}, "Placement": placement});
+    let spec = json!({"Name": "moved", "TaskTemplate": template}).to_string();
+    let created = swarm.request(1, "POST /services/create?keepPin=1", &spec)?;
+    ensure!(created.0 == 201, "{created:?}");
+    let tasks = swarm.running::<1>("moved")?;
+    swarm.update("moved", "--image moved")?;
+    has_tags(swarm, 1, "moved", 0)?;
+    swarm.still_runs("moved", &tasks)?;
+    build(swarm, 1, "moved", "2")?;
+    swarm.update("moved", "--image moved")?;
+    runs(swarm, "moved", 1, "2")?;
+    swarm.remove("moved")
 }
 
 fn other_content_is_refused(swarm: &Swarm) -> Result<()> {
