@@ -152,7 +152,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Tells the peer that it has got everything.
+    /// Sends the end of the data.
     pub(crate) async fn finish(&mut self) {
         // Without a connection, the reader reports the cut.
         let _ = self.outgoing.send(vec![END]).await;

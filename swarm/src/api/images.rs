@@ -92,7 +92,7 @@ pub(super) async fn pin(
     pin_anew(shared, cluster, name, known, warnings).await
 }
 
-/// Pins what this manager has under a name. If it has nothing, the `known` pin stays.
+/// Pins this manager's image of a name. Without one, the `known` pin stays.
 async fn pin_anew(
     shared: &Shared,
     cluster: &Cluster,

@@ -68,7 +68,7 @@ pub(super) async fn bridge(mut pipe: Pipe, mut stream: UnixStream, marker: Optio
         let mut buffer = vec![0; READ_BYTES];
         while let Ok(length @ 1..) = input.read(&mut buffer).await {
             if pipe.writer.write(&buffer[..length]).await.is_err() {
-                // The peer's last output may still have arrived. Reading it tells whether it is complete.
+                // The peer's last output may be queued. The reader detects a cut.
                 return std::future::pending().await;
             }
         }

@@ -207,7 +207,7 @@ pub(crate) async fn find(
     Ok(None)
 }
 
-/// Whether weft has loaded an image, and nobody has given it another name.
+/// Whether an image has only the tags of weft's copies.
 fn is_copy(image: &Image) -> bool {
     let mut names = image.repo_tags.iter();
     names.len() > 0 && names.all(|name| plain_tag(name) == Some(name))

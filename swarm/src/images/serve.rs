@@ -101,7 +101,7 @@ async fn admit(
     Ok((image, place))
 }
 
-/// The tag is what the managers permit. The name counts only if it has the same digest.
+/// The managers authorise the tag. The name is used only if it contains the same digest.
 async fn look_up(shared: &Shared, key: &ImageKey) -> Result<Option<Image>, EngineError> {
     if key.is_from_registry()
         && let Some(image) = shared.engine.image(&key.name).await?

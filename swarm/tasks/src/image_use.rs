@@ -116,7 +116,7 @@ impl<'a> ImageUse<'a> {
     }
 
     /// Returns the nodes that `caller` should ask for an image, in order: the managers, the nodes that have prepared a task
-    /// with it, and then others, which may have kept it.
+    /// with it, and then the remaining nodes.
     pub fn sources(self, caller: NodeId, tag: &str, seed: u64) -> Vec<NodeId> {
         let prepared = self.tasks_with(tag);
         let prepared = prepared.filter(|task| !task.status.container.is_empty());

@@ -15,8 +15,8 @@ use weft_model::workload::{Digest, ImagePin};
 use super::archive::{BLOCK, Malformed, Part, Reader, padding};
 use super::{finish_hash, new_hash, parse_hex};
 
-/// An archive may be this many times as large as its pin says, plus [`SLACK`]. Its layers may be uncompressed, and it may
-/// contain other platforms.
+/// An archive's size limit is this multiple of the pinned size, plus [`SLACK`]. That allows for uncompressed layers and
+/// other platforms.
 const GROWTH: u64 = 32;
 const SLACK: u64 = 4 << 30;
 const MANIFEST: &str = "manifest.json";
