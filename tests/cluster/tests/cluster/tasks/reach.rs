@@ -126,9 +126,10 @@ fn begin_sessions(swarm: &Swarm) -> Result<[Running; 2]> {
     swarm.on(2, "rm -f gate/open")?;
     swarm.until(1, "rm -f out.*; docker exec gated.1 true", "")?;
     let wait = "echo first; until test -e /gate/open; do sleep 0.1; done; echo last";
+    let logs = "trap 'touch out.ended' EXIT; docker logs --follow gated.1 >out.logs";
     let sessions = [
         swarm.begin(1, &format!("docker exec gated.1 sh -c '{wait}' >out.exec"))?,
-        swarm.begin(1, "docker logs --follow gated.1 >out.logs")?,
+        swarm.begin(1, logs)?,
     ];
     swarm.until(1, "cat out.exec; test -s out.logs", "first")?;
     Ok(sessions)
@@ -141,6 +142,8 @@ fn failures_are_never_success(swarm: &Swarm) -> Result<()> {
         &format!("{ON_H2} --mount type=bind,src=/run/gate,dst=/gate"),
     )?;
     let (manager, worker) = (swarm.host(1)?, swarm.host(2)?);
+    // A node counts as down before its connections time out. If it returns in between, its sessions continue.
+    let until_cut = || swarm.until(1, "test -e out.ended", "");
     type Action<'a> = &'a dyn Fn() -> Result<()>;
     let failures: [(&str, Action<'_>, Action<'_>); 6] = [
         ("killed agent", &|| Ok(worker.kill_agent()?), &|| {
@@ -161,11 +164,13 @@ fn failures_are_never_success(swarm: &Swarm) -> Result<()> {
                     "docker exec gated.1 true 2>&1 || true",
                     &["on node h2: it is down"],
                 )?;
+                until_cut()?;
                 Ok(worker.signal_agent(Signal::SIGCONT)?)
             },
         ),
         ("cable", &|| Ok(worker.set_cable(Cable::Silent)?), &|| {
             swarm.until(1, "docker node inspect -f {{.Status.State}} h2", "down")?;
+            until_cut()?;
             Ok(worker.set_cable(Cable::In)?)
         }),
         ("killed Docker", &|| daemon(swarm, 2, "kill"), &|| {
@@ -178,9 +183,12 @@ fn failures_are_never_success(swarm: &Swarm) -> Result<()> {
         // The command itself succeeds, and its node would say so.
         swarm.on(2, "touch gate/open")?;
         repair()?;
-        for session in sessions {
+        for (command, session) in ["exec", "logs"].into_iter().zip(sessions) {
             let ran = session.wait()?;
-            ensure!(![0, 124].contains(&ran.status), "{name}: {ran:?}");
+            ensure!(
+                ![0, 124].contains(&ran.status),
+                "{name}: {command}: {ran:?}"
+            );
         }
     }
     Ok(())
