@@ -114,6 +114,8 @@ pub enum Cause {
     NetworkFull,
     /// The probes of a host's fast path fail, or cannot be sent.
     FastPath,
+    /// A manager cannot get its copy of a pinned image.
+    MissingImage,
     /// Only the message describes the cause. It has no position, because no [`Explanation`] contains it.
     #[default]
     #[serde(other)]

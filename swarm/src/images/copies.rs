@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
-use weft_engine::TIMEOUT;
 use weft_engine::objects::Info;
+use weft_engine::{EngineError, TIMEOUT};
+use weft_model::cause::{Advice, Cause};
 use weft_tasks::image_use::Kept;
 use weft_tasks::short_line;
 
-use super::{fetch, local};
+use super::{Missing, fetch, local};
 use crate::shared::Shared;
 
 /// Pause between looks at the cluster, and time for the planner to create the tasks of a new image.
@@ -31,7 +32,7 @@ struct Replica {
     due: Instant,
     has_failed: bool,
     /// Set from the second failure in a row.
-    warning: Option<String>,
+    warning: Option<Advice>,
 }
 
 /// Never returns.
@@ -47,14 +48,13 @@ pub(super) async fn keep(shared: Arc<Shared>) {
             copies.retain(|tag, _| wanted.contains_key(tag));
             shared.transfers.cleanup_due.notify_one();
         }
-        let mut warnings = BTreeMap::new();
+        let mut warnings = Vec::new();
         for (tag, kept) in &wanted {
             let copy = copies.entry(tag.clone()).or_insert_with(Replica::new);
             if copy.due <= Instant::now() {
                 copy.check(&shared, kept).await;
             }
-            let warning = copy.warning.clone().filter(|_| kept.is_current);
-            warnings.extend(warning.map(|text| (kept.key.name.clone(), text)));
+            warnings.extend(copy.warning.clone().filter(|_| kept.is_current));
         }
         shared.backend.docker_report().send_if_modified(|report| {
             let is_changed = report.images != warnings;
@@ -109,34 +109,49 @@ impl Replica {
         let has_copy = is_running && failure.is_none();
         self.due = Instant::now() + if has_copy { RECHECK } else { RETRY };
         let had_failed = std::mem::replace(&mut self.has_failed, failure.is_some());
-        self.warning = failure.filter(|_| had_failed).map(|why| {
-            short_line(&format!(
-                "this manager has no copy to supply other nodes from: {why}"
-            ))
-        });
+        self.warning = failure.filter(|_| had_failed);
     }
 }
 
-async fn obtain(shared: &Shared, Kept { key, pin, .. }: &Kept) -> Result<(), String> {
-    let found = shared
-        .unless_hung(local::find(shared, key, Some(pin)))
-        .await;
-    if found.map_err(|error| error.to_string())?.is_some() {
+async fn obtain(shared: &Shared, kept: &Kept) -> Result<(), Advice> {
+    let Kept { key, pin, .. } = kept;
+    let warning = |why: &str, remedy| {
+        let (name, why) = (&key.name, short_line(why));
+        let reason =
+            format!("image {name}: this manager has no copy to supply other nodes from: {why}");
+        Advice::new(Cause::MissingImage, reason, remedy)
+    };
+    let of_missing = |missing: Missing| {
+        let remedy = match missing {
+            Missing::Everywhere => "build it on a manager, and deploy again",
+            Missing::ForNow(_) => "run 'weft doctor' on those nodes",
+            Missing::Engine(_) => "see the log of this host's Docker",
+        };
+        warning(&missing.to_string(), remedy)
+    };
+    let found = shared.unless_hung(is_present(shared, kept)).await;
+    if found.map_err(|error| of_missing(Missing::Engine(error)))? {
         return Ok(());
     }
     let needed = pin
         .bytes
         .saturating_mul(LOAD_FACTOR)
         .saturating_add(RESERVE);
-    if let Some(free) = free_space(shared).await.filter(|free| *free < needed) {
-        let [free, needed] = [free, needed].map(|bytes| bytes / 1_000_000);
-        return Err(format!(
-            "Docker's disk has {free} MB free; make room for {needed} MB"
-        ));
+    if free_space(shared).await.is_some_and(|free| free < needed) {
+        // Without the free space: each change of the text would count as a new problem.
+        let why = format!("Docker's disk has less than {} MB free", needed / 1_000_000);
+        return Err(warning(&why, "make room there"));
     }
     let unwatched = watch::Sender::default();
     let provided = fetch::provide(shared, key, Some(pin), &unwatched).await;
-    provided.map(drop).map_err(|missing| missing.to_string())
+    provided.map(drop).map_err(of_missing)
+}
+
+async fn is_present(shared: &Shared, Kept { key, pin, .. }: &Kept) -> Result<bool, EngineError> {
+    // During a load, Docker has the image before its tag, so a copy would pass for the host's own.
+    let transfer = shared.transfers.of(&key.tag());
+    let _turn = transfer.turn.lock().await;
+    Ok(local::find(shared, key, Some(pin)).await?.is_some())
 }
 
 /// Returns `None` if the agent cannot see Docker's directory.

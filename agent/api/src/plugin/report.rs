@@ -22,8 +22,8 @@ pub struct DockerReport {
     pub is_hung: bool,
     /// Containers with findings, by id.
     pub containers: BTreeMap<String, Findings>,
-    /// Why this manager lacks its copies of pinned images, by their names.
-    pub images: BTreeMap<String, String>,
+    /// The pinned images of which this manager cannot get its copy.
+    pub images: Vec<Advice>,
 }
 
 /// Differences between a container's settings and its endpoints.
@@ -38,8 +38,13 @@ pub struct Findings {
 }
 
 impl DockerReport {
+    /// Returns the warnings about networks and images.
+    pub fn advice(&self) -> impl Iterator<Item = Advice> {
+        self.networks_in_swarm().chain(self.images.iter().cloned())
+    }
+
     /// Returns the warnings about networks whose names Swarm has too.
-    pub fn networks_in_swarm(&self) -> impl Iterator<Item = Advice> {
+    fn networks_in_swarm(&self) -> impl Iterator<Item = Advice> {
         let advice = |name, reason, remedy| {
             Advice::new(
                 Cause::NetworkInSwarm,
@@ -63,11 +68,8 @@ impl DockerReport {
 
     /// Returns the warnings about all networks, images and containers.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        let networks = self.networks_in_swarm().map(|advice| advice.to_string());
-        let images = self.images.iter();
-        let images = images.map(|(name, warning)| format!("image {name}: {warning}"));
-        networks
-            .chain(images)
+        self.advice()
+            .map(|advice| advice.to_string())
             .chain(self.containers.values().flat_map(|findings| {
                 let warnings = findings.warnings.iter();
                 warnings.map(|warning| format!("container {}: {warning}", findings.name))

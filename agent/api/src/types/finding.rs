@@ -126,7 +126,7 @@ fn check_of(cause: Cause) -> &'static str {
         Cause::KernelFeature => "kernel",
         Cause::DataplaneStalled => "data-plane",
         Cause::Resolver => "resolver",
-        Cause::EngineHung | Cause::NetworkInSwarm => "docker",
+        Cause::EngineHung | Cause::NetworkInSwarm | Cause::MissingImage => "docker",
         Cause::Task => "task",
         Cause::Policy => "policy",
         Cause::FloatingIp | Cause::AddressConflict => "floating-ip",

@@ -94,7 +94,7 @@ async fn cheap(daemon: &Daemon) -> Diagnosis {
         esp_port_user(daemon),
         DataplaneClient::stalled(&process, STALLED_AFTER)
     );
-    let mut warnings: Vec<_> = daemon.docker.borrow().networks_in_swarm().collect();
+    let mut warnings: Vec<_> = daemon.docker.borrow().advice().collect();
     let own = daemon.member_view(|view, this| Ok(view.nodes.get(&this).cloned()));
     warnings.extend(own.iter().flatten().flat_map(|own| lost_addresses(own)));
     warnings.extend(daemon.enforcer.warnings());

@@ -24,6 +24,7 @@ fn built_images_reach_all_nodes() -> Result<()> {
         4,
         steps![
             stores_are_mixed,
+            image_is_lost_before_its_last_copy,
             unneeded_image_is_left,
             stack_runs_on_all_hosts,
             only_a_new_build_rolls_the_service,
@@ -34,6 +35,7 @@ fn built_images_reach_all_nodes() -> Result<()> {
             pulled_images_are_not_pinned,
             incomplete_image_is_not_pinned,
             digest_outlasts_its_registry,
+            doctor_reports_the_missing_copy,
             slow_transfer_changes_its_source,
             unneeded_image_is_removed,
             images_outlast_their_builder,
@@ -94,6 +96,33 @@ fn has_tags(swarm: &Swarm, host: usize, name: &str, count: usize) -> Result<Stri
     let tags = format!("{TAGS} | grep ^weft.internal/{name}:");
     swarm.until(host, &format!("{tags} | wc -l"), &count.to_string())?;
     swarm.on(host, &format!("{tags} || true"))
+}
+
+/// The warning needs two attempts, for which the following steps leave time.
+fn image_is_lost_before_its_last_copy(swarm: &Swarm) -> Result<()> {
+    daemon(swarm, 3, "stop")?;
+    build(swarm, 2, "lost", "1")?;
+    swarm.on(2, &format!("{CREATE} --name lost --replicas 0 lost"))?;
+    let (copy, own) = (
+        has_tags(swarm, 1, "lost", 1)?,
+        has_tags(swarm, 2, "lost", 1)?,
+    );
+    swarm.on(1, &format!("docker rmi {copy}"))?;
+    swarm.on(2, &format!("docker rmi lost {own}"))?;
+    start_docker(swarm, 3)?;
+    swarm.until_ready()
+}
+
+fn doctor_reports_the_missing_copy(swarm: &Swarm) -> Result<()> {
+    let doctor = "weft doctor || true";
+    let words = ["image lost", "no other node has it", "deploy again"];
+    for host in [3, 1] {
+        swarm.until_says(host, doctor, &words)?;
+    }
+    build(swarm, 1, "lost", "2")?;
+    swarm.update("lost", "--image lost")?;
+    swarm.until(1, "weft doctor | grep -c 'image lost' || true", "0")?;
+    swarm.remove("lost")
 }
 
 /// Its removal takes a minute, which the following steps use.
