@@ -68,12 +68,15 @@ impl Pipe {
         (topic, body): (Topic, Vec<u8>),
         limit: usize,
     ) -> Result<Self, String> {
-        if shared.plugin().with_view(|view| view.is_down(node)) {
-            return Err("it is down".to_owned());
-        }
         let (sender, outgoing) = queue();
-        let incoming = shared.backend.connect(node, topic, body, outgoing).await;
-        Ok(Self::new(sender, incoming.map_err(|it| it.message)?, limit))
+        // A node that counts as down may be back already, and have the exit code of an `exec` that has outlasted the gap.
+        match shared.backend.connect(node, topic, body, outgoing).await {
+            Ok(incoming) => Ok(Self::new(sender, incoming, limit)),
+            Err(error) => {
+                shared.check_up(node)?;
+                Err(error.message)
+            }
+        }
     }
 
     /// Returns the frames for another node that has opened a pipe. `serve` runs for as long as that node reads them.

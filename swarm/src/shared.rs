@@ -144,6 +144,14 @@ impl Shared {
         }
     }
 
+    /// Fails if a node counts as down.
+    pub(crate) fn check_up(&self, node: NodeId) -> Result<(), String> {
+        if self.plugin().with_view(|view| view.is_down(node)) {
+            return Err("it is down".to_owned());
+        }
+        Ok(())
+    }
+
     /// Shows a warning about these containers in the status, in place of the last one with this key.
     pub(crate) fn warn_of_containers(&self, key: &str, names: &[String], warning: &str) {
         let findings = (!names.is_empty()).then(|| Findings {

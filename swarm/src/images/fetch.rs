@@ -253,6 +253,8 @@ impl Fetch<'_> {
 
     /// Returns the pipe after the verdict, and the size of the image.
     async fn open(&self, source: NodeId, content: Content) -> Result<(Pipe, u64), Failure> {
+        // The next source must not wait for a timeout.
+        self.shared.check_up(source)?;
         let key = self.key.clone();
         let request = (Topic::Image, feed::encode(&Request { key, content })?);
         let mut pipe = Pipe::open(self.shared, source, request, WINDOW).await?;

@@ -165,7 +165,9 @@ fn failures_are_never_success(swarm: &Swarm) -> Result<()> {
                     &["on node h2: it is down"],
                 )?;
                 until_cut()?;
-                Ok(worker.signal_agent(Signal::SIGCONT)?)
+                worker.signal_agent(Signal::SIGCONT)?;
+                // It answers before it counts as ready.
+                swarm.on(1, "docker logs gated.1").map(drop)
             },
         ),
         ("cable", &|| Ok(worker.set_cable(Cable::Silent)?), &|| {
