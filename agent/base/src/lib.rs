@@ -6,6 +6,7 @@ pub mod ages;
 pub mod backoff;
 pub mod duration;
 pub mod files;
+pub mod hex;
 #[cfg(feature = "process")]
 pub mod http;
 mod journal;

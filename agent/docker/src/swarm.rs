@@ -10,6 +10,7 @@ use weft_engine::Engine;
 use weft_engine::objects::Membership;
 use weft_host::config::Config;
 use weft_host::ports::DATA_PATH_PORT;
+use weft_tasks::decode::items;
 
 /// Time limit for each request.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -45,9 +46,6 @@ impl Swarm {
     }
 
     fn of(info: &Value, networks: &Value) -> Option<Self> {
-        fn items(list: &Value) -> impl Iterator<Item = &Value> {
-            list.as_array().into_iter().flatten()
-        }
         let range = |text: &Value| text.as_str()?.parse().ok();
         let membership = Membership::deserialize(&info["Swarm"]).ok()?;
         let cluster = &info["Swarm"]["Cluster"];

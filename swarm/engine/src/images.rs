@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use hyper::body::{Body, Incoming};
-use hyper::{Request, Response};
+use hyper::{Method, Request, Response};
 use serde_json::Value;
 use tokio::time::timeout;
 use weft_base::http::{Lines, segment};
@@ -33,10 +33,7 @@ impl Engine {
         let (repository, tag) = name.rsplit_once(':').unwrap_or((name, ""));
         let [id, repository, tag] = [id, repository, tag].map(segment);
         let path = format!("/images/{id}/tag?repo={repository}&tag={tag}");
-        let tagged = timeout(TIMEOUT, self.send(Request::post(path), Vec::new())).await;
-        tagged
-            .map_err(|_| EngineError::TimedOut(TIMEOUT))?
-            .map(drop)
+        self.ask(Method::POST, &path, None, TIMEOUT).await.map(drop)
     }
 
     /// Removes a tag, and its image if that has no other. Docker refuses if a container would lose its image.

@@ -24,8 +24,7 @@ use weft_netns::listeners::{IPPROTO_TCP, parse_table_line};
 use weft_tasks::plan::LOST_AFTER;
 use weft_tasks::spec::Spec;
 
-use super::runner::transient;
-use super::runner::{Fault, Step};
+use super::runner::{Fault, Step, transient};
 use crate::feed::Assigned;
 use crate::shared::Shared;
 

@@ -12,6 +12,7 @@ use weft_engine::{EngineError, TIMEOUT};
 use weft_model::limits::ENGINE_BYTES;
 use weft_model::workload::EngineInfo;
 use weft_tasks::container::TASK_ID;
+use weft_tasks::decode::items;
 use weft_tasks::volumes::{is_anonymous, is_local};
 
 use super::Executor;
@@ -150,9 +151,6 @@ fn add_volumes(info: &mut EngineInfo, listed: &Volumes) {
 }
 
 fn description(info: &Value, plugins: &Value) -> EngineInfo {
-    fn items(list: &Value) -> impl Iterator<Item = &Value> {
-        list.as_array().into_iter().flatten()
-    }
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let labels = items(&info["Labels"]).filter_map(|label| label.as_str()?.split_once('='));
     let drivers = [

@@ -67,7 +67,7 @@ impl Executor {
 
     /// Whether all nodes speak a protocol version with tasks.
     fn cluster_runs_tasks(&self) -> bool {
-        self.shared.plugin().with_view(|view| view.is_at(TASKS))
+        self.shared.is_at(TASKS)
     }
 
     /// Whether the cluster knows that this node takes no tasks, and has none for it.
@@ -177,21 +177,13 @@ impl Executor {
             // A stopped Docker keeps its description.
             now = EngineInfo {
                 is_up: false,
-                is_hung: is_hung
-                    && self
-                        .shared
-                        .plugin()
-                        .with_view(|view| view.is_at(ENGINE_PROBES)),
+                is_hung: is_hung && self.shared.is_at(ENGINE_PROBES),
                 ..known?.clone()
             };
         } else if known.is_some_and(|known| !known.is_up) && !self.has_inspected(assignment) {
             return None;
         }
-        if !self
-            .shared
-            .plugin()
-            .with_view(|view| view.is_at(VOLUME_RECORDS))
-        {
+        if !self.shared.is_at(VOLUME_RECORDS) {
             (now.id, now.remote_volumes, now.omits_volumes) = Default::default();
         }
         (Some(&now) != known).then_some(now)

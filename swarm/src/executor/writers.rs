@@ -10,8 +10,7 @@ use weft_tasks::beside::reporters;
 use weft_tasks::container::{SERVICE_NAME, TASK_ID, is_task};
 use weft_tasks::writers::{Origin, Storage, contested};
 
-use super::runner::Step;
-use super::runner::transient;
+use super::runner::{Step, transient};
 use crate::feed::{Assigned, Assignment};
 use crate::shared::Shared;
 

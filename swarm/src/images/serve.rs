@@ -43,15 +43,11 @@ async fn answer(
     request: &Request,
     writer: &mut Writer,
 ) -> Result<(), String> {
-    let admitted = admit(shared, caller, &request.key).await;
-    let (verdict, admitted): (Verdict, _) = match admitted {
-        Ok((image, place)) => (Ok(image.size), Some((image, place))),
-        Err(refusal) => (Err(refusal), None),
+    let (image, place) = match admit(shared, caller, &request.key).await {
+        Ok(admitted) => admitted,
+        Err(refusal) => return write(writer, &feed::encode(&Verdict::Err(refusal))?).await,
     };
-    write(writer, &feed::encode(&verdict)?).await?;
-    let Some((image, place)) = admitted else {
-        return Ok(());
-    };
+    write(writer, &feed::encode(&Verdict::Ok(image.size))?).await?;
     if request.content == Content::Description {
         let description = shared.unless_hung(local::describe(shared, &image)).await;
         let description = description.map_err(|error| error.to_string())?;

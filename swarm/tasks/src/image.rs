@@ -5,6 +5,7 @@ pub mod import;
 pub mod manifest;
 
 use serde::{Deserialize, Serialize};
+use weft_base::hex;
 use weft_model::workload::{Digest, ImagePin};
 
 use crate::constraint::architecture;
@@ -123,16 +124,12 @@ fn parse_hex(text: &str) -> Option<Digest> {
 
 /// Formats a digest as `sha256:HEX`.
 pub fn format_digest(digest: &Digest) -> String {
-    format!("sha256:{}", hex(digest))
-}
-
-fn hex(digest: &Digest) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("sha256:{}", hex::encode(digest))
 }
 
 /// Formats the part of a digest that tags and messages show.
 pub fn short_hex(digest: &Digest) -> String {
-    hex(digest)[..TAG_DIGITS].to_owned()
+    hex::encode(digest)[..TAG_DIGITS].to_owned()
 }
 
 fn finish_hash(hash: ring::digest::Context) -> Digest {

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 
 use ring::digest::{Context, SHA256};
 use weft_base::files::{flush_directory_of, replace_durably, replace_with};
+use weft_base::hex;
 use weft_base::mutex::lock;
 
 /// Device, inode and time of the last change.
@@ -68,9 +69,7 @@ pub(super) fn digest_of(mut content: impl BufRead) -> io::Result<String> {
         let len = chunk.len();
         content.consume(len);
     }
-    let digest = context.finish();
-    let bytes = digest.as_ref().iter();
-    Ok(bytes.map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(context.finish().as_ref()))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use weft_base::files;
+use weft_base::{files, hex};
 use weft_model::{CONTAINER, Endpoint, EndpointId, View};
 use weft_overlay::NetnsRef;
 use weft_plugins::ContainerInterface;
@@ -145,8 +145,7 @@ impl Records {
     fn file(&self, container: &str, ifname: &str) -> PathBuf {
         let key = format!("{ifname}/{container}");
         let digest = ring::digest::digest(&ring::digest::SHA256, key.as_bytes());
-        let name = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
-        self.attached.join(name.collect::<String>())
+        self.attached.join(hex::encode(digest.as_ref()))
     }
 }
 

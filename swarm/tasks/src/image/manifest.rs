@@ -9,6 +9,7 @@ use serde_json::Value;
 use weft_model::workload::{Digest, ImagePin, Layer};
 
 use super::{fits, parse_digest, sha256};
+use crate::decode::items;
 
 /// Total size of an image's documents. Usually they have a few kilobytes.
 pub const DOCUMENT_BYTES: usize = 4 << 20;
@@ -80,10 +81,6 @@ fn image(manifest: &Value, config: Digest, settings: &Value) -> Option<ImagePin>
 
 fn parse(document: &[u8]) -> Value {
     serde_json::from_slice(document).unwrap_or_default()
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> + Clone {
-    list.as_array().into_iter().flatten()
 }
 
 fn digest_of(descriptor: &Value) -> Option<Digest> {

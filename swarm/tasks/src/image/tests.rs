@@ -32,7 +32,7 @@ fn archive(files: &[File]) -> Vec<u8> {
 
 fn blob(content: &[u8]) -> File {
     (
-        format!("blobs/sha256/{}", hex(&sha256(content))),
+        format!("blobs/sha256/{}", hex::encode(&sha256(content))),
         content.to_vec(),
     )
 }
@@ -73,7 +73,7 @@ fn import(archive: &[u8], piece: usize) -> Result<BTreeMap<String, Vec<u8>>, Mis
 #[test]
 fn docker_gets_only_the_pinned_files_and_our_tag() {
     let theirs = file("manifest.json", br#"[{"RepoTags": ["nginx:latest"]}]"#);
-    let config = file(&format!("{}.json", hex(&sha256(CONFIG))), CONFIG);
+    let config = file(&format!("{}.json", hex::encode(&sha256(CONFIG))), CONFIG);
     for (files, lowest) in [
         (
             vec![
@@ -160,8 +160,7 @@ fn extended_header_sets_the_size_of_a_large_file() {
 
 #[test]
 fn digest_of_an_index_leads_to_the_image_of_one_architecture() {
-    let link =
-        |content: &[u8]| json!({"digest": format!("sha256:{}", hex(&sha256(content))), "size": 5});
+    let link = |content: &[u8]| json!({"digest": format!("sha256:{}", hex::encode(&sha256(content))), "size": 5});
     let encode = |document: Value| document.to_string().into_bytes();
     let configs = ["unknown", "arm64", "amd64"].map(|architecture| {
         encode(

@@ -1,0 +1,16 @@
+//! Hexadecimal text, as for hashes.
+
+/// Writes two lower-case digits for each byte.
+pub fn encode(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_bytes_keep_their_zero() {
+        assert_eq!(encode(&[0, 0x0a, 0xff]), "000aff");
+    }
+}
