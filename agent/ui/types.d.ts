@@ -73,6 +73,7 @@ declare namespace Api {
       mode: string;
       stack: string | null;
       image: string;
+      pin: { summary: string } | null;
       completed: number | null;
       running: number;
       desired: number;

@@ -29,6 +29,7 @@ mod proxy;
 mod prune;
 mod reach;
 mod remote;
+mod replica;
 mod routes;
 mod server;
 mod services;

@@ -347,6 +347,7 @@ mod tests {
             files: [(FileId::MIN, 1)].into(),
             pin: None,
             is_safe_by_default: true,
+            release: None,
         };
         all.definitions
             .insert((ServiceId::MIN, 1), Arc::new(definition));

@@ -8,7 +8,7 @@ use tracing::debug;
 use weft_api::plugin::is_refusal;
 use weft_api::types::ApiError;
 use weft_base::mutex::lock;
-use weft_model::protocol::{DATA_IDENTITY, POLICIES, VOLUME_RECORDS};
+use weft_model::protocol::{DATA_IDENTITY, POLICIES, RELEASES, VOLUME_RECORDS};
 use weft_model::workload::{UpdatePhase, WorkloadCommand, WorkloadPlan, Workloads};
 use weft_model::{LABEL_DIGEST, LABEL_WORKLOAD, ServiceId};
 use weft_policy::{Policy, labels};
@@ -72,13 +72,26 @@ async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
             (result, _) => _ = result?,
         }
     }
-    for command in descriptions(shared) {
+    for command in descriptions(shared).into_iter().chain(publications(shared)) {
         // A lasting refusal must not make the planner spin.
         if let Err(error) = shared.backend.submit(command).await {
-            debug!(%error, "cannot describe a service to policies yet");
+            debug!(%error, "cannot complete a service of an earlier release yet");
         }
     }
     Ok(decisions.again_in)
+}
+
+/// Returns the commands that record the names of images that 0.4.0 has pinned.
+fn publications(shared: &Shared) -> Vec<WorkloadCommand> {
+    let all = shared.backend.workloads().unwrap_or_default();
+    if !shared.is_at(RELEASES) || all.definitions.values().all(|it| it.pin.is_none()) {
+        return Vec::new();
+    }
+    let releases = weft_tasks::release::unrecorded(&all, &shared.versions(&all));
+    releases
+        .into_values()
+        .map(WorkloadCommand::Publish)
+        .collect()
 }
 
 /// Returns the commands that let selectors find the workloads of earlier releases.

@@ -15,6 +15,7 @@ mod deployments;
 mod execs;
 mod executor;
 mod feed;
+mod image_names;
 mod images;
 mod leader;
 mod leftovers;

@@ -21,6 +21,7 @@ use weft_tasks::version::Versions;
 use crate::activity::Activity;
 use crate::backend::{Departure, SwarmBackend};
 use crate::execs::Execs;
+use crate::image_names::ImageNames;
 use crate::storage::Storage;
 use crate::transfers::Transfers;
 
@@ -53,6 +54,7 @@ pub(crate) struct Shared {
     pub(crate) remote_requests: Arc<Semaphore>,
     pub(crate) execs: Execs,
     pub(crate) transfers: Transfers,
+    pub(crate) image_names: ImageNames,
     pub(crate) storage: Storage,
     /// Notified when volumes or paths may have changed.
     pub(crate) storage_changed: Notify,
@@ -78,6 +80,7 @@ impl Shared {
             remote_requests: Arc::new(Semaphore::new(REMOTE_REQUESTS)),
             execs: Execs::default(),
             transfers: Transfers::default(),
+            image_names: ImageNames::default(),
             versions: Mutex::default(),
         }
     }

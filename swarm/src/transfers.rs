@@ -8,6 +8,8 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 use weft_base::mutex::lock;
 use weft_model::NodeId;
+use weft_model::workload::Digest;
+use weft_tasks::image::format_digest;
 
 /// Images that a node sends at the same time. Further nodes wait, and then get it from those that have it by now.
 const SENDS: usize = 2;
@@ -20,13 +22,15 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 pub(crate) struct Transfers {
     pub(crate) sends: Arc<Semaphore>,
     pub(crate) receptions: Semaphore,
+    /// One `docker save` runs at a time, because each may need the size of its image on the disk.
+    pub(crate) export: Arc<Semaphore>,
     /// Whether the agent stops. Each running `docker save` has a receiver.
     pub(crate) is_stopping: watch::Sender<bool>,
     /// Notified when images may have become unneeded.
     pub(crate) cleanup_due: Notify,
-    /// By tag.
+    /// By tag, or by digest for weft's files.
     images: Mutex<BTreeMap<String, Arc<Transfer>>>,
-    /// The tags that were asked for since the last cleanup.
+    /// The tags and digests that were asked for since the last cleanup.
     used: Mutex<BTreeSet<String>>,
     /// When a node has sent other content, by tag and node.
     mismatches: Mutex<BTreeMap<(String, NodeId), Instant>>,
@@ -46,6 +50,7 @@ impl Default for Transfers {
             sends: Arc::new(Semaphore::new(SENDS)),
             is_stopping: watch::Sender::new(false),
             receptions: Semaphore::new(RECEPTIONS),
+            export: Arc::new(Semaphore::new(1)),
             cleanup_due: Notify::new(),
             images: Mutex::default(),
             used: Mutex::default(),
@@ -64,6 +69,14 @@ impl Transfers {
         let mut all = lock(&self.images);
         all.retain(|_, transfer| Arc::strong_count(transfer) > 1);
         all.entry(tag.to_owned()).or_default().clone()
+    }
+
+    pub(crate) fn of_files(&self, image: Digest) -> Arc<Transfer> {
+        self.of(&format_digest(&image))
+    }
+
+    pub(crate) fn note_use_of_files(&self, image: Digest) {
+        self.note_use(&format_digest(&image));
     }
 
     /// Protects a tag from the next cleanup, whose list of needed images may be older.

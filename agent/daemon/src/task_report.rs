@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use weft_api::types::{Task, TaskWarning, TasksStatus, Workload};
+use weft_api::types::{PinnedImage, Task, TaskWarning, TasksStatus, Workload};
 use weft_base::mutex;
 use weft_host::facts::now_ms;
-use weft_model::workload::Desired;
+use weft_model::workload::{Desired, Release};
 use weft_model::{Node, NodeId, ServiceId};
 use weft_raft::control::ControlPlane;
-use weft_tasks::beside;
 use weft_tasks::container::STACK;
+use weft_tasks::image::format_digest;
 use weft_tasks::plan::inventory::{DataWarning, Inventory};
 use weft_tasks::summary::{self, Summary};
 use weft_tasks::version::{Version, Versions};
+use weft_tasks::{beside, release};
 
 /// Warnings of one service in the status. Its replicas usually share their problem.
 const STATUS_WARNINGS: usize = 3;
@@ -133,6 +134,10 @@ fn describe(
         mode: mode.name().to_owned(),
         stack: summary.spec.labels.get(STACK).cloned(),
         image: summary.spec.container().image.clone(),
+        pin: summary
+            .release
+            .is_pinned()
+            .then(|| pinned_image(summary.release)),
         running: summary.running(nodes),
         // A finished job must not look like missing replicas.
         desired: if mode.is_job() {
@@ -150,6 +155,19 @@ fn describe(
         update: update.map(|update| summary::update_state(update).to_owned()),
         tasks: tasks.collect(),
         warnings: summary.problems(now_ms().unsigned_abs()),
+    }
+}
+
+fn pinned_image(release: &Release) -> PinnedImage {
+    let pins = release.pins.iter();
+    let has_origin = !release.host.is_empty();
+    PinnedImage {
+        digests: pins
+            .map(|pin| (pin.architecture.clone(), format_digest(&pin.config)))
+            .collect(),
+        host: has_origin.then(|| release.host.clone()),
+        built_ms: has_origin.then_some(release.named_ms),
+        summary: release::describe(release),
     }
 }
 

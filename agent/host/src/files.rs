@@ -24,5 +24,11 @@ pub const FORMER_ADDRESSES: &str = "addresses";
 /// File in the data directory, with a line for each network: Docker's id, name of the weft network.
 pub const KNOWN_NETWORKS: &str = "docker-networks";
 
+/// Directory in the data directory, with the files of pinned images as `HASH/HASH`.
+pub const IMAGES: &str = "images";
+
+/// Start of the names of unverified files in [`IMAGES`].
+pub const PARTIAL_IMAGE: &str = "partial-";
+
 /// Files in the data directory with the history of events, the older one first.
 pub const EVENT_HISTORY: [&str; 2] = ["events.1", "events"];

@@ -112,6 +112,7 @@ function unitDetails(model, unit) {
       Ready: badge(readiness(unit), tone),
       Stack: workload?.stack,
       Image: image(workload?.image),
+      "Pinned build": workload?.pin?.summary,
       Tasks: workload && h("a", { href: viewHref("tasks", { filter: `${name}.` }) }, workload.mode),
       Update: workload?.update,
       Networks: networkLinks(networks),

@@ -297,6 +297,7 @@ fn commands() -> Vec<Command> {
                 files: [(crate::rows::FileId::MAX, 2)].into(),
                 pin: None,
                 is_safe_by_default: false,
+                release: None,
             }),
         })),
         Command::PutPolicy(Box::new(policy(1, "db"))),

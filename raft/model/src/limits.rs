@@ -142,6 +142,8 @@ pub const FREED_ADDRESSES: usize = 65_536;
 
 /// Services with tasks.
 pub const WORKLOADS: usize = 8192;
+/// Names of images that the cluster remembers although no service has them.
+pub const FORMER_IMAGE_NAMES: usize = 512;
 /// Replicas of one service, or completions of one job.
 pub const REPLICAS: u64 = 4096;
 /// Tasks of a cluster, including those that have ended.

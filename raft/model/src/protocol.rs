@@ -76,3 +76,6 @@ pub const ENCRYPTED_PORTS: u16 = 14;
 
 /// Protocol version from which records identify data, and cover bound paths and shared storage.
 pub const DATA_IDENTITY: u16 = 14;
+
+/// The cluster remembers the releases of pinned names, and transfers omit the layers that their receiver has.
+pub const RELEASES: u16 = 14;

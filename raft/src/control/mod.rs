@@ -193,6 +193,7 @@ impl ControlPlane {
         Box::pin(async move {
             let limits = &mut config.limits;
             limits.idle_timeout = config.timing.scaled(limits.idle_timeout);
+            limits.session_idle_timeout = config.timing.scaled(limits.session_idle_timeout);
             limits.handshake_timeout = config.timing.scaled(limits.handshake_timeout);
             let claim = Arc::new(DirLock::acquire(&config.data_dir)?);
             let vault = Arc::new(Vault::new(&config.data_dir));

@@ -74,7 +74,9 @@ impl Core {
             return Ok((connection, lease.clone()));
         }
         // The small windows are only for streams that may remain unread.
-        let purpose = if topic.is_paced_by_agents() {
+        let purpose = if topic == Topic::Container {
+            ConnectionPurpose::Sessions
+        } else if topic.is_paced_by_agents() {
             ConnectionPurpose::Calls
         } else {
             ConnectionPurpose::Bulk

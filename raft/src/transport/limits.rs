@@ -43,6 +43,9 @@ pub struct TransportLimits {
     pub max_peers: usize,
     /// Time without packets after which a peer counts as lost.
     pub idle_timeout: Duration,
+    /// The same for the sessions of clients, which cannot be repeated. It exceeds twice the time after which a node's
+    /// tasks move, because QUIC doubles the pause between its probes.
+    pub session_idle_timeout: Duration,
     /// Keep-alive interval of the dialling side. Shorter than `idle_timeout`, also than the 1.5 s of
     /// protocol 11, by the time to repeat a lost packet.
     pub keep_alive: Duration,
@@ -82,6 +85,7 @@ impl Default for TransportLimits {
             max_request_bytes: 256 << 20,
             max_peers: 1024,
             idle_timeout: Duration::from_millis(2500),
+            session_idle_timeout: Duration::from_secs(60),
             keep_alive: Duration::from_secs(1),
             handshake_timeout: Duration::from_secs(2),
             peering_patience: Duration::from_secs(3),

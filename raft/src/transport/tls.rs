@@ -56,6 +56,8 @@ pub(super) enum ConnectionPurpose {
     Calls,
     /// Streams that may remain unread.
     Bulk,
+    /// Streams that outlast a gap in the network.
+    Sessions,
     /// Peering.
     Peering,
 }
@@ -112,7 +114,8 @@ impl Credentials {
         tls.session_storage = Arc::new(NoServerSessionStorage {});
         let tls = QuicServerConfig::try_from(tls).map_err(general)?;
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));
-        let mut transport = transport(limits);
+        // The shorter timeout of both sides counts (RFC 9000 section 10.1), so the dialling side chooses.
+        let mut transport = transport(limits.session_idle_timeout);
         transport
             .max_concurrent_bidi_streams(limits.max_stranger_streams.into())
             .receive_window(STRANGER_WINDOW.into());
@@ -209,7 +212,9 @@ fn finish_client(
     // Twice the sum of its streams, because a window grows only after a part of it was read.
     let bulk_window = limits.max_streams.saturating_mul(2 * BULK_STREAM_WINDOW);
     let (alpn, window, stream_window) = match protocol {
-        ConnectionPurpose::Calls => (ALPN, CONNECTION_WINDOW, STREAM_WINDOW),
+        ConnectionPurpose::Calls | ConnectionPurpose::Sessions => {
+            (ALPN, CONNECTION_WINDOW, STREAM_WINDOW)
+        }
         ConnectionPurpose::Bulk => (ALPN, bulk_window, BULK_STREAM_WINDOW),
         ConnectionPurpose::Peering => (PEERING_ALPN, PEERING_WINDOW, STREAM_WINDOW),
     };
@@ -218,7 +223,10 @@ fn finish_client(
     tls.enable_sni = false;
     let tls = QuicClientConfig::try_from(tls).map_err(general)?;
     let mut config = quinn::ClientConfig::new(Arc::new(tls));
-    let mut transport = transport(limits);
+    let mut transport = transport(match protocol {
+        ConnectionPurpose::Sessions => limits.session_idle_timeout,
+        _ => limits.idle_timeout,
+    });
     // The dialling side opens the streams and sends the keep-alives; their acknowledgements show that the
     // peer is alive.
     transport
@@ -230,9 +238,9 @@ fn finish_client(
     Ok(config)
 }
 
-fn transport(limits: &TransportLimits) -> TransportConfig {
+fn transport(idle_timeout: Duration) -> TransportConfig {
     let mut config = TransportConfig::default();
-    let idle = IdleTimeout::try_from(limits.idle_timeout).ok();
+    let idle = IdleTimeout::try_from(idle_timeout).ok();
     config
         .max_idle_timeout(idle)
         .initial_rtt(INITIAL_RTT)

@@ -4,6 +4,8 @@
 
 use std::collections::HashMap;
 use std::fmt::Display;
+use std::ops::Range;
+use std::path::PathBuf;
 
 use bytes::{Buf, Bytes, BytesMut};
 use h2::client::SendRequest;
@@ -20,6 +22,8 @@ use crate::{Engine, EngineError, TIMEOUT};
 const PREFIX_BYTES: usize = 5;
 /// Largest answer. Registries accept no larger manifest.
 const ANSWER_BYTES: usize = 5 << 20;
+/// The default of 64 KiB would slow down the reading of layers.
+const WINDOW: u32 = 2 << 20;
 /// Status codes of gRPC.
 const OK: &str = "0";
 const NOT_FOUND: &str = "5";
@@ -30,23 +34,50 @@ pub struct ContentStore {
     namespace: String,
 }
 
-/// `InfoRequest` and `ReadContentRequest`.
+/// `InfoRequest`, `ReadContentRequest`, `ListContentRequest` and `PluginsRequest`.
 #[derive(Message)]
-struct Blob {
+struct Query {
+    /// A digest, or a filter.
     #[prost(string, tag = "1")]
-    digest: String,
+    subject: String,
+    #[prost(uint64, tag = "2")]
+    offset: u64,
+    /// 0 reads to the end.
+    #[prost(uint64, tag = "3")]
+    size: u64,
 }
 
+/// `InfoResponse` and `ListContentResponse`.
 #[derive(Message)]
-struct InfoResponse {
-    #[prost(message, tag = "1")]
-    info: Option<Info>,
+struct Blobs {
+    #[prost(message, repeated, tag = "1")]
+    blobs: Vec<BlobInfo>,
 }
 
+/// A file of the store.
 #[derive(Message)]
-struct Info {
+pub struct BlobInfo {
+    /// `sha256:HEX`.
+    #[prost(string, tag = "1")]
+    pub digest: String,
+    /// In bytes.
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    /// They name its origin, among other things.
     #[prost(map = "string, string", tag = "5")]
-    labels: HashMap<String, String>,
+    pub labels: HashMap<String, String>,
+}
+
+#[derive(Message)]
+struct PluginsResponse {
+    #[prost(message, repeated, tag = "1")]
+    plugins: Vec<Plugin>,
+}
+
+#[derive(Message)]
+struct Plugin {
+    #[prost(map = "string, string", tag = "5")]
+    exports: HashMap<String, String>,
 }
 
 #[derive(Message)]
@@ -69,36 +100,86 @@ impl Engine {
         };
         let stream = UnixStream::connect(address).await;
         let stream = stream.map_err(|error| failed(format_args!("{address}: {error}")))?;
-        let (client, connection) = h2::client::handshake(stream).await.map_err(failed)?;
+        let mut settings = h2::client::Builder::new();
+        settings
+            .initial_window_size(WINDOW)
+            .initial_connection_window_size(WINDOW);
+        let (client, connection) = settings.handshake(stream).await.map_err(failed)?;
         weft_base::task::spawn(connection);
         let namespace = namespace.to_owned();
         Ok(ContentStore { client, namespace })
     }
 }
 
+impl Query {
+    fn of(subject: &str) -> Self {
+        Self {
+            subject: subject.to_owned(),
+            ..Self::default()
+        }
+    }
+}
+
 impl ContentStore {
-    /// Returns the labels of a blob; `None` if the store lacks it.
-    pub async fn labels(
-        &self,
-        digest: &str,
-    ) -> Result<Option<HashMap<String, String>>, EngineError> {
-        let answers = self.call::<InfoResponse>("Info", digest).await?;
-        let info = answers.and_then(|mut all| all.pop()?.info);
-        Ok(info.map(|info| info.labels))
+    /// Describes a blob; `None` if the store lacks it.
+    pub async fn info(&self, digest: &str) -> Result<Option<BlobInfo>, EngineError> {
+        let answers = self
+            .call::<Blobs>("content.v1.Content/Info", Query::of(digest))
+            .await?;
+        Ok(answers.and_then(|mut all| all.pop()?.blobs.pop()))
+    }
+
+    /// Finds a blob that containerd has unpacked to this digest.
+    pub async fn compressed(&self, digest: &str) -> Result<Option<BlobInfo>, EngineError> {
+        let filter = format!(r#"labels."containerd.io/uncompressed"=="{digest}""#);
+        let answers = self
+            .call::<Blobs>("content.v1.Content/List", Query::of(&filter))
+            .await?;
+        Ok(answers.and_then(|mut all| all.pop()?.blobs.pop()))
     }
 
     /// Returns a small blob; `None` if the store lacks it.
     pub async fn read(&self, digest: &str) -> Result<Option<Vec<u8>>, EngineError> {
-        let parts = self.call::<ReadContentResponse>("Read", digest).await?;
-        Ok(parts.map(|all| all.into_iter().flat_map(|part| part.data).collect()))
+        self.read_part(Query::of(digest)).await
+    }
+
+    /// Returns a small part of a blob; `None` if the store lacks it.
+    pub async fn read_range(
+        &self,
+        digest: &str,
+        range: Range<u64>,
+    ) -> Result<Option<Vec<u8>>, EngineError> {
+        let query = Query {
+            offset: range.start,
+            size: range.end - range.start,
+            ..Query::of(digest)
+        };
+        self.read_part(query).await
+    }
+
+    async fn read_part(&self, query: Query) -> Result<Option<Vec<u8>>, EngineError> {
+        let parts = self
+            .call::<ReadContentResponse>("content.v1.Content/Read", query)
+            .await?;
+        Ok(parts.map(|all| Vec::from_iter(all.into_iter().map(|part| part.data)).concat()))
+    }
+
+    /// Returns its directory.
+    pub async fn root(&self) -> Result<Option<PathBuf>, EngineError> {
+        let filter = Query::of(r#"type=="io.containerd.content.v1""#);
+        let answers = self
+            .call::<PluginsResponse>("introspection.v1.Introspection/Plugins", filter)
+            .await?;
+        let root = answers.and_then(|mut all| all.pop()?.plugins.pop()?.exports.remove("root"));
+        Ok(root.map(PathBuf::from))
     }
 
     async fn call<T: Message + Default>(
         &self,
         method: &str,
-        digest: &str,
+        query: Query,
     ) -> Result<Option<Vec<T>>, EngineError> {
-        let answer = timeout(TIMEOUT, self.exchange(method, digest)).await;
+        let answer = timeout(TIMEOUT, self.exchange(method, &query)).await;
         let (mut body, trailers) = answer.map_err(|_| EngineError::TimedOut(TIMEOUT))??;
         let text = |name| trailers.get(name).and_then(|value| value.to_str().ok());
         match text("grpc-status") {
@@ -119,19 +200,14 @@ impl ContentStore {
     async fn exchange(
         &self,
         method: &str,
-        digest: &str,
+        query: &Query,
     ) -> Result<(BytesMut, HeaderMap), EngineError> {
-        let message = Blob {
-            digest: digest.to_owned(),
-        }
-        .encode_to_vec();
+        let message = query.encode_to_vec();
         let framed = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
-        let request = Request::post(format!(
-            "http://containerd/containerd.services.content.v1.Content/{method}"
-        ))
-        .header(CONTENT_TYPE, "application/grpc")
-        .header(TE, "trailers")
-        .header("containerd-namespace", &self.namespace);
+        let request = Request::post(format!("http://containerd/containerd.services.{method}"))
+            .header(CONTENT_TYPE, "application/grpc")
+            .header(TE, "trailers")
+            .header("containerd-namespace", &self.namespace);
         let request = request.body(()).map_err(failed)?;
         let mut client = self.client.clone().ready().await.map_err(failed)?;
         let (response, mut output) = client.send_request(request, false).map_err(failed)?;
@@ -146,7 +222,8 @@ impl ContentStore {
             body.extend_from_slice(&part);
             if body.len() > ANSWER_BYTES {
                 return Err(failed(format_args!(
-                    "{digest} has more than {ANSWER_BYTES} bytes"
+                    "{} has more than {ANSWER_BYTES} bytes",
+                    query.subject
                 )));
             }
         }

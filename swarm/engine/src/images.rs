@@ -1,6 +1,7 @@
 //! Requests about images.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Incoming};
@@ -22,9 +23,32 @@ impl Engine {
         }
     }
 
+    /// Lists all images.
+    pub async fn images(&self) -> Result<Vec<ListedImage>, EngineError> {
+        self.get("/images/json", TIMEOUT).await
+    }
+
+    /// Asks a registry for the digest of an image. `credentials` is as for [`Self::pull`].
+    pub async fn registry_digest(
+        &self,
+        image: &str,
+        credentials: &[u8],
+        limit: Duration,
+    ) -> Result<String, EngineError> {
+        let head = Request::get(format!("/distribution/{}/json", segment(image)));
+        let head = head.header("X-Registry-Auth", credentials);
+        let answer = timeout(limit, async {
+            read(self.send(head, Vec::new()).await?).await
+        });
+        let answer = answer.await.map_err(|_| EngineError::TimedOut(limit))??;
+        let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
+        let digest = answer["Descriptor"]["digest"].as_str();
+        Ok(digest.unwrap_or_default().to_owned())
+    }
+
     /// Lists the tags of all images.
     pub async fn tags(&self) -> Result<Vec<String>, EngineError> {
-        let images: Vec<ListedImage> = self.get("/images/json", TIMEOUT).await?;
+        let images = self.images().await?;
         Ok(images.into_iter().flat_map(|it| it.repo_tags).collect())
     }
 

@@ -34,7 +34,7 @@ use weft_model::Labels;
 use self::activation::Listener;
 use self::objects::{Connection, Container, Event, Image, Info, Listed, Membership, Network};
 
-pub use self::containerd::ContentStore;
+pub use self::containerd::{BlobInfo, ContentStore};
 pub use self::turns::Turns;
 
 /// Timeout for questions during a call to the plugin.

@@ -53,6 +53,11 @@ pub fn blames_registry(error: &str) -> bool {
     causes.iter().any(|cause| error.contains(cause))
 }
 
+/// Whether a container was not created because its image is missing.
+pub fn lacks_image(error: &str) -> bool {
+    error.contains("No such image")
+}
+
 /// Removes arguments from Docker's error about a command. Docker quotes the program, which is the whole command if that
 /// was written as one word, and may then contain a password.
 pub fn without_arguments(error: &str) -> String {

@@ -123,6 +123,8 @@ pub struct Info {
     pub swarm: Membership,
     #[serde(rename = "SecurityOptions", default, deserialize_with = "or_default")]
     pub security_options: Vec<String>,
+    #[serde(rename = "DriverStatus", default, deserialize_with = "or_default")]
+    pub driver_status: Vec<[String; 2]>,
 }
 
 /// The engine's part in a Swarm.
@@ -292,6 +294,12 @@ impl Network {
 }
 
 impl Info {
+    /// Whether containerd stores its images.
+    pub fn uses_containerd(&self) -> bool {
+        let mut status = self.driver_status.iter();
+        status.any(|[_, value]| value.starts_with("io.containerd.snapshotter."))
+    }
+
     /// Returns the host's user and group IDs of root in containers. With `--userns-remap`, they name the data directory.
     pub fn remapped_root(&self) -> Option<(u32, u32)> {
         self.security_options

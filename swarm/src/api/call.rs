@@ -9,14 +9,15 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
+use hyper::header::USER_AGENT;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use weft_api::types::{ApiError, Cause, ErrorCode};
 use weft_base::http::segment;
 use weft_engine::EngineError;
-use weft_model::workload::Stamp;
-use weft_model::{NodeId, Revision};
+use weft_model::workload::{Hidden, Stamp};
+use weft_model::{NodeId, Revision, ServiceId};
 use weft_tasks::filter::Filters;
 use weft_tasks::http1::RequestHead;
 use weft_tasks::short_line;
@@ -37,6 +38,8 @@ pub(super) struct Call {
     pub(super) remote: Option<Remote>,
     /// Set if it comes from another node, which is a manager.
     pub(super) manager: Option<NodeId>,
+    /// Set if it names a service in place of a container.
+    pub(super) service: Option<ServiceId>,
     /// Decoded segments of the path.
     path: Vec<String>,
     query: Vec<(String, String)>,
@@ -62,6 +65,7 @@ impl Call {
             head,
             remote: None,
             manager: None,
+            service: None,
         }
     }
 
@@ -131,6 +135,23 @@ impl Call {
 
     pub(super) fn filters(&self, known: &[&str]) -> Answer<Filters> {
         Ok(Filters::parse(self.parameter("filters"))?.only(known)?)
+    }
+
+    /// Returns the client's name and version; empty if it sends none.
+    pub(super) fn program(&self) -> &str {
+        let header = self.head.headers.get(USER_AGENT);
+        header.and_then(|it| it.to_str().ok()).unwrap_or_default()
+    }
+
+    /// Whether the client is `docker`.
+    pub(super) fn is_docker_command(&self) -> bool {
+        self.program().starts_with("Docker-Client/")
+    }
+
+    /// Returns the client's credentials for a registry.
+    pub(super) fn credentials(&self) -> Option<Hidden> {
+        let header = self.head.headers.get("x-registry-auth")?;
+        (!header.is_empty()).then(|| Hidden(header.as_bytes().into()))
     }
 
     /// Returns the version that an update is based on.

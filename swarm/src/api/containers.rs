@@ -18,6 +18,9 @@ use super::{identity, proxy};
 use crate::shared::Shared;
 use crate::sockets;
 
+/// Where `/system/df` lists containers: before and since API 1.52.
+const CONTAINER_LISTS: [&[&str]; 2] = [&["Containers"], &["ContainerUsage", "Items"]];
+
 pub(super) async fn create(call: &Call, body: Bytes) -> Answer {
     let Ok(mut request) = serde_json::from_slice::<Fields>(&body) else {
         return proxy::pass(call, body).await;
@@ -91,11 +94,13 @@ pub(super) async fn usage(call: &Call) -> Answer {
         Ok(usage) => usage,
         Err(refusal) => return Ok(refusal),
     };
-    if let Some(mut containers) = usage.content.get::<Vec<Fields>>("Containers") {
-        for container in &mut containers {
-            show(&call.shared, container).await?;
+    for path in CONTAINER_LISTS {
+        if let Some(mut containers) = usage.content.get_at::<Vec<Fields>>(path) {
+            for container in &mut containers {
+                show(&call.shared, container).await?;
+            }
+            usage.content.set_at(path, &containers);
         }
-        usage.content.set("Containers", &containers);
     }
     usage.answer()
 }
@@ -164,4 +169,20 @@ async fn networks_of(
         networks.extend(row.map(|row| (name, row)));
     }
     Ok(networks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_lists_of_the_disk_usage_are_translated() {
+        let text = r#"{"Containers":["copy"],"ContainerUsage":{"TotalCount":1,"Items":["copy"]}}"#;
+        let mut usage: Fields = serde_json::from_str(text).unwrap();
+        for path in CONTAINER_LISTS {
+            assert_eq!(usage.get_at::<Vec<String>>(path).unwrap(), ["copy"]);
+            usage.set_at(path, &["app"]);
+        }
+        assert_eq!(usage.encode(), text.replace("copy", "app"));
+    }
 }

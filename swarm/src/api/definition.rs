@@ -27,7 +27,7 @@ use weft_tasks::{short_line, volumes};
 use super::call::{Answer, Call, Failure};
 use super::cluster::Cluster;
 use super::identity::{self, BUILT_IN};
-use super::images;
+use super::images::Pinning;
 use crate::shared::Shared;
 
 const SCHEDULER: &str = "weft.scheduler";
@@ -45,8 +45,10 @@ pub(super) async fn define(
     registry_auth: Hidden,
     warnings: &mut Vec<String>,
 ) -> Answer<Box<Definition>> {
+    let row = cluster.workloads.services.get(&id);
+    let stored = row.and_then(|row| cluster.versions.current(row));
+    let pinning = Pinning::new(call, cluster, stored, &mut spec);
     let (shared, mut service) = (&call.shared, service(id, &spec)?);
-    let sent = spec.clone();
     resolve_engine_ids(shared, &cluster.view, &mut spec).await;
     resolve_networks(&cluster.view, &mut spec, &mut service)?;
     // Clients that send networks at the top also read them there.
@@ -74,8 +76,9 @@ pub(super) async fn define(
         files,
         pin: None,
         is_safe_by_default,
+        release: None,
     });
-    definition.pin = images::pin(call, cluster, &definition, &sent, warnings).await?;
+    warnings.extend(pinning.apply(spec, &mut definition).await?);
     Ok(definition)
 }
 

@@ -37,6 +37,23 @@ impl Fields {
         }
     }
 
+    /// Like [`Self::get`], for a field of nested objects.
+    pub(super) fn get_at<T: DeserializeOwned>(&self, path: &[&str]) -> Option<T> {
+        match path.split_first()? {
+            (key, []) => self.get(key),
+            (key, rest) => self.child(key).get_at(rest),
+        }
+    }
+
+    /// Like [`Self::set`], for a field of nested objects.
+    pub(super) fn set_at(&mut self, path: &[&str], value: &impl Serialize) {
+        match path {
+            [] => {}
+            [key] => self.set(key, value),
+            [key, rest @ ..] => self.edit_child(key, |child| child.set_at(rest, value)),
+        }
+    }
+
     pub(super) fn remove(&mut self, key: &str) {
         self.0.retain(|(name, _)| !name.eq_ignore_ascii_case(key));
     }

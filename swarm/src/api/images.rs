@@ -1,4 +1,4 @@
-//! Pins the images that this manager has built or loaded.
+//! Gives a service its release, by the rule of [`weft_tasks::release`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,142 +8,267 @@ use hyper::StatusCode;
 use serde_json::json;
 use tokio::time::timeout;
 use weft_engine::EngineError;
-use weft_model::protocol::PEER_IMAGES;
-use weft_model::workload::{Definition, ImagePin};
-use weft_tasks::image::Reference;
-use weft_tasks::image_use::{is_adjustment, undisturbed_since};
+use weft_model::protocol::{PEER_IMAGES, RELEASES};
+use weft_model::workload::{Definition, Hidden, Release};
+use weft_tasks::image::{Reference, canonical_name, fits};
+use weft_tasks::release::{self, Candidates, Intent};
 use weft_tasks::short_line;
 use weft_tasks::spec::Spec;
+use weft_tasks::version::Version;
 
 use super::call::{Answer, Call, Failure, ok};
 use super::cluster::Cluster;
 use super::proxy;
-use crate::images::{self, Origin};
+use crate::images::{self, Listing, Named};
 use crate::shared::Shared;
 
 /// Time for noticing a new build in an update that does not take it.
 const GLANCE: Duration = Duration::from_secs(2);
+/// Time for which a deployment waits for the copy of its build. Docker's library for Python gives up after a minute.
+const COPYING: Duration = Duration::from_secs(45);
+/// Label with the image as the stack file names it.
+const STACK_IMAGE: &str = "com.docker.stack.image";
 
-fn may_be_pinned(shared: &Shared, name: &str) -> bool {
-    Reference::parse(name).may_be_pinned() && shared.is_at(PEER_IMAGES)
+/// The choice of one service's release.
+pub(super) struct Pinning<'a> {
+    shared: &'a Arc<Shared>,
+    cluster: &'a Cluster,
+    stored: Option<&'a Version>,
+    intent: Intent,
+    warnings: Vec<String>,
 }
 
 /// `/distribution/NAME/json`. Before a deployment, the client asks for the registry's digest, and adds it to the spec. For
-/// an image that will be pinned, that would be a stranger's image of the same name. Clients ignore an empty digest.
+/// an image that will be pinned, that would be another image of the same name. Clients ignore an empty digest.
 pub(super) async fn resolve(call: &Call, name: &str) -> Answer {
     let shared = &call.shared;
-    if may_be_pinned(shared, name) && shared.backend.workloads().is_some() {
-        let is_pinned = match images::origin(shared, name).await {
-            Ok(Origin::Here(..)) => true,
-            Ok(Origin::Registry) => false,
-            Ok(Origin::Unknown) | Err(_) => latest_pin(shared, name).await.is_some(),
-        };
-        if is_pinned {
-            return ok(
-                json!({"Descriptor": {"mediaType": "", "digest": "", "size": 0}, "Platforms": []}),
-            );
-        }
+    let may_be_pinned = Reference::parse(name).digest.is_none() && shared.is_at(PEER_IMAGES);
+    if !may_be_pinned || shared.backend.workloads().is_none() {
+        return proxy::pass(call, Bytes::new()).await;
     }
-    proxy::pass(call, Bytes::new()).await
-}
-
-/// Returns the pin for a `definition` without one. `sent` is its spec as the client has sent it.
-pub(super) async fn pin(
-    call: &Call,
-    cluster: &Cluster,
-    definition: &Definition,
-    sent: &Spec,
-    warnings: &mut Vec<String>,
-) -> Answer<Option<Arc<ImagePin>>> {
-    let (shared, name) = (&call.shared, &sent.container().image);
-    if !may_be_pinned(shared, name) {
-        return Ok(None);
-    }
-    let row = cluster.workloads.services.get(&definition.service.id);
-    let stored = row.and_then(|row| cluster.versions.current(row));
-    let stored = stored.filter(|it| it.spec.container().image == *name);
-    let kept = stored.and_then(|it| it.pin.clone());
-    if call.flag("keepPin") || stored.is_some_and(|it| is_adjustment(&it.spec, sent)) {
-        if let Some(kept) = &kept
-            && let Ok(Ok(Origin::Here(_, built))) =
-                timeout(GLANCE, images::origin(shared, name)).await
-            && built.config != kept.config
-        {
-            warnings.push(short_line(&format!(
-                "this manager has another build of image {name}, which this update does not roll out; to do that, deploy again, or update with only --image"
-            )));
-        }
-        return Ok(kept);
-    }
-    // A service from Swarm or from 0.3.0 has no pin. Adding one would restart it although nothing has changed.
-    if let Some(stored) = stored.filter(|it| it.pin.is_none())
-        && let Some(since_ms) = undisturbed_since(&cluster.workloads, stored, definition)
-        && images::tagged_ms(shared, name)
-            .await
-            .is_some_and(|ms| ms < since_ms)
-    {
-        return Ok(None);
-    }
-    // Another manager may have built it.
-    let known = match kept {
-        Some(kept) => Some(kept),
-        None => latest_pin(shared, name).await,
+    // Another manager may just have pinned the name. Without a leader, the deployment fails anyway.
+    shared.backend.catch_up().await;
+    let all = shared.backend.workloads().unwrap_or_default();
+    let known = release::known(&all, &shared.versions(&all), name);
+    let credentials = call.credentials().unwrap_or_default();
+    let local = images::named(shared, name, &credentials.0)
+        .await
+        .unwrap_or_default();
+    let candidates = Candidates {
+        name,
+        known: known.as_deref(),
+        running: None,
+        local: local.as_ref().map(|it| &it.release),
     };
-    pin_anew(shared, cluster, name, known, warnings).await
+    if !candidates.choose(Intent::Deploy).release.is_pinned() {
+        return proxy::pass(call, Bytes::new()).await;
+    }
+    shared.image_names.announce(call.program(), name);
+    ok(json!({"Descriptor": {"mediaType": "", "digest": "", "size": 0}, "Platforms": []}))
 }
 
-/// Pins this manager's image of a name. Without one, the `known` pin stays.
-async fn pin_anew(
-    shared: &Shared,
-    cluster: &Cluster,
-    name: &str,
-    known: Option<Arc<ImagePin>>,
-    warnings: &mut Vec<String>,
-) -> Answer<Option<Arc<ImagePin>>> {
-    match images::origin(shared, name).await {
-        Ok(Origin::Here(id, pin)) => {
-            if let Some(known) = &known
-                && images::is_older(shared, name, &id, known).await == Some(true)
-            {
-                warnings.push(short_line(&format!(
-                    "the service now gets this manager's image {name}, which is older than the one that was deployed; to undo that, run 'docker service rollback'"
-                )));
-            }
-            images::adopt(shared, name, &id, &pin).await?;
-            Ok(Some(Arc::new(pin)))
-        }
-        Ok(Origin::Registry) => Ok(None),
-        Ok(Origin::Unknown) => Ok(known),
-        // Without its pin, the service could pull a stranger's image.
-        Err(EngineError::Refused { message }) if known.is_some() => {
-            let message = format!(
-                "cannot pin image {name}: {message}; build it again, or remove it from this manager"
-            );
-            Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, message))
-        }
-        Err(EngineError::Refused { message }) => {
-            let message =
-                format!("image {name} is not pinned, so each node needs its own: {message}");
-            warnings.push(short_line(&message));
-            Ok(None)
-        }
-        // Managers need no Docker.
-        Err(_) if !has_docker(shared, cluster) => Ok(known),
-        Err(error) => {
-            let message =
-                format!("cannot look for a new build of image {name} on this manager: {error}");
-            warnings.push(short_line(&message));
-            Ok(known)
+impl<'a> Pinning<'a> {
+    /// Removes the [marks](release::mark) from the spec.
+    pub(super) fn new(
+        call: &'a Call,
+        cluster: &'a Cluster,
+        stored: Option<&'a Version>,
+        sent: &mut Spec,
+    ) -> Self {
+        let (shared, name) = (&call.shared, &sent.container().image);
+        let is_deploying =
+            call.is_docker_command() || shared.image_names.take_announcement(call.program(), name);
+        let intent = Intent::take(sent, stored.map(|it| &it.spec), is_deploying);
+        Self {
+            shared,
+            cluster,
+            stored,
+            intent: if call.flag("keepPin") {
+                Intent::Keep
+            } else {
+                intent
+            },
+            warnings: Vec::new(),
         }
     }
-}
 
-fn has_docker(shared: &Shared, cluster: &Cluster) -> bool {
-    let this = shared.backend.local_node();
-    this.is_some_and(|node| cluster.workloads.engines.contains_key(&node))
-        || shared.config.docker.socket.exists()
-}
+    /// Completes the definition of `spec`. Returns warnings.
+    pub(super) async fn apply(
+        mut self,
+        mut spec: Spec,
+        definition: &mut Definition,
+    ) -> Answer<Vec<String>> {
+        if !self.shared.is_at(PEER_IMAGES) {
+            return Ok(Vec::new());
+        }
+        let release = self.choose(&spec, definition).await?;
+        let image = &mut spec.task_template.container_spec.image;
+        self.adjust_digest(image, &release, &definition.registry_auth.0)
+            .await;
+        definition.spec = Hidden(spec.to_json().into());
+        if self.shared.is_at(RELEASES) {
+            definition.release = Some(release);
+        } else {
+            let mut pins = release.pins.iter();
+            let native = pins.find(|pin| fits(&pin.architecture, std::env::consts::ARCH));
+            definition.pin = native.or(release.pins.first()).cloned();
+        }
+        Ok(self.warnings.iter().map(|text| short_line(text)).collect())
+    }
 
-async fn latest_pin(shared: &Shared, name: &str) -> Option<Arc<ImagePin>> {
-    shared.image_use(|all| all.latest_pin(name)).await.flatten()
+    async fn choose(&mut self, spec: &Spec, definition: &Definition) -> Answer<Arc<Release>> {
+        let (image, credentials) = (&spec.container().image, &definition.registry_auth.0);
+        let name = image.split_once('@').map_or(&image[..], |(name, _)| name);
+        let known = release::known(&self.cluster.workloads, &self.cluster.versions, name);
+        let is_fixed = name != image && !self.repeats_digest(spec);
+        let running = self.stored.map(|it| &it.release);
+        let running = running.filter(|it| it.name == canonical_name(name));
+        let local = if is_fixed || self.intent == Intent::Keep {
+            self.glance(name, credentials, running).await
+        } else {
+            let has_pin = known.as_ref().is_some_and(|it| it.offered().is_pinned());
+            self.local(name, credentials, has_pin).await?
+        };
+        if self.runs_unpinned(definition, local.as_ref()) {
+            return Ok(release::from_registry(name));
+        }
+        let candidates = Candidates {
+            name,
+            known: known.as_deref(),
+            running,
+            local: local.as_ref().map(|it| &it.release),
+        };
+        let choice = candidates.choose(self.intent);
+        if is_fixed && choice.release.is_pinned() {
+            return Ok(release::from_registry(name));
+        }
+        self.warnings
+            .extend(choice.notice.map(|it| it.explain(&choice.release)));
+        if self.intent == Intent::Keep || !choice.release.is_pinned() {
+            return Ok(choice.release);
+        }
+        let mut release = Arc::unwrap_or_clone(choice.release);
+        let own = local.filter(|it| it.release.has_content(&release.pins));
+        let asking = images::ask_registry(self.shared, name, credentials);
+        let (listing, ()) = tokio::join!(asking, self.secure(own.as_ref()));
+        release.hides_registry = match listing {
+            Listing::Digest(digest) => own.is_none_or(|own| own.id != digest),
+            Listing::Absent => false,
+            Listing::Unavailable => running.is_some_and(|it| it.hides_registry),
+        };
+        self.warnings.extend(release::warning(&release));
+        Ok(Arc::new(release))
+    }
+
+    /// Makes a pin and a digest replace each other. With neither, each node could run another image.
+    async fn adjust_digest(&self, image: &mut String, release: &Release, credentials: &[u8]) {
+        let had_pin = self
+            .stored
+            .is_some_and(|it| it.release.is_pinned() && it.release.name == release.name);
+        match image.find('@') {
+            Some(digest) if release.is_pinned() => image.truncate(digest),
+            None if had_pin && !release.is_pinned() => {
+                if let Listing::Digest(digest) =
+                    images::ask_registry(self.shared, image, credentials).await
+                {
+                    *image = format!("{image}@{digest}");
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the digest is not from the stack file. With `--resolve-image never` or `changed`, the client repeats that of
+    /// the last deployment.
+    fn repeats_digest(&self, spec: &Spec) -> bool {
+        let image = &spec.container().image;
+        let is_only_a_tag = |written: &String| {
+            Reference::parse(written).digest.is_none()
+                && canonical_name(written) == canonical_name(image)
+        };
+        self.intent == Intent::Deploy
+            && spec.labels.get(STACK_IMAGE).is_some_and(is_only_a_tag)
+            && self.stored.is_some_and(|it| {
+                it.spec.container().image == *image
+                    && it.spec.task_template.force_update == spec.task_template.force_update
+            })
+    }
+
+    /// Whether a first pin would restart a service although nothing has changed, as after its move from Swarm.
+    fn runs_unpinned(&self, definition: &Definition, local: Option<&Named>) -> bool {
+        let Some((stored, local)) = self.stored.zip(local) else {
+            return false;
+        };
+        let since_ms = || release::undisturbed_since(&self.cluster.workloads, stored, definition);
+        !stored.release.is_pinned()
+            && local.release.is_pinned()
+            && local.is_dated
+            && since_ms() > Some(local.release.named_ms)
+    }
+
+    /// Like [`Self::local`], for a request that cannot take a build.
+    async fn glance(
+        &self,
+        name: &str,
+        credentials: &[u8],
+        running: Option<&Arc<Release>>,
+    ) -> Option<Named> {
+        if self.intent == Intent::Keep && !running?.is_pinned() {
+            return None;
+        }
+        let examining = images::named(self.shared, name, credentials);
+        timeout(GLANCE, examining).await.ok()?.ok()?
+    }
+
+    /// Examines this manager's image of a name.
+    async fn local(
+        &mut self,
+        name: &str,
+        credentials: &[u8],
+        has_pin: bool,
+    ) -> Answer<Option<Named>> {
+        let warning = match images::named(self.shared, name, credentials).await {
+            Ok(local) => return Ok(local),
+            // The deployment would succeed with the former build.
+            Err(EngineError::Refused { message }) if has_pin => {
+                let message = format!(
+                    "cannot pin image {name}: {message}; build it again, or remove it from this manager"
+                );
+                return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, message));
+            }
+            Err(EngineError::Refused { message }) => {
+                format!("image {name} is not pinned, so each node needs its own: {message}")
+            }
+            // Managers need no Docker.
+            Err(_) if !self.has_docker() => return Ok(None),
+            Err(error) => {
+                format!("cannot look for a new build of image {name} on this manager: {error}")
+            }
+        };
+        self.warnings.push(warning);
+        Ok(None)
+    }
+
+    /// Copies this manager's build. Without a copy, nodes can still get it from Docker.
+    async fn secure(&mut self, own: Option<&Named>) {
+        let Some(Named { release, .. }) = own else {
+            return;
+        };
+        let copying =
+            weft_base::task::spawn(images::secure(self.shared.clone(), release.pins.clone()));
+        let why = match timeout(COPYING, copying).await {
+            Ok(Ok(Ok(()))) => return,
+            Ok(Ok(Err(missing))) => missing.to_string(),
+            Ok(Err(_)) | Err(_) => "this manager is still copying it".to_owned(),
+        };
+        let name = &release.name;
+        self.warnings
+            .push(format!("image {name} is not safe from pruning yet: {why}"));
+    }
+
+    fn has_docker(&self) -> bool {
+        let this = self.shared.backend.local_node();
+        this.is_some_and(|node| self.cluster.workloads.engines.contains_key(&node))
+            || self.shared.config.docker.socket.exists()
+    }
 }

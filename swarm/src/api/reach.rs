@@ -5,10 +5,15 @@ use serde_json::Value;
 use weft_base::http::segment;
 use weft_engine::{EngineError, TIMEOUT};
 use weft_model::{NodeId, TaskId};
+use weft_tasks::reach::{self, Replicas};
 
 use super::call::{Answer, Call, Failure};
+use super::replica;
 use crate::execs::Remote;
 use crate::shared::Shared;
+
+/// Their refusal names a better command. A task runs only once, so its container must not start again.
+const LOCAL_VERBS: [&str; 3] = ["restart", "start", "stop"];
 
 /// The object of a request that may go to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +30,7 @@ fn parse<'a>(method: &str, path: &[&'a str]) -> Option<(Object<'a>, &'a str)> {
     match (kind, method, verb) {
         ("containers", "GET", "json" | "logs" | "top" | "stats")
         | ("containers", "GET" | "HEAD" | "PUT", "archive")
-        | ("containers", "POST", "exec") => Some((Object::Container(name), verb)),
+        | ("containers", "POST", "exec" | "kill") => Some((Object::Container(name), verb)),
         ("exec", "POST", "start" | "resize") | ("exec", "GET", "json") => {
             Some((Object::Exec(name), verb))
         }
@@ -51,18 +56,37 @@ pub(super) async fn direct(mut call: Call) -> Answer<Call> {
             call.remote = shared.execs.find(id);
             return Ok(call);
         }
-        None => return Ok(call),
+        None => match (method, &path[..]) {
+            ("POST", ["containers", wanted, verb]) if LOCAL_VERBS.contains(verb) => {
+                (*wanted, *verb)
+            }
+            _ => return Ok(call),
+        },
     };
     // Only managers have them.
     let Some(all) = shared.backend.workloads() else {
         return Ok(call);
     };
-    let find = |view: &_| weft_tasks::reach::find(view, &all, wanted);
-    let task = match shared.plugin().with_view(find).transpose() {
-        Some(task) if !is_local(&shared, wanted).await => task?,
+    let found = shared
+        .plugin()
+        .with_view(|view| reach::find(view, &all, wanted));
+    let replicas = Replicas::of(&all, wanted);
+    let task = match (&replicas, found.transpose()) {
+        (Some(replicas), _) if !has_local_name(&shared, wanted).await => {
+            replica::choose(&call, replicas, wanted, verb).await?
+        }
+        (None, Some(task)) if !is_local(&shared, wanted).await => task?,
         _ => return Ok(call),
     };
+    if LOCAL_VERBS.contains(&verb) {
+        let service = all.definition_of(task).map_or("", |it| &it.service.name);
+        let message = format!(
+            "No such container on this host: {wanted} is a task; replace it with 'docker kill --signal TERM {wanted}', or all tasks with 'docker service update --force {service}', or stop them with 'docker service scale {service}=0'"
+        );
+        return Err(Failure::new(StatusCode::NOT_FOUND, message));
+    }
     let mut call = call.with_path(&Object::Container(&task.status.container).path(verb));
+    call.service = replicas.is_some().then_some(task.service);
     let elsewhere = task
         .plan
         .node
@@ -82,6 +106,14 @@ async fn is_local(shared: &Shared, name: &str) -> bool {
         found,
         Err(EngineError::NotFound(_) | EngineError::Unreachable(_))
     )
+}
+
+/// Like [`is_local`], but a service `db` wins against a container whose ID begins with these digits.
+async fn has_local_name(shared: &Shared, name: &str) -> bool {
+    match shared.unless_hung(shared.engine.container(name)).await {
+        Ok(container) => container.name.trim_start_matches('/') == name,
+        Err(error) => matches!(error, EngineError::TimedOut(_)),
+    }
 }
 
 /// Checks that a manager's request concerns the container of this task.
@@ -135,13 +167,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_nodes_accept_only_exec_and_reading() {
+    fn other_nodes_accept_only_exec_signals_and_reading() {
         let is_accepted = |request: &str| {
             let (method, path) = request.split_once(" /").unwrap();
             parse(method, &Vec::from_iter(path.split('/'))).is_some()
         };
         for request in [
             "POST /containers/a/exec",
+            "POST /containers/a/kill",
             "PUT /containers/a/archive",
             "POST /exec/1/resize",
         ] {
@@ -150,7 +183,7 @@ mod tests {
         for request in [
             "GET /containers/json",
             "POST /containers/create",
-            "POST /containers/a/kill",
+            "POST /containers/a/restart",
             "DELETE /containers/a/json",
             "GET /containers/a/../b/json",
             "GET /images/a/json",

@@ -1,12 +1,18 @@
 //! Carries one request about a task's container to its node, as the bytes of an HTTP connection.
 
+use std::sync::Arc;
+
 use hyper::StatusCode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
+use tokio::time::sleep;
 use weft_base::files;
+use weft_base::mutex::lock;
 use weft_base::session::{Marker, hung_up};
+use weft_model::NodeId;
 use weft_model::protocol::REMOTE_CONTAINERS;
 use weft_model::topic::Topic;
+use weft_tasks::plan::LOST_AFTER;
 
 use super::call::{Answer, Failure};
 use crate::execs::Remote;
@@ -21,7 +27,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Returns a connection to the API of a task's node. `mark` is called once the node has accepted it; its marker remains if
 /// the connection is cut.
 pub(super) async fn connect(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     remote: &Remote,
     mark: impl FnOnce() -> Answer<Option<Marker>>,
 ) -> Answer<UnixStream> {
@@ -39,11 +45,22 @@ pub(super) async fn connect(
     let pipe = opened.map_err(|why| unreachable(shared, remote, why))?;
     let (near, far) = UnixStream::pair().map_err(|why| unreachable(shared, remote, why))?;
     let marker = mark()?;
+    let loss = lost(shared.clone(), remote.node);
     weft_base::task::spawn(async move {
-        bridge(pipe, far, marker).await;
+        bridge(pipe, far, marker, loss).await;
         drop(place);
     });
     Ok(near)
+}
+
+/// Returns when a node has been down for so long that its tasks move.
+async fn lost(shared: Arc<Shared>, node: NodeId) {
+    // It has just answered, even if it still counts as lost.
+    sleep(LOST_AFTER).await;
+    let mut changed = shared.changed.subscribe();
+    let is_lost =
+        || shared.check_up(node).is_err() && lock(&shared.down).get(&node) >= Some(&LOST_AFTER);
+    while !is_lost() && changed.changed().await.is_ok() {}
 }
 
 pub(super) fn unreachable(
@@ -57,7 +74,12 @@ pub(super) fn unreachable(
 }
 
 /// Copies between a pipe and a local connection, until both directions have ended or either side is gone.
-pub(super) async fn bridge(mut pipe: Pipe, mut stream: UnixStream, marker: Option<Marker>) {
+pub(super) async fn bridge(
+    mut pipe: Pipe,
+    mut stream: UnixStream,
+    marker: Option<Marker>,
+    loss: impl Future<Output = ()>,
+) {
     let unmark = || {
         if let Some(marker) = &marker {
             let _ = files::remove(&marker.path);
@@ -90,6 +112,7 @@ pub(super) async fn bridge(mut pipe: Pipe, mut stream: UnixStream, marker: Optio
     tokio::select! {
         () = sending => {}
         _ = receiving => {}
+        () = loss => {}
     }
     // Unlocks a remaining marker, again before the client sees the end.
     drop(marker);
@@ -106,7 +129,12 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("exec");
             let ((near, mut node), (mut client, far)) = (pair(), UnixStream::pair().unwrap());
-            tokio::spawn(bridge(near, far, Marker::create(path.clone()).unwrap()));
+            tokio::spawn(bridge(
+                near,
+                far,
+                Marker::create(path.clone()).unwrap(),
+                std::future::pending(),
+            ));
             client.write_all(b"in").await.unwrap();
             client.shutdown().await.unwrap();
             assert_eq!(node.reader.read().await, Ok(Some("in".into())));

@@ -8,7 +8,7 @@ use super::call::{Answer, Call, Failure};
 use super::cluster::Cluster;
 use super::{
     containers, events, exec, files, images, logs, membership, networks, nodes, proxy, prune,
-    services, sessions, settings, system, tasks,
+    replica, services, sessions, settings, system, tasks,
 };
 
 /// Largest body of Swarm's routes: the largest config in base64, with room for labels.
@@ -28,10 +28,12 @@ pub(super) async fn answer(call: &Call, body: Bytes) -> Answer {
         ("GET", ["events"]) => events::stream(call).await,
         ("GET", ["system", "df"]) => containers::usage(call).await,
         ("GET", ["containers", "json"]) => containers::list(call).await,
-        // The task's node translates its answer.
-        ("GET", ["containers", .., "json"]) if call.remote.is_none() => {
-            containers::inspect(call).await
-        }
+        ("GET", ["containers", .., "json"]) => match call.service {
+            Some(service) => replica::inspect(call, service).await,
+            // The task's node translates its answer.
+            None if call.remote.is_some() => proxy::pass(call, body).await,
+            None => containers::inspect(call).await,
+        },
         ("POST", ["containers", id, "exec"]) => exec::create(call, id, body).await,
         ("GET", ["distribution", name @ .., "json"]) => {
             images::resolve(call, &name.join("/")).await

@@ -60,7 +60,10 @@ pub(crate) fn serve_manager(
         // The manager sees a failure as a cut.
         if let Ok((near, far)) = UnixStream::pair() {
             let answering = converse(shared, near, Some((manager, task)));
-            tokio::join!(answering, remote::bridge(pipe, far, None));
+            tokio::join!(
+                answering,
+                remote::bridge(pipe, far, None, std::future::pending())
+            );
         }
     })
 }

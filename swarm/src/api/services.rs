@@ -10,12 +10,12 @@ use tokio::time::{Instant, sleep};
 use weft_api::lookup;
 use weft_api::plugin::is_refusal;
 use weft_api::types::Cause;
-use weft_model::workload::{Hidden, Update, UpdatePhase, Workload, WorkloadCommand};
+use weft_model::workload::{Update, UpdatePhase, Workload, WorkloadCommand};
 use weft_model::{LABEL_WORKLOAD, PublishMode, ServiceId};
 use weft_tasks::container::TASK_NETWORK;
 use weft_tasks::spec::{PortConfig, Spec};
 use weft_tasks::summary::{self, update_message, update_state};
-use weft_tasks::validate;
+use weft_tasks::{release, validate};
 
 use super::call::{Answer, Call, Failure, created, list_of, object, ok, time, without_nulls};
 use super::cluster::{Cluster, with_prefix};
@@ -49,16 +49,25 @@ pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
 
 pub(super) fn inspect(call: &Call, cluster: &Cluster, id: &str) -> Answer {
     let workload = cluster.service(id)?;
-    let spec = spec_of(cluster, workload)?;
-    if !call.flag("insertDefaults") {
-        return ok(describe(cluster, workload, spec));
+    if call.flag("insertDefaults") {
+        return ok(with_defaults(cluster, workload)?);
     }
-    let mut service = describe(cluster, workload, &spec.clone().with_defaults());
+    let mut spec = spec_of(cluster, workload)?.clone();
+    // Its commands that print a service ask for the defaults.
+    if call.is_docker_command() {
+        release::mark(&mut spec);
+    }
+    ok(describe(cluster, workload, &spec))
+}
+
+pub(super) fn with_defaults(cluster: &Cluster, workload: &Workload) -> Answer<Value> {
+    let spec = spec_of(cluster, workload)?.clone().with_defaults();
+    let mut service = describe(cluster, workload, &spec);
     let dns = &mut service["Spec"]["TaskTemplate"]["ContainerSpec"]["DNSConfig"];
     if dns.is_null() {
         *dns = json!({});
     }
-    ok(service)
+    Ok(service)
 }
 
 pub(super) async fn create(call: &Call, cluster: &Cluster, body: &[u8]) -> Answer {
@@ -96,7 +105,7 @@ pub(super) async fn create(call: &Call, cluster: &Cluster, body: &[u8]) -> Answe
         cluster,
         id,
         spec,
-        credentials(call).unwrap_or_default(),
+        call.credentials().unwrap_or_default(),
         &mut warnings,
     )
     .await?;
@@ -126,7 +135,9 @@ pub(super) async fn update(call: &Call, cluster: &Cluster, id: &str, body: &[u8]
                 "previous-spec" => cluster.workloads.previous(id),
                 _ => cluster.workloads.current(id),
             };
-            let credentials = credentials(call).or_else(|| Some(kept?.registry_auth.clone()));
+            let credentials = call
+                .credentials()
+                .or_else(|| Some(kept?.registry_auth.clone()));
             let definition = define(
                 call,
                 cluster,
@@ -212,15 +223,6 @@ fn check_unchanged(spec: &mut Spec, former: &Spec) -> Answer<()> {
         }
     }
     Ok(())
-}
-
-fn credentials(call: &Call) -> Option<Hidden> {
-    let header = call
-        .head
-        .headers
-        .get("x-registry-auth")
-        .filter(|header| !header.is_empty());
-    header.map(|header| Hidden(header.as_bytes().into()))
 }
 
 fn spec_of<'a>(cluster: &'a Cluster, workload: &Workload) -> Answer<&'a Spec> {

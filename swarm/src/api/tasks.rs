@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use weft_model::workload::{Desired, Slot, Task, TaskState};
 use weft_model::{Endpoint, LABEL_TASK, NodeId, PublishMode, ServiceId, TaskId};
 use weft_tasks::container::TASK_NETWORK;
+use weft_tasks::release;
 use weft_tasks::spec::Spec;
 
 use super::call::{Answer, Call, Failure, list_of, object, ok, time, without_nulls};
@@ -186,6 +187,18 @@ fn rejected_by(task: &Task, related: &Related<'_>) -> Option<NodeId> {
     is_retry.then_some(last.plan.node?)
 }
 
+/// A deployment can add the warning about a build without replacing its tasks.
+fn remark(cluster: &Cluster, task: &Task) -> Option<String> {
+    let mut texts = Vec::from_iter(task.remark());
+    if task.is_wanted()
+        && let Some(row) = cluster.workloads.services.get(&task.service)
+    {
+        let current = cluster.versions.current(row);
+        texts.extend(current.and_then(|it| release::warning(&it.release)));
+    }
+    (!texts.is_empty()).then(|| texts.join("; "))
+}
+
 /// Adds the states that Swarm has and weft does not store: `assigned` and `orphaned`.
 fn status(cluster: &Cluster, task: &Task) -> Value {
     let status = &task.status;
@@ -215,7 +228,7 @@ fn status(cluster: &Cluster, task: &Task) -> Value {
         "Timestamp": time(since_ms),
         "State": state,
         "Message": if status.state == TaskState::Running { "started" } else { &state },
-        "Err": task.remark(),
+        "Err": remark(cluster, task),
         // Swarm omits it for some tasks, on which Ansible then fails.
         "ContainerStatus": container,
         "PortStatus": if status.ports.is_empty() { json!({}) } else { json!({"Ports": Value::from_iter(ports)}) },

@@ -96,6 +96,7 @@ fn definition(number: u8, spec: &Spec) -> Box<Definition> {
     Box::new(Definition {
         pin: None,
         is_safe_by_default: false,
+        release: None,
         spec: Hidden(spec.to_json().into()),
         registry_auth: Hidden::default(),
         service: ServiceSpec {

@@ -18,6 +18,7 @@ fn with_file_of(stack: Option<&str>) -> Workloads {
         files: [(FileId::MIN, 0)].into(),
         pin: None,
         is_safe_by_default: true,
+        release: None,
     };
     let workload = Workload {
         id: ServiceId::MIN,

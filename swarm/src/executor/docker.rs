@@ -24,12 +24,13 @@ use super::{endpoints, files, sightings, volumes, writers};
 use crate::feed::{self, Assigned, Assignment, FileContent, Question};
 use crate::shared::Shared;
 
-/// Labels of a container: the number of its networks, its stop delay in milliseconds, the socket that it binds, and how
-/// it differs from its spec.
+/// Labels of a container: the number of its networks, its stop delay in milliseconds, the socket that it binds, how it
+/// differs from its spec, and the ID of its pinned image.
 const NETWORKS: &str = "weft.networks";
 const STOP_DELAY: &str = "weft.stop-delay-ms";
 const SOCKET: &str = "weft.socket";
 const WARNING: &str = "weft.warning";
+const IMAGE: &str = "weft.image";
 
 /// Containers that are created or started at the same time. More would only slow each other down, until they time out.
 const AT_ONCE: usize = 8;
@@ -75,6 +76,12 @@ fn number(container: &Container, label: &str) -> u64 {
 
 fn has_networks(container: &Container) -> bool {
     container.network_settings.networks.len() as u64 >= number(container, NETWORKS)
+}
+
+/// A build can take the name of the pinned image just before the container is created.
+fn has_its_image(container: &Container) -> bool {
+    let pinned = container.config.labels.get(IMAGE);
+    pinned.is_none_or(|id| id.is_empty() || *id == container.image)
 }
 
 impl Docker {
@@ -194,6 +201,7 @@ impl Docker {
                 .chain(image.warning),
         );
         body["Image"] = image.name.into();
+        body["Labels"][IMAGE] = image.id.unwrap_or_default().into();
         body["Labels"][WARNING] = warnings.join("; ").into();
         body["Labels"][OWNER] = self.shared.owner().into();
         body["Labels"][STOP_DELAY] = version.options.stop_delay.as_millis().to_string().into();
@@ -275,6 +283,12 @@ impl Runtime for Docker {
             Err(error) if messages::is_name_in_use(&error.to_string()) => {
                 return Err(transient(error));
             }
+            // A prune has just removed the image.
+            Err(error @ EngineError::NotFound(_))
+                if version.release.is_pinned() && messages::lacks_image(&error.to_string()) =>
+            {
+                return Err(transient(error));
+            }
             created => created?,
         }
         // Before API 1.44, a container is created with one network only.
@@ -291,7 +305,7 @@ impl Runtime for Docker {
         let (engine, id) = (&self.shared.engine, assigned.task.id);
 
         let mut why = "its preparation was interrupted".to_owned();
-        if has_networks(container) && !self.has_rebooted(assigned) {
+        if has_networks(container) && has_its_image(container) && !self.has_rebooted(assigned) {
             writers::await_others(&self.shared, &self.assignment, assigned, container).await?;
             endpoints::remove_stale(&self.shared, id).await?;
             sightings::verify(&self.shared, &assigned.task).await?;

@@ -17,6 +17,7 @@ use weft_tasks::decode::items;
 use weft_tasks::volumes::{is_anonymous, is_local};
 
 use super::Executor;
+use crate::shared::now_ms;
 
 /// Time for a starting agent to connect to Docker, before Docker counts as down.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
@@ -49,15 +50,24 @@ impl Executor {
     /// Returns when Docker stops.
     async fn session(&self) -> Result<(), EngineError> {
         let filters = json!({
-            "type": ["container", "volume", "plugin", "daemon"],
-            "event": ["create", "destroy", "start", "die", "health_status", "enable", "disable", "reload"],
+            "type": ["container", "volume", "plugin", "daemon", "image"],
+            "event": [
+                "create", "destroy", "start", "die", "health_status", "enable", "disable", "reload",
+                "tag", "load", "pull", "push",
+            ],
         });
         let mut events = self.shared.engine.events_of(&filters).await?;
         let outdated = Notify::new();
         self.wake_all();
         self.sweep_due.notify_one();
+        self.shared.image_names.forget_events();
+        self.shared.transfers.cleanup_due.notify_one();
         let dispatch = async {
             while let Some(event) = events.next().await {
+                if event.of == "image" {
+                    self.shared.image_names.note(&event, now_ms());
+                    continue;
+                }
                 if matches!(event.action.as_str(), "start" | "die") {
                     self.container_changes.fetch_add(1, Ordering::Relaxed);
                 }

@@ -5,17 +5,18 @@ use tokio::time::Instant;
 use weft_engine::objects::Image;
 use weft_engine::{Engine, EngineError, messages};
 use weft_model::protocol::PEER_IMAGES;
-use weft_model::workload::ImagePin;
-use weft_tasks::image::{ImageKey, Reference, fits};
+use weft_tasks::image::{ImageKey, Reference};
 use weft_tasks::version::Version;
 
 use super::runner::{Fault, Progress, Step, transient};
-use crate::images::{self, Missing};
+use crate::images::{self, Found, Missing};
 use crate::shared::Shared;
 
 /// The image of a task on this host.
 pub(super) struct Provided {
     pub(super) name: String,
+    /// The image that the name must still have when the container is created.
+    pub(super) id: Option<String>,
     /// How it may differ from the one that was deployed.
     pub(super) warning: Option<String>,
 }
@@ -30,6 +31,16 @@ struct Pulled {
     warning: Option<String>,
 }
 
+impl From<Found> for Provided {
+    fn from(Found { name, id }: Found) -> Self {
+        Self {
+            name,
+            id: Some(id),
+            warning: None,
+        }
+    }
+}
+
 impl Pull {
     /// Gets the image of a version from its registry or from another node.
     pub(super) async fn image_of(
@@ -40,29 +51,23 @@ impl Pull {
         progress: &Progress,
     ) -> Step<Provided> {
         let name = &version.spec.container().image;
-        let own = async {
-            let warning = self.provide(&shared.engine, name, credentials).await?;
-            let name = name.clone();
-            Ok(Provided { name, warning })
-        };
-        let fixed = match (&version.image, &version.pin) {
-            (Some(key), Some(pin)) => {
-                let host = images::architecture(shared).await.map_err(transient)?;
-                if !fits(&pin.architecture, &host) {
-                    return own
-                        .await
-                        .map_err(|fault| blame_architecture(fault, pin, &host));
-                }
-                pinned(shared, key, pin, progress).await
-            }
-            (Some(key), None) if shared.is_at(PEER_IMAGES) => {
-                self.by_digest(shared, key, credentials, progress).await
-            }
-            _ => return own.await,
-        };
-        fixed.map(|name| Provided {
-            name,
-            warning: None,
+        if version.release.is_pinned() {
+            return pinned(shared, version, progress).await.map(Provided::from);
+        }
+        if let Some(key) = ImageKey::of_registry(name)
+            && shared.is_at(PEER_IMAGES)
+        {
+            let name = self.by_digest(shared, &key, credentials, progress).await?;
+            return Ok(Provided {
+                name,
+                id: None,
+                warning: None,
+            });
+        }
+        Ok(Provided {
+            name: name.clone(),
+            id: None,
+            warning: self.provide(&shared.engine, name, credentials).await?,
         })
     }
 
@@ -75,11 +80,8 @@ impl Pull {
         progress: &Progress,
     ) -> Step<String> {
         let (_turn, name) = (self.0.lock().await, &key.name);
-        if shared.engine.image(name).await?.is_some() {
-            return Ok(name.clone());
-        }
-        if let Some(tag) = images::find(shared, key, None).await? {
-            return Ok(tag);
+        if let Some(found) = images::find(shared, key, None).await? {
+            return Ok(found.name);
         }
         let error = match shared.engine.pull(name, credentials).await {
             Ok(()) => return Ok(name.clone()),
@@ -88,6 +90,7 @@ impl Pull {
         };
         let provided = images::provide(shared, key, None, progress).await;
         provided
+            .map(|found| found.name)
             .map_err(|missing| Fault::Final(format!("No such image: {name}: {error}; {missing}")))
     }
 
@@ -128,13 +131,17 @@ impl Pull {
 }
 
 /// A task waits for nodes that may have its image. If none has, it fails.
-async fn pinned(
-    shared: &Shared,
-    key: &ImageKey,
-    pin: &ImagePin,
-    progress: &Progress,
-) -> Step<String> {
-    let provided = images::provide(shared, key, Some(pin), progress).await;
+async fn pinned(shared: &Shared, version: &Version, progress: &Progress) -> Step<Found> {
+    let name = &version.spec.container().image;
+    let host = images::architecture(shared).await.map_err(transient)?;
+    // A leader of 0.4.0 places such tasks.
+    let pin = version.pin_for(&host).ok_or_else(|| {
+        Fault::Final(format!(
+            "image {name} was not built for this node's architecture {host}"
+        ))
+    })?;
+    let key = ImageKey::pinned(name, pin);
+    let provided = images::provide(shared, &key, Some(pin), progress).await;
     provided.map_err(|missing| {
         let why = format!("image {}: {missing}", key.name);
         match missing {
@@ -144,7 +151,7 @@ async fn pinned(
             Missing::Engine(EngineError::Refused { .. } | EngineError::NotFound(_)) => {
                 Fault::Final(why)
             }
-            Missing::Engine(_) | Missing::ForNow(_) => Fault::Transient(why),
+            Missing::Engine(_) | Missing::ForNow(_) | Missing::Here(_) => Fault::Transient(why),
         }
     })
 }
@@ -154,16 +161,6 @@ fn no_such_image(image: &str, error: EngineError) -> Fault {
         Fault::Final(why) => Fault::Final(format!("No such image: {image}: {why}")),
         fault => fault,
     }
-}
-
-fn blame_architecture(fault: Fault, pin: &ImagePin, host: &str) -> Fault {
-    let Fault::Final(why) = fault else {
-        return fault;
-    };
-    Fault::Final(format!(
-        "the image was built for the architecture {}, and this node has {host}; build it here too, or add a constraint on node.platform.arch: {why}",
-        pin.architecture
-    ))
 }
 
 /// Whether a reference names the content of an image.

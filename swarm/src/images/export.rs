@@ -3,12 +3,13 @@
 //! Docker 28 can crash when that client goes away early, because it then writes to a finished response.
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body_util::BodyExt;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::timeout;
 use weft_engine::{Engine, EngineError, STALLED};
 
+use super::Parts;
 use crate::shared::Shared;
 
 /// The next part, or `None` at the end.
@@ -19,9 +20,18 @@ pub(super) struct Export(mpsc::Receiver<Next>);
 
 impl Export {
     /// `place` is held for as long as Docker works.
-    pub(super) fn begin(shared: &Shared, id: &str, place: OwnedSemaphorePermit) -> Self {
+    pub(super) fn begin<'a>(
+        shared: &'a Shared,
+        id: &str,
+        place: OwnedSemaphorePermit,
+    ) -> Parts<'a> {
         let is_stopping = shared.transfers.is_stopping.subscribe();
-        Self::of(shared.engine.clone(), id.to_owned(), is_stopping, place)
+        let export = Self::of(shared.engine.clone(), id.to_owned(), is_stopping, place);
+        let parts = stream::try_unfold(export, move |mut export| async move {
+            let next = shared.unless_hung(export.next()).await?;
+            Ok(next.map(|part| (part, export)))
+        });
+        parts.boxed()
     }
 
     fn of(
@@ -42,7 +52,7 @@ impl Export {
         Self(receiver)
     }
 
-    pub(super) async fn next(&mut self) -> Next {
+    async fn next(&mut self) -> Next {
         let stopping = || Err(EngineError::Unreachable("the agent stops".to_owned()));
         self.0.recv().await.unwrap_or_else(stopping)
     }

@@ -1,31 +1,35 @@
 //! Gets an image from the first node that supplies the right content.
 
-use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, stream};
-use http_body_util::StreamBody;
-use hyper::body::Frame;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinError;
+use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use weft_api::types::{Event, EventType};
 use weft_base::backoff::Backoff;
-use weft_engine::{Engine, EngineError, STALLED, TIMEOUT};
+use weft_engine::{EngineError, STALLED};
+use weft_model::protocol::RELEASES;
 use weft_model::topic::Topic;
-use weft_model::workload::ImagePin;
+use weft_model::workload::{ImagePin, Layer};
 use weft_model::{NodeId, Role, View};
-use weft_tasks::image::import::{Import, Mismatch};
+use weft_tasks::image::files::{Mismatch, Picker};
 use weft_tasks::image::manifest::DOCUMENT_BYTES;
 use weft_tasks::image::{ImageKey, fits};
 
-use super::{Content, Description, Refusal, Request, Verdict, WINDOW, local};
+use super::space::Disk;
+use super::store::Store;
+use super::{
+    Content, Description, Failure, Order, Parts, Refusal, Request, Verdict, WINDOW, load, local,
+};
 use crate::feed::{self, ImageQuestion};
 use crate::pipe::Pipe;
-use crate::shared::{Shared, random};
+use crate::shared::Shared;
+use crate::transfers::Transfer;
 
+/// Docker shows no progress of this.
+pub(super) const UNPACKING: &str = "image is being unpacked";
 /// Pause before busy nodes are asked again.
 const BUSY_PAUSE: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 /// Silence after which a transfer that has begun is given up.
@@ -43,62 +47,44 @@ pub(crate) enum Missing {
     ForNow(String),
     /// This node's Docker has failed.
     Engine(EngineError),
+    /// This node cannot store it for now.
+    Here(String),
 }
 
-/// Why one source has not supplied it.
-enum Failure {
-    Refusal(Refusal),
-    Mismatch,
-    Engine(EngineError),
+/// Where an image goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    Docker,
+    Files,
 }
 
-struct Fetch<'a> {
+pub(super) struct Fetch<'a> {
     shared: &'a Shared,
     key: &'a ImageKey,
-    /// `None` if the image has only a registry's digest.
-    pin: Option<&'a ImagePin>,
-    progress: &'a watch::Sender<String>,
+    target: Target,
+    /// Shows the progress to the tasks that wait.
+    transfer: Arc<Transfer>,
 }
 
-/// Returns the tag under which this host has the image, once it has. `progress` gets a short text meanwhile.
-pub(crate) async fn provide(
-    shared: &Shared,
-    key: &ImageKey,
-    pin: Option<&ImagePin>,
-    progress: &watch::Sender<String>,
-) -> Result<String, Missing> {
-    let transfer = shared.transfers.of(&key.tag());
-    let mut news = transfer.progress.subscribe();
-    let forward = async {
-        while news.changed().await.is_ok() {
-            progress.send_replace(news.borrow_and_update().clone());
+/// The last report of progress.
+struct Reported {
+    at: Instant,
+    share: u64,
+}
+
+impl<'a> Fetch<'a> {
+    pub(super) fn new(shared: &'a Shared, key: &'a ImageKey, target: Target) -> Self {
+        let transfer = shared.transfers.of(&key.tag());
+        Self {
+            shared,
+            key,
+            target,
+            transfer,
         }
-        std::future::pending().await
-    };
-    let fetch = Fetch {
-        shared,
-        key,
-        pin,
-        progress: &transfer.progress,
-    };
-    let work = async {
-        let _turn = transfer.turn.lock().await;
-        match local::find(shared, key, pin)
-            .await
-            .map_err(Missing::Engine)?
-        {
-            Some(tag) => Ok(tag),
-            None => fetch.run().await,
-        }
-    };
-    tokio::select! {
-        provided = work => provided,
-        never = forward => never,
     }
-}
 
-impl Fetch<'_> {
-    async fn run(&self) -> Result<String, Missing> {
+    /// Returns the content of the image. `pin` is `None` if it has only a registry's digest.
+    pub(super) async fn run(&self, pin: Option<&ImagePin>) -> Result<ImagePin, Missing> {
         let (shared, mut waits) = (self.shared, 0);
         loop {
             let place = shared.transfers.receptions.acquire().await;
@@ -106,18 +92,13 @@ impl Fetch<'_> {
             let sources = feed::ask_about_image::<Vec<NodeId>>(shared, &question).await;
             let (mut reasons, mut is_busy) = (Vec::new(), false);
             for source in sources.map_err(Missing::ForNow)? {
-                let why = match self.try_source(source).await {
-                    Ok(tag) => return Ok(tag),
-                    Err(Failure::Engine(error)) => return Err(Missing::Engine(error)),
-                    Err(Failure::Refusal(Refusal::Lacks)) => continue,
-                    Err(Failure::Refusal(Refusal::Busy)) => {
-                        is_busy = true;
-                        continue;
-                    }
-                    Err(Failure::Refusal(Refusal::Other(why))) => why,
-                    Err(Failure::Mismatch) => Mismatch::Content.to_string(),
-                };
-                reasons.push(format!("{}: {why}", shared.name_of(source)));
+                match self.try_source(source, pin).await {
+                    Ok(pin) => return Ok(pin),
+                    Err(own @ (Failure::Engine(_) | Failure::Here(_))) => return Err(own.into()),
+                    Err(Failure::Refusal(Refusal::Lacks)) => {}
+                    Err(Failure::Refusal(Refusal::Busy)) => is_busy = true,
+                    Err(why) => reasons.push(format!("{}: {why}", shared.name_of(source))),
+                }
             }
             if !is_busy {
                 let reasons = (!reasons.is_empty()).then(|| reasons.join("; "));
@@ -130,12 +111,16 @@ impl Fetch<'_> {
         }
     }
 
-    async fn try_source(&self, source: NodeId) -> Result<String, Failure> {
+    async fn try_source(
+        &self,
+        source: NodeId,
+        pin: Option<&ImagePin>,
+    ) -> Result<ImagePin, Failure> {
         let (shared, image) = (self.shared, &self.key.name);
         if shared.transfers.distrusts(self.key.tag(), source) {
             return Err(Failure::Mismatch);
         }
-        let (node, outcome) = (shared.name_of(source), self.transfer(source).await);
+        let (node, outcome) = (shared.name_of(source), self.transfer(source, pin).await);
         match &outcome {
             Ok(_) => info!(image, node, "got an image from another node"),
             Err(Failure::Mismatch) => {
@@ -156,69 +141,83 @@ impl Fetch<'_> {
         outcome
     }
 
-    async fn transfer(&self, source: NodeId) -> Result<String, Failure> {
+    async fn transfer(&self, source: NodeId, pin: Option<&ImagePin>) -> Result<ImagePin, Failure> {
         let shared = self.shared;
-        let described;
-        let pin = match self.pin {
-            Some(pin) => pin,
-            None => {
-                described = self.describe(source).await?;
-                if let Some(tag) = local::find(shared, self.key, Some(&described)).await? {
-                    return Ok(tag);
-                }
-                &described
+        let pin = match pin {
+            Some(pin) => pin.clone(),
+            None => self.describe(source).await?,
+        };
+        let growth = load::growth(&pin);
+        if self.target == Target::Files {
+            let store = Store::of(&shared.config);
+            let files = store.link(pin.config, pin.files_above(0)).await?;
+            // A copy must not take the room that a task needs to load it.
+            let archive = self
+                .order(source, files.clone(), store.disk().await, growth + 1)
+                .await?;
+            store
+                .write(pin.config, Picker::new(files, pin.bytes), archive)
+                .await?;
+        } else if local::find(shared, self.key, Some(&pin)).await?.is_none() {
+            let (present, disk) = (
+                local::present(shared, &pin).await?,
+                Disk::of_docker(shared).await,
+            );
+            let archive = self
+                .order(source, present.lacks(&pin), disk, growth)
+                .await?;
+            load::load(shared, &self.key.tag(), &pin, &present, archive).await?;
+        }
+        Ok(pin)
+    }
+
+    /// Asks for files, if `growth` times their size fits on the disk.
+    async fn order(
+        &self,
+        source: NodeId,
+        files: Vec<Layer>,
+        disk: Disk,
+        growth: u64,
+    ) -> Result<Parts<'_>, Failure> {
+        let room = disk.room() / growth;
+        let content = if self.shared.is_at(RELEASES) {
+            Content::Files(Order { files, room })
+        } else {
+            Content::Archive
+        };
+        match self.open(source, content).await {
+            Ok((pipe, size)) if size <= room => Ok(self.receive(pipe, source, size)),
+            Ok((_, size)) | Err(Failure::Refusal(Refusal::TooLarge(size))) => {
+                Err(Failure::Here(disk.shortage(size.saturating_mul(growth))))
             }
-        };
-        let (pipe, size) = self.open(source, Content::Archive).await?;
-        let (sender, loading) = load(shared.engine.clone());
-        let feeding = async {
-            self.receive(pipe, (source, size), pin, sender).await?;
-            // Docker now unpacks the layers, without any sign of progress.
-            self.report("image is being unpacked".to_owned());
-            std::future::pending().await
-        };
-        // Docker also fails after a failed transfer, but that is only the consequence.
-        tokio::select! {
-            biased;
-            failed = feeding => failed,
-            loaded = shared.unless_hung(loading) => Ok(loaded.map(|()| self.key.tag())?),
+            Err(failure) => Err(failure),
         }
     }
 
-    /// Passes the archive on to Docker. If Docker stops reading, its answer tells why.
-    async fn receive(
-        &self,
-        mut pipe: Pipe,
-        (source, size): (NodeId, u64),
-        pin: &ImagePin,
-        docker: mpsc::Sender<Bytes>,
-    ) -> Result<(), Failure> {
-        let attempt = u128::from_le_bytes(random().map_err(|error| error.message)?);
-        let (mut import, node) = (Import::new(pin, attempt), self.shared.name_of(source));
-        let report = |share| {
-            let megabytes = size.div_ceil(1_000_000);
+    /// Reads an archive of about this size, and reports the progress.
+    fn receive(&self, pipe: Pipe, source: NodeId, size: u64) -> Parts<'_> {
+        let report = move |share| {
+            let (megabytes, node) = (size.div_ceil(1_000_000), self.shared.name_of(source));
             self.report(format!("image {share}% of {megabytes} MB from {node}"));
-            (Instant::now(), share)
-        };
-        let (mut received, mut reported) = (0, report(0));
-        while let Some(part) =
-            read(&mut pipe, if received == 0 { STALLED } else { SILENCE }).await?
-        {
-            received += part.len() as u64;
-            for output in import.feed(part)? {
-                if docker.send(output).await.is_err() {
-                    return Ok(());
-                }
+            Reported {
+                at: Instant::now(),
+                share,
             }
+        };
+        let next = move |(mut pipe, mut received, mut reported): (Pipe, u64, Reported)| async move {
+            let limit = if received == 0 { STALLED } else { SILENCE };
+            let Some(part) = read(&mut pipe, limit).await? else {
+                self.report(UNPACKING.to_owned());
+                return Ok(None);
+            };
+            received += part.len() as u64;
             let share = (100 * received / size.max(1)).min(99);
-            if share >= reported.1 + REPORT_STEP && reported.0.elapsed() >= REPORT_INTERVAL {
+            if share >= reported.share + REPORT_STEP && reported.at.elapsed() >= REPORT_INTERVAL {
                 reported = report(share);
             }
-            // Hashing takes time, and Raft has the same threads.
-            tokio::task::yield_now().await;
-        }
-        let _ = docker.send(import.finish(&self.key.tag())?).await;
-        Ok(())
+            Ok(Some((part, (pipe, received, reported))))
+        };
+        stream::try_unfold((pipe, 0, report(0)), next).boxed()
     }
 
     /// Finds out what a registry's digest stands for.
@@ -258,30 +257,15 @@ impl Fetch<'_> {
         let key = self.key.clone();
         let request = (Topic::Image, feed::encode(&Request { key, content })?);
         let mut pipe = Pipe::open(self.shared, source, request, WINDOW).await?;
-        let first = read(&mut pipe, TIMEOUT).await?.unwrap_or_default();
+        // The source may first have to take the files out of Docker.
+        let first = read(&mut pipe, STALLED).await?.unwrap_or_default();
         let size = feed::decode::<Verdict>(&first)?.map_err(Failure::Refusal)?;
         Ok((pipe, size))
     }
 
-    fn report(&self, text: String) {
-        self.progress.send_replace(text);
+    pub(super) fn report(&self, text: String) {
+        self.transfer.progress.send_replace(text);
     }
-}
-
-/// Begins `docker load`, whose archive ends with the sender. The request is never abandoned, because containerd would then
-/// keep the partial files for hours.
-fn load(
-    engine: Engine,
-) -> (
-    mpsc::Sender<Bytes>,
-    impl Future<Output = Result<(), EngineError>>,
-) {
-    let (sender, mut receiver) = mpsc::channel(2);
-    let parts = stream::poll_fn(move |context| receiver.poll_recv(context));
-    let archive = StreamBody::new(parts.map(|part| Ok::<_, Infallible>(Frame::data(part))));
-    let task = weft_base::task::spawn(async move { engine.load(archive).await });
-    let ended = |error: JoinError| Err(EngineError::Unreachable(error.to_string()));
-    (sender, task.map(move |joined| joined.unwrap_or_else(ended)))
 }
 
 async fn read(pipe: &mut Pipe, limit: Duration) -> Result<Option<Bytes>, String> {
@@ -290,24 +274,19 @@ async fn read(pipe: &mut Pipe, limit: Duration) -> Result<Option<Bytes>, String>
     part.map_err(|_| "the transfer was cut".to_owned())
 }
 
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self::Refusal(Refusal::Other(why))
-    }
-}
-
-impl From<Mismatch> for Failure {
-    fn from(mismatch: Mismatch) -> Self {
-        match mismatch {
-            Mismatch::Content => Self::Mismatch,
-            Mismatch::Incomplete => mismatch.to_string().into(),
-        }
-    }
-}
-
-impl From<EngineError> for Failure {
+impl From<EngineError> for Missing {
     fn from(error: EngineError) -> Self {
         Self::Engine(error)
+    }
+}
+
+/// For a failure on this node.
+impl From<Failure> for Missing {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Engine(error) => Self::Engine(error),
+            other => Self::Here(other.to_string()),
+        }
     }
 }
 
@@ -316,6 +295,7 @@ impl std::fmt::Display for Missing {
         match self {
             Self::Everywhere => f.write_str("no other node has it"),
             Self::ForNow(reasons) => write!(f, "no node can send it now: {reasons}"),
+            Self::Here(why) => write!(f, "this node cannot store it: {why}"),
             Self::Engine(error) => write!(f, "cannot load it: {error}"),
         }
     }

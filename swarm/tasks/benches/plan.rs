@@ -81,6 +81,7 @@ fn cluster() -> (Workloads, Nodes) {
                 files: [].into(),
                 pin: None,
                 is_safe_by_default: true,
+                release: None,
             }),
         );
         all.services.insert(

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::image::short_hex;
+use crate::release::describe;
 use crate::spec::Spec;
 use crate::version::Version;
 
 /// Stands for a value that is left out.
 const HIDDEN: &str = "(hidden)";
+const PIN: &str = "pinned image";
 /// Fields of Swarm's spec whose values are shown, besides the fields with a short name.
 const SHOWN: [&str; 5] = [
     "Placement",
@@ -34,11 +35,13 @@ const NAMED: [&str; 9] = [
 /// A field with its old and its new value.
 pub type FieldChange = (String, Option<String>, Option<String>);
 
-/// Compares two versions. Without an old one, it returns the image and the replicas.
+/// Compares two versions. Without an old one, it returns the image, the replicas and the pin.
 pub fn changes(old: Option<&Version>, new: &Version) -> Vec<FieldChange> {
+    let pin = |it: &Version| it.release.is_pinned().then(|| describe(&it.release));
     let Some(old) = old else {
         let main = shown(&new.spec).into_iter().take(2);
         return main
+            .chain(pin(new).map(|pin| (PIN, pin)))
             .map(|(name, value)| (name.to_owned(), None, Some(value)))
             .collect();
     };
@@ -62,10 +65,8 @@ pub fn changes(old: Option<&Version>, new: &Version) -> Vec<FieldChange> {
             changes.push((name.clone(), values[0].map(text), values[1].map(text)));
         }
     }
-    let [old_pin, new_pin] =
-        [old, new].map(|version| version.pin.as_ref().map(|pin| short_hex(&pin.config)));
-    if old_pin != new_pin {
-        changes.push(("pinned image".to_owned(), old_pin, new_pin));
+    if !old.release.has_content(&new.release.pins) {
+        changes.push((PIN.to_owned(), pin(old), pin(new)));
     }
     if changes.is_empty() && old.fingerprint != new.fingerprint {
         let hidden = Some(HIDDEN.to_owned());

@@ -1,6 +1,7 @@
 //! Names and archives of the images that nodes get from each other.
 
 mod archive;
+pub mod files;
 pub mod import;
 pub mod manifest;
 
@@ -12,20 +13,24 @@ use crate::constraint::architecture;
 
 /// Registry host in weft's tags. No public registry can have it.
 const HOST: &str = "weft.internal";
+/// Host of names without one.
+const HUB: &str = "docker.io";
 /// Start of weft's tags. Without it, `docker ps` would take them for IDs, and omit the name.
 const PREFIX: &str = "pin-";
-/// End of weft's tag on an image that its host had already.
+/// End of the tag that 0.4.0 puts on an image that its host had already.
 const OWN: &str = "-own";
 /// Digits of a digest in a tag: too many to forge.
 const TAG_DIGITS: usize = 20;
 
-/// The parts of an image's name, without its tag.
+/// The parts of an image's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reference<'a> {
     /// Its registry, if it names one.
     pub host: Option<&'a str>,
     /// Its repository, without Docker Hub's `library/`.
     pub path: &'a str,
+    /// Its tag, by default `latest`.
+    pub tag: &'a str,
     /// The text after `@`.
     pub digest: Option<&'a str>,
 }
@@ -52,34 +57,58 @@ impl<'a> Reference<'a> {
             }
             _ => (None, name.strip_prefix("library/").unwrap_or(name)),
         };
-        let path = rest.split_once(':').map_or(rest, |(path, _)| path);
-        Self { host, path, digest }
+        let (path, tag) = rest.split_once(':').unwrap_or((rest, "latest"));
+        Self {
+            host,
+            path,
+            tag,
+            digest,
+        }
     }
 
-    /// Whether a deployment pins an image of this name that its manager has built or loaded.
-    pub fn may_be_pinned(self) -> bool {
-        self.host.is_none() && self.digest.is_none()
+    /// Returns the host of its registry, with the port.
+    pub fn registry(self) -> &'a str {
+        match self.host {
+            None | Some("index.docker.io") => HUB,
+            Some(host) => host,
+        }
     }
 
-    /// Whether both name the same repository.
-    pub fn is_like(self, other: Reference<'_>) -> bool {
-        (self.host, self.path) == (other.host, other.path)
+    /// Returns the shortest name of its repository.
+    pub fn repository(self) -> String {
+        match self.registry() {
+            HUB => self.path.trim_start_matches("library/").to_owned(),
+            host => format!("{host}/{}", self.path),
+        }
     }
 }
 
+/// Returns the same text for all spellings of a name, without its digest.
+pub fn canonical_name(name: &str) -> String {
+    let parsed = Reference::parse(name);
+    format!("{}:{}", parsed.repository(), parsed.tag)
+}
+
 impl ImageKey {
-    /// Returns `None` for a tag without a pin.
-    pub fn new(name: &str, pin: Option<&ImagePin>) -> Option<Self> {
-        let of_name = || parse_digest(Reference::parse(name).digest?);
+    /// Returns the key of a pinned image.
+    pub fn pinned(name: &str, pin: &ImagePin) -> Self {
+        Self {
+            digest: pin.config,
+            name: name.to_owned(),
+        }
+    }
+
+    /// Returns `None` for a name without a digest.
+    pub fn of_registry(name: &str) -> Option<Self> {
         Some(Self {
-            digest: pin.map(|pin| pin.config).or_else(of_name)?,
+            digest: parse_digest(Reference::parse(name).digest?)?,
             name: name.to_owned(),
         })
     }
 
     /// Whether the name itself has the digest.
     pub fn is_from_registry(&self) -> bool {
-        Self::new(&self.name, None).as_ref() == Some(self)
+        Self::of_registry(&self.name).as_ref() == Some(self)
     }
 
     /// Returns the tag of a copy that weft has loaded. The name's own tag belongs to the host's users, and moves with
@@ -89,7 +118,7 @@ impl ImageKey {
         format!("{HOST}/{path}:{PREFIX}{}", short_hex(&self.digest))
     }
 
-    /// Returns the tag for an image that its host had already, and that weft must therefore never delete.
+    /// Returns the tag of 0.4.0 for an image that its host had already, and that weft must therefore never delete.
     pub fn own_tag(&self) -> String {
         self.tag() + OWN
     }
@@ -113,7 +142,8 @@ pub fn parse_digest(text: &str) -> Option<Digest> {
     parse_hex(text.strip_prefix("sha256:")?)
 }
 
-fn parse_hex(text: &str) -> Option<Digest> {
+/// Parses the digits of a digest.
+pub fn parse_hex(text: &str) -> Option<Digest> {
     let mut digits = text.chars().map(|digit| digit.to_digit(16));
     let mut digest = Digest::default();
     for byte in &mut digest {

@@ -1,19 +1,20 @@
-//! Decides which image a deployment pins, and which nodes need, may get and may have an image.
+//! Decides which nodes need, may get and may have an image.
 //!
 //! Images are named by their [tag](crate::image::ImageKey::tag).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use weft_model::workload::{Definition, ImagePin, Task, TaskState, Workloads};
+use weft_model::workload::{ImagePin, Release, Task, TaskState, Workloads};
 use weft_model::{NodeId, Role, View};
 
 use crate::image::ImageKey;
-use crate::spec::{Placement, Spec};
 use crate::version::{Version, Versions};
 
 /// Nodes that one attempt asks for an image.
 const SOURCES: usize = 16;
+/// Time for which the last copy of a removed service's image waits for a new deployment.
+const GRACE_MS: u64 = 24 * 3_600_000;
 
 /// The state that these decisions read.
 #[derive(Clone, Copy)]
@@ -31,69 +32,56 @@ pub struct ImageUse<'a> {
 pub struct Kept {
     /// Its name.
     pub key: ImageKey,
-    /// Its content.
-    pub pin: Arc<ImagePin>,
     /// Whether a service runs it. Otherwise only a rollback or an unfinished update needs it.
     pub is_current: bool,
     /// Whether tasks are waiting for it.
     pub is_awaited: bool,
 }
 
-/// Whether an update changes something, but not the containers, as `docker service scale` does. It must not roll out a new
-/// build. `docker stack deploy` never counts as one, because it sends the names of networks instead of the stored IDs.
-pub fn is_adjustment(stored: &Spec, sent: &Spec) -> bool {
-    let containers = |spec: &Spec| {
-        let mut task = spec.task_template.clone();
-        (task.placement, task.restart_policy) = (Placement::default(), None);
-        task
-    };
-    stored != sent && containers(stored) == containers(sent)
-}
-
-/// Returns when the oldest task of a service was created, if all its tasks serve, and `new` would replace none of them.
-pub fn undisturbed_since(all: &Workloads, stored: &Version, new: &Definition) -> Option<u64> {
-    let tasks = all.tasks.values();
-    let mut own = tasks.filter(|task| task.service == new.service.id && task.is_wanted());
-    let since = own.clone().map(|task| task.stamp.created_ms).min();
-    let is_same = Version::of(new).is_ok_and(|new| new.fingerprint == stored.fingerprint);
-    since.filter(|_| is_same && own.all(|task| task.is_serving()))
-}
-
 impl<'a> ImageUse<'a> {
-    /// Returns the pin of the service with this image name that was changed last.
-    pub fn latest_pin(self, name: &str) -> Option<Arc<ImagePin>> {
-        let pins = self.workloads.services.values().filter_map(|row| {
-            let version = self.versions.current(row)?;
-            let is_named = version.spec.container().image == name;
-            Some((
-                row.stamp.version,
-                version.pin.as_ref().filter(|_| is_named)?,
-            ))
-        });
-        let (_, pin) = pins.max_by_key(|(changed, _)| *changed)?;
-        Some(pin.clone())
-    }
-
     /// Returns the images that managers keep.
-    pub fn kept(self) -> BTreeMap<String, Kept> {
+    pub fn kept(self) -> BTreeMap<Arc<ImagePin>, Kept> {
         let waiting = self.workloads.tasks.values().filter(|task| {
             task.is_wanted() && task.plan.node.is_some() && task.status.state < TaskState::Ready
         });
         let awaited = tags(waiting.filter_map(|task| self.versions.of_task(task)));
         let services = self.workloads.services.values();
         let current = tags(services.filter_map(|row| self.versions.current(row)));
-        let kept = self.in_use().filter_map(|version| {
-            let (pin, key) = (version.pin.clone()?, version.image.clone()?);
-            let tag = key.tag();
-            let kept = Kept {
-                is_current: current.contains(&tag),
-                is_awaited: awaited.contains(&tag),
-                key,
-                pin,
-            };
-            Some((tag, kept))
+        let mut all = BTreeMap::new();
+        for version in self.in_use() {
+            for (pin, key) in version.release.pins.iter().zip(&version.images) {
+                let kept = all.entry(pin.clone()).or_insert_with(|| Kept {
+                    key: key.clone(),
+                    is_current: false,
+                    is_awaited: false,
+                });
+                kept.is_current |= current.contains(&key.tag());
+                kept.is_awaited |= awaited.contains(&key.tag());
+            }
+        }
+        all
+    }
+
+    /// Returns the releases that the next deployment or `--image` of a service can take, whether or not they run.
+    pub fn deployable(self) -> impl Iterator<Item = &'a Arc<Release>> {
+        let records = self.workloads.services.values().filter_map(move |row| {
+            let name = &self.versions.current(row)?.release.name;
+            self.workloads.image_names.get(name)
         });
-        kept.collect()
+        records.flat_map(|record| [&record.latest, record.offered()])
+    }
+
+    /// Returns the releases of recently removed services that a manager must be able to supply: those from itself, and
+    /// those whose host is no longer a manager that is up.
+    pub fn lingering(self, manager: NodeId, now_ms: u64) -> Vec<Arc<Release>> {
+        let is_other_source = |host: &str| {
+            let mut named = self.view.nodes.values().filter(|node| node.name == host);
+            named.any(|it| it.id != manager && self.is_manager(it.id) && !self.view.is_down(it.id))
+        };
+        let names = self.workloads.image_names.values();
+        let recent = names.filter(|it| now_ms.saturating_sub(it.removed_ms) < GRACE_MS);
+        let releases = recent.map(|it| it.offered().clone());
+        releases.filter(|it| !is_other_source(&it.host)).collect()
     }
 
     /// Returns the images that a node must not remove. The containers of its former tasks still refer to theirs.
@@ -156,7 +144,7 @@ impl<'a> ImageUse<'a> {
             .keys()
             .filter(|(id, definition)| {
                 let version = self.versions.get(*id, *definition);
-                version.is_some_and(|it| it.image.as_ref().is_some_and(|key| key.tag() == tag))
+                version.is_some_and(|it| it.images.iter().any(|key| key.tag() == tag))
             });
         let definitions: BTreeSet<_> = definitions.collect();
         let tasks = self.workloads.tasks.values();
@@ -165,6 +153,6 @@ impl<'a> ImageUse<'a> {
 }
 
 fn tags<'a>(versions: impl Iterator<Item = &'a Version>) -> BTreeSet<String> {
-    let keys = versions.filter_map(|version| version.image.as_ref());
+    let keys = versions.flat_map(|version| &version.images);
     keys.map(ImageKey::tag).collect()
 }

@@ -34,6 +34,7 @@ pub mod leftovers;
 pub mod options;
 pub mod plan;
 pub mod reach;
+pub mod release;
 pub mod spec;
 pub mod storage;
 pub mod summary;

@@ -4,6 +4,54 @@ use weft_model::View;
 use weft_model::name::SHORT_ID;
 use weft_model::workload::{Slot, Task, TaskState, Workloads};
 
+/// Names in the list of choices.
+const CHOICES: usize = 5;
+
+/// The running tasks of a service that a client names in place of a container.
+pub struct Replicas<'a> {
+    service: &'a str,
+    /// One for each slot.
+    pub tasks: Vec<&'a Task>,
+}
+
+impl<'a> Replicas<'a> {
+    /// Returns `None` unless `wanted` is the name or the ID of a service.
+    pub fn of(all: &'a Workloads, wanted: &str) -> Option<Self> {
+        let (id, mut services) = (wanted.parse().ok(), all.all_current().map(|it| &it.service));
+        let service = services.find(|it| it.name == wanted || Some(it.id) == id)?;
+        let own = all
+            .tasks
+            .values()
+            .filter(|task| task.service == service.id && runs(task));
+        let mut tasks = Vec::from_iter(own.map(|task| &**task));
+        tasks.sort_by_key(|task| (task.plan.slot, std::cmp::Reverse(rank(task))));
+        tasks.dedup_by_key(|task| task.plan.slot);
+        Some(Self {
+            service: &service.name,
+            tasks,
+        })
+    }
+
+    /// Lists the names of the tasks.
+    pub fn advice(&self, view: &View) -> String {
+        let service = self.service;
+        let names = self.tasks.iter().take(CHOICES).map(|task| {
+            if let Slot::Node(id) = task.plan.slot
+                && let Some(node) = view.nodes.get(&id)
+            {
+                return format!("{service}.{}", node.name);
+            }
+            format!("{service}.{}", task.plan.slot)
+        });
+        let names = Vec::from_iter(names).join(", ");
+        match self.tasks.len() {
+            0 => format!("it has no running task, see 'docker service ps {service}'"),
+            1..=CHOICES => format!("name a task: {names}"),
+            _ => format!("name a task: {names}, or another of 'docker service ps {service}'"),
+        }
+    }
+}
+
 /// Returns the task with this container, which is named in one of three ways:
 ///
 /// - `SERVICE.SLOT.TASK`, the container's name
@@ -44,13 +92,15 @@ pub fn find<'a>(view: &View, all: &'a Workloads, wanted: &str) -> Result<Option<
 
 /// Prefers the task that serves. If none runs, the last one that has run has the logs.
 fn rank(task: &Task) -> (bool, bool, bool, u64) {
-    let status = &task.status;
-    let runs = matches!(status.state, TaskState::Starting | TaskState::Running);
-    // A lost node cannot report the end of a task that has been replaced.
     (
         task.is_serving(),
-        runs && task.is_wanted(),
-        status.has_started,
+        runs(task),
+        task.status.has_started,
         task.plan.serial,
     )
+}
+
+/// A lost node cannot report the end of a task that has been replaced.
+fn runs(task: &Task) -> bool {
+    matches!(task.status.state, TaskState::Starting | TaskState::Running) && task.is_wanted()
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_model::workload::{
-    Cause, Desired, Task, TaskState, Update, UpdatePhase, Workload, Workloads,
+    Cause, Desired, Release, Task, TaskState, Update, UpdatePhase, Workload, Workloads,
 };
 use weft_model::{Node, NodeId, ServiceId};
 
@@ -26,6 +26,8 @@ pub struct Summary<'a> {
     pub workload: &'a Workload,
     /// Its current spec.
     pub spec: &'a Spec,
+    /// Its current image.
+    pub release: &'a Release,
     /// By slot, the newest first.
     pub tasks: Vec<&'a Task>,
     all: &'a Workloads,
@@ -38,15 +40,16 @@ pub fn all<'a>(
 ) -> BTreeMap<ServiceId, Summary<'a>> {
     let mut tasks = by_service(workloads);
     let summaries = workloads.services.values().filter_map(|workload| {
-        let (spec, tasks) = (
-            &versions.current(workload)?.spec,
+        let (version, tasks) = (
+            versions.current(workload)?,
             tasks.remove(&workload.id).unwrap_or_default(),
         );
         Some((
             workload.id,
             Summary {
                 workload,
-                spec,
+                spec: &version.spec,
+                release: &version.release,
                 tasks,
                 all: workloads,
             },
@@ -161,7 +164,12 @@ impl Summary<'_> {
                 tasks.first()?.plan.slot
             ))
         });
-        paused.map(update_message).chain(slots).collect()
+        let of_image = crate::release::warning(self.release);
+        paused
+            .map(update_message)
+            .chain(slots)
+            .chain(of_image)
+            .collect()
     }
 }
 

@@ -10,6 +10,7 @@ mod images;
 mod machine;
 mod placement;
 mod reach;
+mod releases;
 mod simulation;
 mod state;
 mod storage;

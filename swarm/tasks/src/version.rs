@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use serde_json::json;
 use weft_model::workload::{
-    Definition, EngineInfo, Hidden, ImagePin, Task, TaskState, Workload, Workloads,
+    Definition, EngineInfo, Hidden, ImagePin, Release, Task, TaskState, Workload, Workloads,
 };
 use weft_model::{Node, PublishMode, Revision, ServiceId};
 
 use crate::constraint::{Constraint, Property, architecture};
 use crate::decode::decode;
-use crate::image::ImageKey;
+use crate::image::{ImageKey, canonical_name, fits};
 use crate::options::{RESCHEDULE, Reschedule, TaskOptions, home_index, home_of};
 use crate::spec::{Placement, Platform, STOP_GRACE, Spec};
 
@@ -23,10 +23,10 @@ pub struct Version {
     pub spec: Spec,
     /// Options from its labels.
     pub options: TaskOptions,
-    /// Its image, if that comes from a manager instead of a registry.
-    pub pin: Option<Arc<ImagePin>>,
-    /// Set if a pin or a digest fixes its image, so that nodes can get it from each other.
-    pub image: Option<ImageKey>,
+    /// The image behind the name in its spec.
+    pub release: Arc<Release>,
+    /// The images that pins or a digest fix, so that nodes can get them from each other.
+    pub(crate) images: Vec<ImageKey>,
     constraints: Vec<Constraint>,
     pub(crate) preferences: Vec<Property>,
     /// Equal for versions whose containers are equal. It is never stored.
@@ -58,8 +58,8 @@ impl Version {
             preferences: descriptors
                 .filter_map(|text| Property::parse(text).ok())
                 .collect(),
-            pin: None,
-            image: None,
+            release: Arc::default(),
+            images: Vec::new(),
             fingerprint: 0,
             registry_auth: Hidden::default(),
             spec,
@@ -103,10 +103,21 @@ impl Version {
             settings,
             networks,
             &definition.files,
-            definition.pin.as_ref().map(|pin| pin.config),
+            Vec::from_iter(definition.pins().iter().map(|pin| pin.config)),
         ));
-        version.image = ImageKey::new(&version.spec.container().image, definition.pin.as_deref());
-        version.pin.clone_from(&definition.pin);
+        let name = &version.spec.container().image;
+        let pinned = definition
+            .pins()
+            .iter()
+            .map(|pin| ImageKey::pinned(name, pin));
+        version.images = pinned.chain(ImageKey::of_registry(name)).collect();
+        version.release = definition.release.clone().unwrap_or_else(|| {
+            Arc::new(Release {
+                name: canonical_name(name),
+                pins: definition.pins().to_vec(),
+                ..Release::default()
+            })
+        });
         version.registry_auth = definition.registry_auth.clone();
         Ok(version)
     }
@@ -142,7 +153,18 @@ impl Version {
                 && (one.architecture.is_empty()
                     || architecture(&one.architecture) == architecture(&engine.architecture))
         };
-        platforms.is_empty() || platforms.iter().any(fits)
+        (platforms.is_empty() || platforms.iter().any(fits)) && !self.lacks_build_for(engine)
+    }
+
+    /// Whether its image is pinned, but not for a node's architecture.
+    pub(crate) fn lacks_build_for(&self, engine: &EngineInfo) -> bool {
+        self.release.is_pinned() && self.pin_for(&engine.architecture).is_none()
+    }
+
+    /// Returns its pinned image for a host's architecture.
+    pub fn pin_for(&self, architecture: &str) -> Option<&Arc<ImagePin>> {
+        let mut pins = self.release.pins.iter();
+        pins.find(|pin| fits(&pin.architecture, architecture))
     }
 }
 
@@ -208,6 +230,8 @@ impl Versions {
                 && (old.restart_policy != new.restart_policy || has_new_credentials);
             own.fingerprint == current.fingerprint
                 && (old.placement == new.placement || host_fits())
+                // With 0.4.0, such a task runs another image.
+                && !host.is_some_and(|(_, engine)| current.lacks_build_for(engine))
                 && !may_resume
         };
         task.plan.definition == workload.current

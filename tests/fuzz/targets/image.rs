@@ -3,7 +3,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use weft_model::workload::ImagePin;
-use weft_tasks::image::import::{Import, Mismatch};
+use weft_tasks::image::files::Mismatch;
+use weft_tasks::image::import::{Import, Present};
 use weft_tasks::image::manifest::Documents;
 
 fuzz_target!(|data: &[u8]| {
@@ -18,7 +19,7 @@ fn import(archive: &[u8], piece: usize) -> Result<Vec<u8>, Mismatch> {
         config: config.as_ref().try_into().unwrap(),
         ..ImagePin::default()
     };
-    let (mut import, mut output) = (Import::new(&pin, 0), Vec::new());
+    let (mut import, mut output) = (Import::new(&pin, &Present::Lowest(0), 0), Vec::new());
     for piece in archive.chunks(piece) {
         output.extend(import.feed(piece.to_vec().into())?.concat());
     }

@@ -77,7 +77,7 @@ pub use weft_model::error::{ApiError, ErrorCode};
 pub use weft_model::{
     Availability, EndpointMode, NodeStatus, Protocol, PublishMode, Role, Scheduler, SourceMode,
 };
-pub use workload::{Task, TaskWarning, TasksStatus, Workload};
+pub use workload::{PinnedImage, Task, TaskWarning, TasksStatus, Workload};
 
 #[cfg(test)]
 mod tests;

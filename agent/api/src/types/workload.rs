@@ -1,5 +1,7 @@
 //! Tasks of Swarm's services. Their specs may contain passwords, so only Docker's API shows them.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,6 +16,9 @@ pub struct Workload {
     /// Image of its current spec.
     #[serde(default)]
     pub image: String,
+    /// The build behind that name; `null` if the image comes from a registry.
+    #[serde(default)]
+    pub pin: Option<PinnedImage>,
     /// Tasks that serve, or are still stopping.
     pub running: u64,
     /// Tasks that shall run, without completed ones; for a job, those that it has begun and that have not ended.
@@ -28,6 +33,19 @@ pub struct Workload {
     pub tasks: Vec<Task>,
     /// A paused update, and tasks that are pending, keep failing or have left a volume behind.
     pub warnings: Vec<String>,
+}
+
+/// An image that was built or loaded on a manager.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PinnedImage {
+    /// Hash of its configuration for each architecture. Docker's classic store uses that as the image's ID.
+    pub digests: BTreeMap<String, String>,
+    /// Name of that manager; `null` if weft 0.4.0 has pinned it.
+    pub host: Option<String>,
+    /// When it got its name there, in milliseconds since the Unix epoch; `null` like `host`.
+    pub built_ms: Option<u64>,
+    /// The same in one line.
+    pub summary: String,
 }
 
 /// One container of a service. It runs once, on one node.

@@ -11,8 +11,8 @@ use weft_dataplane::DataplanePaths;
 use weft_encrypt::kernel::LEDGER_FILE;
 use weft_host::config::Config;
 use weft_host::files::{
-    APPLIED_REVISION, AVOIDED_NODES, EVENT_HISTORY, FORMER_ADDRESSES, GATEWAY_HUB, KNOWN_NETWORKS,
-    SEGMENTS, TASKS, VIEW_FILE,
+    APPLIED_REVISION, AVOIDED_NODES, EVENT_HISTORY, FORMER_ADDRESSES, GATEWAY_HUB, IMAGES,
+    KNOWN_NETWORKS, PARTIAL_IMAGE, SEGMENTS, TASKS, VIEW_FILE,
 };
 use weft_model::TaskId;
 use weft_raft::control::DataDir;
@@ -26,6 +26,36 @@ pub(crate) fn data_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
         .files()
         .chain(with_temporary(own))
         .chain(EVENT_HISTORY.map(|name| dir.join(name)))
+}
+
+/// Returns the files of pinned images in a data directory, each before its directory.
+pub(crate) fn image_paths(dir: &Path) -> Vec<PathBuf> {
+    const HASH_DIGITS: usize = 64;
+    let is_own = |entry: &fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_hash = name.len() == HASH_DIGITS && name.bytes().all(|it| it.is_ascii_hexdigit());
+        is_hash || name.starts_with(PARTIAL_IMAGE)
+    };
+    let own = |dir: &Path| {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        entries.filter(is_own).map(|entry| entry.path())
+    };
+    let root = dir.join(IMAGES);
+    let below = own(&root).flat_map(|image| own(&image).chain([image]));
+    below.chain(root.is_dir().then_some(root)).collect()
+}
+
+/// Removes the [`image_paths`].
+pub(crate) fn remove_images(dir: &Path) -> io::Result<()> {
+    for path in image_paths(dir) {
+        if path.is_dir() {
+            // It has other files, or is a mount point.
+            let _ = fs::remove_dir(path);
+        } else {
+            weft_base::files::remove(&path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes the files in the run directory, then the directory if it is empty. Containers, namespaces and processes
@@ -101,6 +131,21 @@ mod tests {
     use weft_host::config::Overrides;
 
     use super::*;
+
+    #[test]
+    fn only_files_of_images_are_removed() {
+        let (dir, hash) = (tempfile::tempdir().unwrap(), "a".repeat(64));
+        let root = dir.path().join(IMAGES);
+        fs::create_dir_all(root.join(&hash)).unwrap();
+        for name in [&format!("{hash}/{hash}"), "partial-1", "photo.jpg"] {
+            fs::write(root.join(name), "").unwrap();
+        }
+        remove_images(dir.path()).unwrap();
+        assert_eq!(fs::read_dir(&root).unwrap().count(), 1);
+        fs::remove_file(root.join("photo.jpg")).unwrap();
+        remove_images(dir.path()).unwrap();
+        assert!(!root.exists());
+    }
 
     #[test]
     fn only_files_of_tasks_are_removed() {

@@ -110,7 +110,8 @@ pub(crate) fn prepare_purge() -> Result<ExitCode, CliError> {
     }
     let paths = [dir.clone()]
         .into_iter()
-        .chain(super::agent_files::data_files(dir));
+        .chain(super::agent_files::data_files(dir))
+        .chain(super::agent_files::image_paths(dir));
     let lines: String = paths.map(|path| format!("{}\n", path.display())).collect();
     files::put(Path::new(LIST), lines.as_bytes(), 0o600).map_err(changing(Path::new(LIST)))?;
     Ok(ExitCode::SUCCESS)

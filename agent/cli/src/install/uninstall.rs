@@ -160,6 +160,7 @@ fn remove_files(config: &Config, program: &Path) -> Result<(), CliError> {
     let list = Path::new(MODULES);
     modules::remove(list).map_err(changing(list))?;
     purge::forget(config)?;
+    super::agent_files::remove_images(&config.data_dir).map_err(changing(&config.data_dir))?;
     for file in super::agent_files::data_files(&config.data_dir) {
         weft_base::files::remove(&file).map_err(changing(&file))?;
     }

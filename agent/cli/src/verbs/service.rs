@@ -169,8 +169,17 @@ fn inspect(service: &Service, args: InspectArgs, out: &mut dyn Write) -> Result<
     if let Some(workload) = &service.workload {
         writeln!(out)?;
         tasks(workload).write(out)?;
+        writeln!(out)?;
+        read::print_note("Image", &workload.image, out)?;
+        if let Some(pin) = &workload.pin {
+            let architectures = Vec::from_iter(pin.digests.keys().cloned()).join(", ");
+            read::print_note(
+                "Pinned build",
+                &format!("{}, for {architectures}", pin.summary),
+                out,
+            )?;
+        }
         if let Some(state) = &workload.update {
-            writeln!(out)?;
             read::print_note("Update", state, out)?;
         }
     } else if service.labels.contains_key(LABEL_WORKLOAD) {

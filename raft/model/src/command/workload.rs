@@ -4,6 +4,7 @@
 
 mod apply;
 mod image;
+mod release;
 mod task;
 mod volume;
 
@@ -15,12 +16,13 @@ use serde::{Deserialize, Serialize};
 
 use super::ServiceSpec;
 use crate::codec::{self, since};
-use crate::protocol::{DEPLOYMENTS, POLICIES, TASKS};
+use crate::protocol::{DEPLOYMENTS, POLICIES, RELEASES, TASKS};
 use crate::rows::{
     FileId, Labels, NetworkId, Node, NodeId, NodeStatus, Revision, ServiceId, TaskId,
 };
 
 pub use image::{Digest, ImagePin, Layer};
+pub use release::{ImageName, Release, Undone};
 pub use task::{Cause, DataPlan, Desired, Restarts, Slot, Task, TaskPlan, TaskState, TaskStatus};
 pub use volume::{Found, Sighting, Tracking, VolumeKey, VolumeRecord, VolumeState, VolumeUse};
 
@@ -77,6 +79,12 @@ pub struct Workloads {
         deserialize_with = "since::read::<14, _, _>"
     )]
     pub recorded: Revision,
+    /// The latest releases, by the names of their images.
+    #[serde(
+        serialize_with = "since::write::<14, _, _>",
+        deserialize_with = "since::read::<14, _, _>"
+    )]
+    pub image_names: BTreeMap<String, Arc<ImageName>>,
 }
 
 /// Bytes that `Debug` output omits.
@@ -134,7 +142,7 @@ pub struct Definition {
     pub service: ServiceSpec,
     /// Its secrets and configs. The state machine sets the version of their data.
     pub files: BTreeMap<FileId, Revision>,
-    /// Its image, if that comes from a manager instead of a registry.
+    /// Its pinned image in protocol 13, which lacks `release`.
     #[serde(
         serialize_with = "since::write::<13, _, _>",
         deserialize_with = "since::read::<13, _, _>"
@@ -146,6 +154,12 @@ pub struct Definition {
         deserialize_with = "since::read::<14, _, _>"
     )]
     pub is_safe_by_default: bool,
+    /// The image behind the name in its spec.
+    #[serde(
+        serialize_with = "since::write::<14, _, _>",
+        deserialize_with = "since::read::<14, _, _>"
+    )]
+    pub release: Option<Arc<Release>>,
 }
 
 /// Progress of a rolling update or rollback.
@@ -341,6 +355,8 @@ pub enum WorkloadCommand {
         Revision,
         Labels,
     ),
+    /// Records the name of an image that was pinned with protocol 13.
+    Publish(#[serde(serialize_with = "since::always::<14, _, _>")] Arc<Release>),
 }
 
 /// The planner's changes to one workload.
@@ -367,6 +383,7 @@ impl WorkloadCommand {
             }
             Self::TakeFiles(_) | Self::RetireNetwork(_) => DEPLOYMENTS,
             Self::Describe(..) => POLICIES,
+            Self::Publish(_) => RELEASES,
             _ => TASKS,
         }
     }

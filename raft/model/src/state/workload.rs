@@ -74,7 +74,9 @@ impl State {
             WorkloadCommand::Plan { base, .. } if *base != all.planned => {
                 return Err(outdated("another plan came first"));
             }
-            WorkloadCommand::Plan { .. } | WorkloadCommand::TakeFiles(_) => {}
+            WorkloadCommand::Plan { .. }
+            | WorkloadCommand::TakeFiles(_)
+            | WorkloadCommand::Publish(_) => {}
             WorkloadCommand::Report(_, statuses) => statuses
                 .iter()
                 .try_for_each(|(_, status)| check_status(status))?,

@@ -68,6 +68,8 @@ pub struct Descriptor {
 /// An image in a list.
 #[derive(Clone, Debug, Deserialize)]
 pub struct ListedImage {
+    #[serde(rename = "Id")]
+    pub id: String,
     #[serde(rename = "RepoTags", default, deserialize_with = "or_default")]
     pub repo_tags: Vec<String>,
 }

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use tar::{EntryType, Header, PaxExtensions};
 
 /// Unit of an archive, and size of a header.
-pub(super) const BLOCK: usize = 512;
+const BLOCK: usize = 512;
+/// The end of an archive.
+pub(super) static ZEROS: [u8; 2 * BLOCK] = [0; 2 * BLOCK];
 /// Largest extended header. Docker writes one for the size of a file from 8 GiB on.
 const EXTENSION_BYTES: u64 = 64 << 10;
 
@@ -50,8 +52,23 @@ enum State {
 }
 
 /// Returns the number of zeros after a file of this size.
-pub(super) fn padding(size: u64) -> u64 {
+fn padding(size: u64) -> u64 {
     size.wrapping_neg() % BLOCK as u64
+}
+
+/// Returns the zeros after a file of this size.
+pub fn zeros_after(size: u64) -> Bytes {
+    Bytes::from_static(&ZEROS[..padding(size) as usize])
+}
+
+/// Returns the header of a file whose name has at most 100 bytes.
+pub(super) fn header(name: &str, size: u64) -> Bytes {
+    let mut header = Header::new_gnu();
+    header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+    header.set_mode(0o600);
+    header.set_size(size);
+    header.set_cksum();
+    Bytes::copy_from_slice(header.as_bytes())
 }
 
 impl Reader {

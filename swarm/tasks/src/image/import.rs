@@ -1,160 +1,171 @@
-//! Converts another node's `docker save` into the input of `docker load`, and verifies it on the way.
+//! Converts another node's archive into the input of `docker load`, and verifies it on the way.
 //!
 //! Docker gets none of the sender's names, tags or links: only files, and finally a manifest that weft writes if
-//! their hashes match the pin. Docker applies nothing before it has that manifest. Both image stores read this format.
+//! their hashes match the pin. Docker applies nothing before it has that manifest.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ring::digest::Context;
-use serde_json::json;
-use tar::Header;
-use thiserror::Error;
-use weft_model::workload::{Digest, ImagePin};
+use serde_json::{Value, json};
+use weft_model::workload::{Digest, ImagePin, Layer};
 
-use super::archive::{BLOCK, Malformed, Part, Reader, padding};
-use super::{finish_hash, new_hash, parse_hex};
+use super::archive::{ZEROS, header, zeros_after};
+use super::files::{Blob, MANIFEST, Mismatch, Picker, Piece};
+use super::{format_digest, sha256};
 
-/// An archive's size limit is this multiple of the pinned size, plus [`SLACK`]. That allows for uncompressed layers and
-/// other platforms.
-const GROWTH: u64 = 32;
-const SLACK: u64 = 4 << 30;
-const MANIFEST: &str = "manifest.json";
-static ZEROS: [u8; 2 * BLOCK] = [0; 2 * BLOCK];
+/// Docker's media types, with which containerd detects the compression itself.
+const MANIFEST_TYPE: &str = "application/vnd.docker.distribution.manifest.v2+json";
+const CONFIG_TYPE: &str = "application/vnd.docker.container.image.v1+json";
+const PLAIN_TYPE: &str = "application/vnd.docker.image.rootfs.diff.tar";
+const COMPRESSED_TYPE: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
 
-/// An archive is not the pinned image.
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-pub enum Mismatch {
-    /// It is another image, or no image.
-    #[error("it sent other content than the pinned image")]
-    Content,
-    /// It has nothing wrong, as when the sender's Docker fails.
-    #[error("it sent only a part of the pinned image")]
-    Incomplete,
+/// The parts of an image that Docker has already, and that its archive can omit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Present {
+    /// This many of the lowest layers: the classic store reuses a layer only on the same base. Both stores accept 0.
+    Lowest(usize),
+    /// These files of containerd's store, by [`Layer::diff_id`].
+    Blobs(BTreeMap<Digest, Blob>),
 }
 
 /// The conversion of one archive.
 pub struct Import<'a> {
     pin: &'a ImagePin,
+    present: &'a Present,
     attempt: u128,
-    reader: Reader,
-    /// Bytes that may still arrive.
-    allowance: u64,
-    /// Hash and size of the file that is being passed on.
-    current: Option<(Context, u64)>,
-    /// The names that the verified files have got.
-    verified: BTreeMap<Digest, String>,
-    /// Whether the sender's manifest has passed, which follows the configuration.
-    has_manifest: bool,
+    picker: Picker,
+    /// Number of files that Docker has got.
+    passed: usize,
+    /// By [`Layer::diff_id`].
+    verified: BTreeMap<Digest, Verified>,
 }
 
-impl From<Malformed> for Mismatch {
-    fn from(_: Malformed) -> Self {
-        Self::Content
+struct Verified {
+    name: String,
+    blob: Blob,
+}
+
+impl Present {
+    /// Returns the files of an image that Docker needs.
+    pub fn lacks(&self, pin: &ImagePin) -> Vec<Layer> {
+        match self {
+            Self::Lowest(count) => pin.files_above(*count),
+            Self::Blobs(blobs) => {
+                let mut files = pin.files_above(0);
+                files.retain(|file| !blobs.contains_key(&file.diff_id));
+                files
+            }
+        }
     }
 }
 
 impl<'a> Import<'a> {
     /// Begins a conversion. `attempt` must be random: containerd continues an interrupted file of the same name, and would
     /// keep its unverified bytes.
-    pub fn new(pin: &'a ImagePin, attempt: u128) -> Self {
+    pub fn new(pin: &'a ImagePin, present: &'a Present, attempt: u128) -> Self {
         Self {
             pin,
+            present,
             attempt,
-            reader: Reader::default(),
-            allowance: pin.bytes.saturating_mul(GROWTH).saturating_add(SLACK),
-            current: None,
+            picker: Picker::new(present.lacks(pin), pin.bytes),
+            passed: 0,
             verified: BTreeMap::new(),
-            has_manifest: false,
         }
     }
 
     /// Takes the next bytes of the archive, and returns those for Docker.
-    pub fn feed(&mut self, mut input: Bytes) -> Result<Vec<Bytes>, Mismatch> {
-        let allowance = self.allowance.checked_sub(input.len() as u64);
-        self.allowance = allowance.ok_or(Mismatch::Content)?;
-        let mut output = Vec::new();
-        while let Some(part) = self.reader.next(&mut input)? {
-            match (part, self.current.take()) {
-                (Part::Begin(name, size), _) if self.may_need(&name) => {
-                    output.push(header(&self.next_name(), size));
-                    self.current = Some((new_hash(), size));
-                }
-                (Part::Begin(name, _), _) => self.has_manifest |= name == MANIFEST,
-                (Part::Data(data), Some((mut hash, size))) => {
-                    hash.update(&data);
-                    output.push(data);
-                    self.current = Some((hash, size));
-                }
-                (Part::End, Some((hash, size))) => {
-                    let digest = finish_hash(hash);
-                    if !self.needs(digest) {
-                        return Err(Mismatch::Content);
-                    }
-                    self.verified.insert(digest, self.next_name());
-                    output.push(zeros_after(size));
-                }
-                _ => {}
-            }
+    pub fn feed(&mut self, input: Bytes) -> Result<Vec<Bytes>, Mismatch> {
+        let pieces = self.picker.feed(input)?.into_iter();
+        pieces.map(|piece| self.convert(piece)).collect()
+    }
+
+    fn convert(&mut self, piece: Piece) -> Result<Bytes, Mismatch> {
+        let (blob, file) = match piece {
+            Piece::Begin(size) => return Ok(header(&self.next_name(), size)),
+            Piece::Data(data) => return Ok(data),
+            Piece::End { blob, file } => (blob, file),
+        };
+        if let Some(file) = file {
+            let name = self.next_name();
+            self.verified.insert(file.diff_id, Verified { name, blob });
+        } else if !self.pin.layers.iter().any(|it| it.diff_id == blob.digest) {
+            return Err(Mismatch::Content);
         }
-        Ok(output)
+        self.passed += 1;
+        Ok(zeros_after(blob.size))
     }
 
     /// Returns the last bytes for Docker, which make it store the image under this tag.
     pub fn finish(self, tag: &str) -> Result<Bytes, Mismatch> {
-        let file = |digest: &Digest| self.verified.get(digest);
-        let layers = self.pin.layers.iter();
-        let layers: Option<Vec<_>> = layers
-            .map(|layer| file(&layer.diff_id).or(file(&layer.blob)))
-            .collect();
-        let (Some(config), Some(layers), None) = (file(&self.pin.config), layers, &self.current)
-        else {
-            let is_other = self.has_manifest && file(&self.pin.config).is_none();
-            return Err(if is_other {
-                Mismatch::Content
-            } else {
-                Mismatch::Incomplete
-            });
+        let missing = self.picker.missing();
+        if self.picker.has_manifest && missing.iter().any(|it| it.blob == self.pin.config) {
+            return Err(Mismatch::Content);
+        }
+        if !missing.is_empty() {
+            return Err(Mismatch::Incomplete);
+        }
+        let documents = match self.present {
+            Present::Lowest(_) => self.docker_manifest(tag),
+            Present::Blobs(blobs) => self.oci_layout(tag, blobs).ok_or(Mismatch::Content)?,
         };
-        let manifest = json!([{"Config": config, "Layers": layers, "RepoTags": [tag]}]).to_string();
-        let size = manifest.len() as u64;
-        let parts = [
-            &header(MANIFEST, size)[..],
-            manifest.as_bytes(),
-            &zeros_after(size),
-            &ZEROS,
+        Ok([&documents[..], &ZEROS].concat().into())
+    }
+
+    /// The classic store does not open the file of a layer that it has.
+    fn docker_manifest(&self, tag: &str) -> Vec<u8> {
+        let name = |id| self.verified.get(id).map_or("omitted", |it| &it.name);
+        let layers = Vec::from_iter(self.pin.layers.iter().map(|it| name(&it.diff_id)));
+        let image = json!({"Config": name(&self.pin.config), "Layers": layers, "RepoTags": [tag]});
+        file(MANIFEST, &json!([image]))
+    }
+
+    /// containerd stores each file under its hash, and then follows the hashes of the index.
+    fn oci_layout(&self, tag: &str, present: &BTreeMap<Digest, Blob>) -> Option<Vec<u8>> {
+        let blob = |id| self.verified.get(id).map(|it| &it.blob).or(present.get(id));
+        let layers = self.pin.layers.iter().map(|layer| {
+            let blob = blob(&layer.diff_id)?;
+            let is_plain = blob.digest == layer.diff_id;
+            Some(descriptor(
+                if is_plain {
+                    PLAIN_TYPE
+                } else {
+                    COMPRESSED_TYPE
+                },
+                blob,
+            ))
+        });
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": MANIFEST_TYPE,
+            "config": descriptor(CONFIG_TYPE, blob(&self.pin.config)?),
+            "layers": layers.collect::<Option<Vec<_>>>()?,
+        });
+        let text = manifest.to_string();
+        let (digest, size) = (sha256(text.as_bytes()), text.len() as u64);
+        let mut image = descriptor(MANIFEST_TYPE, &Blob { digest, size });
+        image["annotations"] = json!({"io.containerd.image.name": tag});
+        let files = [
+            file(&self.next_name(), &manifest),
+            file(
+                "index.json",
+                &json!({"schemaVersion": 2, "manifests": [image]}),
+            ),
+            file("oci-layout", &json!({"imageLayoutVersion": "1.0.0"})),
         ];
-        Ok(parts.concat().into())
+        Some(files.concat())
     }
 
     fn next_name(&self) -> String {
-        format!("{:x}-{}", self.attempt, self.verified.len())
-    }
-
-    /// Since Docker 25, each file is named after its hash. Before that, only the configuration was.
-    fn may_need(&self, name: &str) -> bool {
-        let hash = name.strip_prefix("blobs/sha256/");
-        let hash = hash.or(name.strip_suffix(".json")).and_then(parse_hex);
-        name.ends_with("/layer.tar") || hash.is_some_and(|digest| self.needs(digest))
-    }
-
-    fn needs(&self, digest: Digest) -> bool {
-        let mut layers = self.pin.layers.iter();
-        let is_pinned =
-            digest == self.pin.config || layers.any(|it| it.diff_id == digest || it.blob == digest);
-        is_pinned && !self.verified.contains_key(&digest)
+        format!("{:x}-{}", self.attempt, self.passed)
     }
 }
 
-fn header(name: &str, size: u64) -> Bytes {
-    let mut header = Header::new_gnu();
-    header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
-    header.set_mode(0o600);
-    header.set_size(size);
-    header.set_cksum();
-    Bytes::copy_from_slice(header.as_bytes())
+fn descriptor(media_type: &str, blob: &Blob) -> Value {
+    json!({"mediaType": media_type, "digest": format_digest(&blob.digest), "size": blob.size})
 }
 
-fn zeros_after(size: u64) -> Bytes {
-    Bytes::from_static(&ZEROS[..padding(size) as usize])
+fn file(name: &str, content: &Value) -> Vec<u8> {
+    let text = content.to_string();
+    let size = text.len() as u64;
+    [&header(name, size), text.as_bytes(), &zeros_after(size)].concat()
 }

@@ -41,26 +41,32 @@ impl Documents {
 
     /// Follows the hashes from a digest to the image for an architecture.
     pub fn resolve(&self, digest: Digest, architecture: &str) -> Option<ImagePin> {
+        let mut all = self.images(digest).into_iter();
+        all.find(|pin| fits(&pin.architecture, architecture))
+    }
+
+    /// Follows the hashes from a digest to the images for Linux. An index also lists attestations.
+    pub fn images(&self, digest: Digest) -> Vec<ImagePin> {
         let by_hash: BTreeMap<_, _> = self.0.iter().map(|it| (sha256(it), it)).collect();
         let get = |digest: &Digest| by_hash.get(digest).map(|document| parse(document));
-        let mut level = vec![digest];
+        let (mut level, mut images) = (vec![digest], Vec::new());
         for _ in 0..=DEPTH {
             let documents: Vec<Value> = level.iter().filter_map(get).collect();
-            let mut images = documents.iter().filter_map(|manifest| {
+            images.extend(documents.iter().filter_map(|manifest| {
                 let config = digest_of(&manifest["config"])?;
                 image(manifest, config, &get(&config)?)
-            });
-            if let Some(pin) = images.find(|pin| fits(&pin.architecture, architecture)) {
-                return Some(pin);
-            }
+            }));
             let below = documents.iter().flat_map(|it| items(&it["manifests"]));
             level = below.filter_map(digest_of).collect();
         }
-        None
+        images
     }
 }
 
 fn image(manifest: &Value, config: Digest, settings: &Value) -> Option<ImagePin> {
+    if !matches!(settings["os"].as_str(), None | Some("" | "linux")) {
+        return None;
+    }
     let blobs = items(&manifest["layers"]);
     let layers = blobs.clone().zip(items(&settings["rootfs"]["diff_ids"]));
     let layers = layers.map(|(blob, diff_id)| {

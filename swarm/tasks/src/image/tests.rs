@@ -7,7 +7,8 @@ use tar::{Archive, Builder, Header};
 use weft_model::workload::Layer;
 
 use super::archive::{Malformed, Part, Reader};
-use super::import::{Import, Mismatch};
+use super::files::{Blob, Mismatch};
+use super::import::{Import, Present};
 use super::manifest::Documents;
 use super::*;
 
@@ -43,6 +44,14 @@ fn file(name: &str, content: &[u8]) -> File {
 
 /// Imports an image whose top layer occurs twice. Returns the files that Docker gets.
 fn import(archive: &[u8], piece: usize) -> Result<BTreeMap<String, Vec<u8>>, Mismatch> {
+    import_beside(&Present::Lowest(0), archive, piece)
+}
+
+fn import_beside(
+    present: &Present,
+    archive: &[u8],
+    piece: usize,
+) -> Result<BTreeMap<String, Vec<u8>>, Mismatch> {
     let layers = [(PLAIN, COMPRESSED), (TOP, TOP), (TOP, TOP)].map(|(plain, blob)| Layer {
         diff_id: sha256(plain),
         blob: sha256(blob),
@@ -52,7 +61,7 @@ fn import(archive: &[u8], piece: usize) -> Result<BTreeMap<String, Vec<u8>>, Mis
         layers: layers.into(),
         ..ImagePin::default()
     };
-    let (mut import, mut output) = (Import::new(&pin, 7), Vec::new());
+    let (mut import, mut output) = (Import::new(&pin, present, 7), Vec::new());
     for piece in archive.chunks(piece) {
         output.extend(import.feed(Bytes::copy_from_slice(piece))?.concat());
     }
@@ -192,29 +201,55 @@ fn digest_of_an_index_leads_to_the_image_of_one_architecture() {
 }
 
 #[test]
-fn only_names_without_a_host_and_a_digest_are_pinned() {
-    for (name, path, may_be_pinned) in [
-        ("app", "app", true),
-        ("library/app:1.2", "app", true),
-        ("shop/app:latest", "shop/app", true),
-        ("shop/app:1@sha256:0", "shop/app", false),
-        ("localhost/app", "app", false),
-        ("registry:5000/shop/app:1", "shop/app", false),
-        ("docker.io/shop/app", "shop/app", false),
+fn spellings_of_a_name_are_one() {
+    for (name, canonical) in [
+        ("app", "app:latest"),
+        ("library/app:1.2", "app:1.2"),
+        ("docker.io/library/app", "app:latest"),
+        ("index.docker.io/shop/app:1@sha256:0", "shop/app:1"),
+        ("localhost/app", "localhost/app:latest"),
+        (
+            "registry:5000/library/app",
+            "registry:5000/library/app:latest",
+        ),
     ] {
-        let parsed = Reference::parse(name);
-        assert_eq!(
-            (parsed.path, parsed.may_be_pinned()),
-            (path, may_be_pinned),
-            "{name}"
-        );
+        assert_eq!(canonical_name(name), canonical);
     }
+}
+
+#[test]
+fn layers_that_docker_has_are_omitted() {
+    let stored = Blob {
+        digest: [9; 32],
+        size: 5,
+    };
+    let in_containerd = Present::Blobs([(sha256(PLAIN), stored)].into());
+    let changed = archive(&[blob(CONFIG), blob(TOP)]);
+    let whole = archive(&[blob(PLAIN), blob(CONFIG), blob(TOP)]);
+    for present in [&Present::Lowest(1), &in_containerd] {
+        let output = import_beside(present, &changed, 700).unwrap();
+        assert_eq!(import_beside(present, &whole, 700), Ok(output));
+        let lacking = import_beside(present, &archive(&[blob(CONFIG)]), 700);
+        assert_eq!(lacking, Err(Mismatch::Incomplete));
+    }
+    let output = import_beside(&in_containerd, &changed, 700).unwrap();
+    let [index, manifest] =
+        ["index.json", "7-2"].map(|name| serde_json::from_slice::<Value>(&output[name]).unwrap());
+    assert_eq!(
+        index["manifests"][0]["digest"],
+        format_digest(&sha256(&output["7-2"]))
+    );
+    assert_eq!(
+        manifest["layers"][0]["digest"],
+        format_digest(&stored.digest)
+    );
+    assert_eq!(manifest["layers"][2]["size"], TOP.len());
 }
 
 #[test]
 fn only_our_tags_are_recognised() {
     let name = format!("registry:5000/shop/app:1@sha256:{}", "ab".repeat(32));
-    let key = ImageKey::new(&name, None).unwrap();
+    let key = ImageKey::of_registry(&name).unwrap();
     assert_eq!(key.tag(), "weft.internal/shop/app:pin-abababababababababab");
     for tag in [key.tag(), key.own_tag()] {
         assert_eq!(plain_tag(&tag), Some(key.tag().as_str()));

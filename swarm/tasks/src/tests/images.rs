@@ -1,15 +1,15 @@
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use weft_model::command::Command;
 use weft_model::state::testing::{node_id, service_id};
 use weft_model::workload::{Definition, ImagePin, Task, TaskState, TaskStatus, WorkloadCommand};
 
 use super::world::{World, definition, spec};
 use crate::image::ImageKey;
-use crate::image_use::{ImageUse, is_adjustment};
+use crate::image_use::ImageUse;
 
-fn pin(build: u8) -> ImagePin {
+pub(super) fn pin(build: u8) -> ImagePin {
     ImagePin {
         config: [build; 32],
         ..ImagePin::default()
@@ -17,11 +17,11 @@ fn pin(build: u8) -> ImagePin {
 }
 
 fn tag(build: u8) -> String {
-    ImageKey::new("app", Some(&pin(build))).unwrap().tag()
+    ImageKey::pinned("app", &pin(build)).tag()
 }
 
 /// One replica on the worker h2.
-fn built(build: u8) -> Definition {
+pub(super) fn built(build: u8) -> Definition {
     let on_h2 = ("T/Placement/Constraints", json!(["node.hostname==h2"]));
     Definition {
         pin: Some(Arc::new(pin(build))),
@@ -34,7 +34,7 @@ fn deploy(world: &mut World, build: u8) {
     world.wait(60_000);
 }
 
-fn usage(world: &World) -> ImageUse<'_> {
+pub(super) fn usage(world: &World) -> ImageUse<'_> {
     ImageUse {
         view: world.state.view(),
         workloads: world.all(),
@@ -69,7 +69,10 @@ fn worker_gets_only_the_images_of_its_tasks() {
             keeps
         );
     }
-    let kept = all.kept().into_iter().map(|(tag, it)| (tag, it.is_current));
+    let kept = all
+        .kept()
+        .into_values()
+        .map(|it| (it.key.tag(), it.is_current));
     assert_eq!(Vec::from_iter(kept), [(tag(2), false), (tag(3), true)]);
 }
 
@@ -91,7 +94,7 @@ fn transfer_is_no_problem_and_delays_the_copies() {
             .submit(WorkloadCommand::Report(node_id(2), vec![(task, status)]))
             .unwrap();
         assert_eq!(world.problems().is_empty(), is_progress);
-        assert_eq!(usage(&world).kept()[&tag(1)].is_awaited, is_progress);
+        assert_eq!(usage(&world).kept()[&pin(1)].is_awaited, is_progress);
     }
     for seed in 0..9 {
         let sources = usage(&world).sources(node_id(3), &tag(1), seed);
@@ -111,29 +114,4 @@ fn pins_wait_for_the_upgrade_of_all_nodes() {
     };
     assert!(world.apply(None, Command::Workload(Box::new(put))).is_err());
     assert!(!world.all().services.contains_key(&service_id(1)));
-}
-
-#[test]
-fn scaling_takes_no_new_build() {
-    let parse = |spec: Value| {
-        crate::validate::parse(spec.to_string().as_bytes())
-            .unwrap()
-            .0
-    };
-    let stored = parse(spec("app", 1, &[]));
-    for (replicas, fields, expected) in [
-        (2, &[][..], true),
-        (1, &[("Labels/a", json!("b"))], true),
-        (
-            1,
-            &[("T/Placement/Constraints", json!(["node.role==worker"]))],
-            true,
-        ),
-        (1, &[], false),
-        (2, &[("C/Env", json!(["A=1"]))], false),
-        (1, &[("T/ForceUpdate", json!(1))], false),
-    ] {
-        let sent = parse(spec("app", replicas, fields));
-        assert_eq!(is_adjustment(&stored, &sent), expected, "{fields:?}");
-    }
 }

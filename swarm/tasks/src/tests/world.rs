@@ -75,6 +75,7 @@ pub(super) fn definition(number: u8, spec: &Value) -> Definition {
         files: BTreeMap::new(),
         pin: None,
         is_safe_by_default: false,
+        release: None,
     }
 }
 

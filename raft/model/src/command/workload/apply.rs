@@ -24,11 +24,8 @@ impl Stamp {
 impl Definition {
     /// Approximate memory. The service repeats parts of the spec.
     pub(crate) fn bytes(&self) -> usize {
-        let pin = self
-            .pin
-            .as_ref()
-            .map_or(0, |pin| size_of_val(&pin.layers[..]));
-        ROW + 2 * self.spec.0.len() + self.registry_auth.0.len() + pin
+        let pins = self.pins().iter().map(|pin| size_of_val(&pin.layers[..]));
+        ROW + 2 * self.spec.0.len() + self.registry_auth.0.len() + pins.sum::<usize>()
     }
 }
 
@@ -91,6 +88,7 @@ impl Workloads {
                 }
             }
             WorkloadCommand::TakeFiles(id) => self.take_files(*id),
+            WorkloadCommand::Publish(release) => self.publish(release),
             WorkloadCommand::RetireNetwork(_) | WorkloadCommand::Describe(..) => {}
             WorkloadCommand::RemoveFile(id) => drop(self.files.remove(id)),
             WorkloadCommand::Plan { plans, volumes, .. } => {
@@ -159,6 +157,11 @@ impl Workloads {
     }
 
     fn put(&mut self, now: Stamp, definition: &Definition) {
+        if let Some(release) = &definition.release {
+            self.publish(release);
+        }
+        let former = self.current(definition.service.id).cloned();
+        self.note_switch(former.as_deref(), definition, false, now.updated_ms);
         let old = self.services.get(&definition.service.id);
         let stamp = now.after(old.map(|old| old.stamp));
         self.define(stamp, self.with_contents(definition), false);
@@ -210,6 +213,10 @@ impl Workloads {
     }
 
     fn roll_back(&mut self, now: Stamp, id: ServiceId) {
+        if let Some(restored) = self.previous(id).cloned() {
+            let undone = self.current(id).cloned();
+            self.note_switch(undone.as_deref(), &restored, true, now.updated_ms);
+        }
         let Some(row) = self.services.get_mut(&id).map(Arc::make_mut) else {
             return;
         };
@@ -231,6 +238,9 @@ impl Workloads {
     }
 
     fn remove(&mut self, now: Stamp, id: ServiceId) {
+        if let Some(definition) = self.current(id).cloned() {
+            self.note_removal(&definition, now.updated_ms);
+        }
         self.services.remove(&id);
         let own = self.tasks.values().filter(|task| task.service == id);
         for mut task in own.map(|task| Task::clone(task)).collect::<Vec<_>>() {

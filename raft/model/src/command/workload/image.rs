@@ -1,12 +1,14 @@
 //! Images that nodes get from each other.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 /// A SHA-256 hash.
 pub type Digest = [u8; 32];
 
 /// The content of an image. Unlike Docker's ID of an image, it is the same in both of Docker's image stores.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ImagePin {
     /// Hash of its configuration, which names its layers.
     pub config: Digest,
@@ -19,10 +21,34 @@ pub struct ImagePin {
 }
 
 /// The two forms in which nodes may send a layer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Layer {
     /// Hash of its tar archive.
     pub diff_id: Digest,
     /// Hash of the file that stores it, which may be compressed.
     pub blob: Digest,
+}
+
+impl ImagePin {
+    /// Returns its configuration and its layers except the `lowest`, each once.
+    pub fn files_above(&self, lowest: usize) -> Vec<Layer> {
+        let mut files = BTreeSet::from([Layer::plain(self.config)]);
+        files.extend(self.layers.iter().skip(lowest));
+        Vec::from_iter(files)
+    }
+}
+
+impl Layer {
+    /// Returns a file that has only its uncompressed form.
+    pub fn plain(digest: Digest) -> Self {
+        Self {
+            diff_id: digest,
+            blob: digest,
+        }
+    }
+
+    /// Returns the hashes of both forms, the smaller first.
+    pub fn forms(&self) -> [Digest; 2] {
+        [self.blob, self.diff_id]
+    }
 }

@@ -18,6 +18,7 @@ pub(super) enum Obstacle<'a> {
     Plugin(&'a str),
     Storage(&'a str),
     Platform,
+    Architecture,
     Constraint(&'a str),
     Unavailable(&'static str),
     Inactive(&'static str),
@@ -49,6 +50,9 @@ impl fmt::Display for Obstacle<'_> {
                 crate::volumes::describe(name)
             ),
             Self::Platform => f.write_str("unsupported platform"),
+            Self::Architecture => {
+                f.write_str("unsupported platform (the image was built for another architecture)")
+            }
             Self::Constraint(text) => write!(f, "scheduling constraints not satisfied ({text})"),
             Self::Unavailable(why) => f.write_str(why),
             Self::Inactive(value) => write!(f, "availability is {value}"),
@@ -99,6 +103,11 @@ impl<'a> WorkloadPlanner<'_, 'a> {
             .violated(node, engine)
             .map(Obstacle::Constraint)
             .or_else(|| unavailable(host))
+            .or_else(|| {
+                version
+                    .lacks_build_for(engine)
+                    .then_some(Obstacle::Architecture)
+            })
             .or_else(|| (!version.runs_on(engine)).then_some(Obstacle::Platform))
             .or_else(|| self.missing_plugin(host).map(Obstacle::Plugin))
             .or_else(|| {

@@ -12,7 +12,7 @@ use crate::containers::docker_host::daemon;
 
 cases![built_images_reach_all_nodes];
 
-const CONTAINERD: &str = "--feature containerd-snapshotter --storage-driver native";
+pub(super) const CONTAINERD: &str = "--feature containerd-snapshotter --storage-driver native";
 /// Stands in for Docker Hub on a host that runs `files/registry.py`.
 const MIRROR: &str = "--registry-mirror http://127.0.0.1:5000";
 const DEPLOY: &str = "docker stack deploy --compose-file stack.yml shop";
@@ -24,20 +24,20 @@ fn built_images_reach_all_nodes() -> Result<()> {
         4,
         steps![
             stores_are_mixed,
-            image_is_lost_before_its_last_copy,
+            all_copies_are_lost,
             unneeded_image_is_left,
             stack_runs_on_all_hosts,
             only_a_new_build_rolls_the_service,
             rollback_returns_to_the_former_image,
             first_pin_waits_for_a_change,
             other_content_is_refused,
-            other_architecture_uses_its_own_image,
+            other_architecture_gets_no_task,
             pulled_images_are_not_pinned,
-            incomplete_image_is_not_pinned,
+            layer_is_sent_in_its_stored_form,
             digest_outlasts_its_registry,
-            doctor_reports_the_missing_copy,
             slow_transfer_changes_its_source,
             unneeded_image_is_removed,
+            doctor_reports_the_missing_copy,
             images_outlast_their_builder,
         ],
     )
@@ -48,7 +48,7 @@ fn start_docker(swarm: &Swarm, host: usize) -> Result<()> {
     daemon(swarm, host, format!("{START} {MIRROR} {store}").trim())
 }
 
-fn stores_are_mixed(swarm: &Swarm) -> Result<()> {
+pub(super) fn stores_are_mixed(swarm: &Swarm) -> Result<()> {
     for host in 2..=4 {
         daemon(swarm, host, "stop")?;
         start_docker(swarm, host)?;
@@ -64,7 +64,13 @@ fn stores_are_mixed(swarm: &Swarm) -> Result<()> {
 }
 
 /// Builds an image whose file `/release` has this text, and that has `/padding` with this many random bytes.
-fn build_padded(swarm: &Swarm, host: usize, name: &str, release: &str, bytes: usize) -> Result<()> {
+pub(super) fn build_padded(
+    swarm: &Swarm,
+    host: usize,
+    name: &str,
+    release: &str,
+    bytes: usize,
+) -> Result<()> {
     let script = format!(
         "mkdir -p app; cd app; echo {release} >release; head -c {bytes} /dev/urandom >padding
         printf 'FROM {IMAGE}\\nCOPY release padding /\\nLABEL name={name}\\n' >Dockerfile; docker build --tag {name} ."
@@ -72,12 +78,18 @@ fn build_padded(swarm: &Swarm, host: usize, name: &str, release: &str, bytes: us
     swarm.on(host, &script).map(drop)
 }
 
-fn build(swarm: &Swarm, host: usize, name: &str, release: &str) -> Result<()> {
+pub(super) fn build(swarm: &Swarm, host: usize, name: &str, release: &str) -> Result<()> {
     build_padded(swarm, host, name, release, 0)
 }
 
 /// Creates a service through one manager, for one host.
-fn create(swarm: &Swarm, manager: usize, name: &str, host: usize, image: &str) -> Result<()> {
+pub(super) fn create(
+    swarm: &Swarm,
+    manager: usize,
+    name: &str,
+    host: usize,
+    image: &str,
+) -> Result<()> {
     let options = format!("--name {name} --constraint node.hostname==h{host}");
     swarm
         .on(manager, &format!("{CREATE} {options} {image}"))
@@ -85,7 +97,7 @@ fn create(swarm: &Swarm, manager: usize, name: &str, host: usize, image: &str) -
 }
 
 /// Waits until the first tasks of a service have this release.
-fn runs(swarm: &Swarm, service: &str, slots: usize, release: &str) -> Result<()> {
+pub(super) fn runs(swarm: &Swarm, service: &str, slots: usize, release: &str) -> Result<()> {
     let script =
         format!("for slot in $(seq {slots}); do docker exec {service}.$slot cat /release; done");
     swarm.until(1, &script, &vec![release; slots].join("\n"))
@@ -98,19 +110,44 @@ fn has_tags(swarm: &Swarm, host: usize, name: &str, count: usize) -> Result<Stri
     swarm.on(host, &format!("{tags} || true"))
 }
 
+/// Returns the directory of a service's current build on each manager.
+pub(super) fn copy_of(swarm: &Swarm, service: &str) -> Result<String> {
+    let inspect =
+        format!("weft service inspect --format json {service} | grep -o 'sha256:[0-9a-f]*'");
+    let digest = eventually("the service has a pin", || swarm.on(1, &inspect))?;
+    Ok(digest.replace("sha256:", "/var/lib/weft/images/"))
+}
+
+/// Waits until a manager has the configuration and both layers of a service's build, and returns their directory.
+pub(super) fn has_copy(swarm: &Swarm, host: usize, service: &str) -> Result<String> {
+    let copy = copy_of(swarm, service)?;
+    swarm.until(host, &format!("ls {copy} | wc -l"), "3")?;
+    Ok(copy)
+}
+
+fn has_no_pin(swarm: &Swarm, manager: usize, service: &str) -> Result<()> {
+    let inspect = format!("weft service inspect --format json {service}");
+    swarm.until_says(manager, &inspect, &[r#""pin": null"#])
+}
+
+/// Removes a service's build from the files of these managers.
+pub(super) fn lose_copies(swarm: &Swarm, hosts: &[usize], service: &str) -> Result<()> {
+    let copies: Result<Vec<_>> = hosts
+        .iter()
+        .map(|host| has_copy(swarm, *host, service))
+        .collect();
+    for (host, copy) in hosts.iter().zip(copies?) {
+        swarm.on(*host, &format!("rm -r {copy}"))?;
+    }
+    Ok(())
+}
+
 /// The warning needs two attempts, for which the following steps leave time.
-fn image_is_lost_before_its_last_copy(swarm: &Swarm) -> Result<()> {
-    daemon(swarm, 3, "stop")?;
+fn all_copies_are_lost(swarm: &Swarm) -> Result<()> {
     build(swarm, 2, "lost", "1")?;
     swarm.on(2, &format!("{CREATE} --name lost --replicas 0 lost"))?;
-    let (copy, own) = (
-        has_tags(swarm, 1, "lost", 1)?,
-        has_tags(swarm, 2, "lost", 1)?,
-    );
-    swarm.on(1, &format!("docker rmi {copy}"))?;
-    swarm.on(2, &format!("docker rmi lost {own}"))?;
-    start_docker(swarm, 3)?;
-    swarm.until_ready()
+    swarm.on(2, "docker rmi lost")?;
+    lose_copies(swarm, &[1, 2, 3], "lost")
 }
 
 fn doctor_reports_the_missing_copy(swarm: &Swarm) -> Result<()> {
@@ -131,13 +168,25 @@ fn unneeded_image_is_left(swarm: &Swarm) -> Result<()> {
     swarm.on(2, "docker inspect -f {{.Id}} old >old.id")?;
     create(swarm, 2, "old", 4, "old")?;
     runs(swarm, "old", 1, "1")?;
-    (1..=4).try_for_each(|host| has_tags(swarm, host, "old", 1).map(drop))?;
+    has_tags(swarm, 4, "old", 1)?;
+    for host in 1..=3 {
+        swarm.on(
+            host,
+            &format!("ln -s {} old.copy", has_copy(swarm, host, "old")?),
+        )?;
+    }
+    create(swarm, 2, "older", 1, "old")?;
+    runs(swarm, "older", 1, "1")?;
     // A copy stays weft's when it gets a second name.
     swarm.on(2, "docker tag old alias")?;
     create(swarm, 2, "alias", 1, "alias")?;
     runs(swarm, "alias", 1, "1")?;
-    swarm.on(2, "docker rmi old alias")?;
-    swarm.remove("old alias")
+    build(swarm, 2, "pruned", "1")?;
+    swarm.on(
+        2,
+        &format!("{CREATE} --name pruned --replicas 0 pruned; docker rmi pruned"),
+    )?;
+    swarm.remove("pruned old older alias")
 }
 
 fn stack_runs_on_all_hosts(swarm: &Swarm) -> Result<()> {
@@ -177,7 +226,16 @@ fn only_a_new_build_rolls_the_service(swarm: &Swarm) -> Result<()> {
     swarm.replaced::<4>("shop_app", &tasks)?;
     swarm.until(1, "for id in $(docker service ps -qf desired-state=running shop_app); do
         docker exec $(docker inspect -f {{.Status.ContainerStatus.ContainerID}} $id) cat /release; done | uniq", "2")?;
-    swarm.until_says(1, "weft events --since 1h --until now", &["pinned image"])
+    swarm.until_says(
+        1,
+        "weft service inspect shop_app",
+        &["Pinned build", "from h2 at 20"],
+    )?;
+    swarm.until_says(
+        1,
+        "weft events --since 1h --until now",
+        &["pinned image", "from h2 at 20"],
+    )
 }
 
 fn rollback_returns_to_the_former_image(swarm: &Swarm) -> Result<()> {
@@ -196,9 +254,10 @@ fn rollback_returns_to_the_former_image(swarm: &Swarm) -> Result<()> {
     build(swarm, 1, "stale", "1")?;
     build(swarm, 2, "stale", "2")?;
     swarm.on(2, &format!("{CREATE} --name stale --replicas 0 stale"))?;
-    has_tags(swarm, 1, "stale", 1)?;
+    let newer = copy_of(swarm, "stale")?;
     let said = swarm.on(1, "docker service update --detach --force stale 2>&1")?;
     ensure!(said.contains("is older than"), "{said}");
+    ensure!(copy_of(swarm, "stale")? == newer);
     swarm.remove("stale")
 }
 
@@ -212,7 +271,7 @@ fn first_pin_waits_for_a_change(swarm: &Swarm) -> Result<()> {
     ensure!(created.0 == 201, "{created:?}");
     let tasks = swarm.running::<1>("moved")?;
     swarm.update("moved", "--image moved")?;
-    has_tags(swarm, 1, "moved", 0)?;
+    has_no_pin(swarm, 1, "moved")?;
     swarm.still_runs("moved", &tasks)?;
     build(swarm, 1, "moved", "2")?;
     swarm.update("moved", "--image moved")?;
@@ -227,13 +286,10 @@ fn other_content_is_refused(swarm: &Swarm) -> Result<()> {
     let tag = has_tags(swarm, 4, "pinned", 1)?;
     build(swarm, 4, &tag, "forged")?;
     // Only the worker offers it for now.
-    swarm.on(3, "docker tag pinned hidden; docker rmi pinned")?;
-    for host in 1..=3 {
-        swarm.on(
-            host,
-            &format!("docker rmi {}", has_tags(swarm, host, "pinned", 1)?),
-        )?;
-    }
+    swarm.on(3, "docker rmi pinned")?;
+    let copy = has_copy(swarm, 3, "first")?;
+    swarm.on(3, &format!("cp -r {copy} hidden"))?;
+    lose_copies(swarm, &[1, 2, 3], "first")?;
     create(swarm, 1, "second", 1, "pinned")?;
     swarm.until_explains(
         "second",
@@ -245,22 +301,17 @@ fn other_content_is_refused(swarm: &Swarm) -> Result<()> {
         "weft events --since 1h --until now",
         &["node h4 changed: its image pinned"],
     )?;
-    swarm.on(3, &format!("docker tag hidden {tag}"))?;
+    swarm.on(3, &format!("mkdir -p {copy}; cp -n hidden/* {copy}"))?;
     runs(swarm, "second", 1, "right")?;
     swarm.remove("first second")
 }
 
-fn other_architecture_uses_its_own_image(swarm: &Swarm) -> Result<()> {
+fn other_architecture_gets_no_task(swarm: &Swarm) -> Result<()> {
     swarm.on(1, "docker import --platform linux/s390x box.tar foreign")?;
     build(swarm, 4, "foreign", "own")?;
-    create(swarm, 1, "with", 4, "foreign")?;
-    create(swarm, 1, "without", 3, "foreign")?;
-    runs(swarm, "with", 1, "own")?;
-    swarm.until_explains(
-        "without",
-        &["built for the architecture s390x", "build it here too"],
-    )?;
-    swarm.remove("with without")
+    create(swarm, 1, "foreign", 4, "foreign")?;
+    swarm.until_explains("foreign", &["built for another architecture"])?;
+    swarm.remove("foreign")
 }
 
 fn pulled_images_are_not_pinned(swarm: &Swarm) -> Result<()> {
@@ -269,7 +320,7 @@ fn pulled_images_are_not_pinned(swarm: &Swarm) -> Result<()> {
         swarm.on(host, "docker pull public")?;
         create(swarm, host, "public", host, "public")?;
         swarm.running::<1>("public")?;
-        has_tags(swarm, host, "public", 0)?;
+        has_no_pin(swarm, host, "public")?;
         swarm.remove("public")?;
         hub.stop(Signal::SIGTERM)?;
         // Without a way to the registry, operators load such images.
@@ -281,19 +332,15 @@ fn pulled_images_are_not_pinned(swarm: &Swarm) -> Result<()> {
     Ok(())
 }
 
-fn incomplete_image_is_not_pinned(swarm: &Swarm) -> Result<()> {
+fn layer_is_sent_in_its_stored_form(swarm: &Swarm) -> Result<()> {
     let _registry = registry(swarm, 3)?;
     let image = "127.0.0.1:5000/partial";
     swarm.on(
         3,
         &format!("docker import box.tar base; docker pull {image}; docker tag {image} partial"),
     )?;
-    let create = format!("{CREATE} --name partial --replicas 0 partial 2>&1");
-    let said = swarm.on(3, &create)?;
-    ensure!(
-        said.contains("is not pinned") && said.contains("lacks"),
-        "{said}"
-    );
+    create(swarm, 3, "partial", 1, "partial")?;
+    swarm.running::<1>("partial")?;
     swarm.remove("partial")
 }
 
@@ -340,7 +387,7 @@ fn slow_transfer_changes_its_source(swarm: &Swarm) -> Result<()> {
         2,
         &format!("{CREATE} --name large --replicas 0 --constraint node.hostname==h4 large"),
     )?;
-    (1..=3).try_for_each(|host| has_tags(swarm, host, "large", 1).map(drop))?;
+    (1..=3).try_for_each(|host| has_copy(swarm, host, "large").map(drop))?;
     has_tags(swarm, 4, "large", 0)?;
     for host in 1..=3 {
         swarm.on(
@@ -354,11 +401,12 @@ fn slow_transfer_changes_its_source(swarm: &Swarm) -> Result<()> {
         Ok(swarm.on(1, progress)?.parse()?)
     })?;
     swarm.prints(1, "weft status | grep -c 'task large' || true", "0")?;
-    daemon(swarm, source, "kill")?;
-    runs(swarm, "large", 1, "1")?;
+    swarm.host(source)?.kill_agent()?;
+    swarm.until_says(4, "docker ps", &["weft.internal/large"])?;
     let partial_files = "ls docker/containerd/root/io.containerd.content.v1.content/ingest";
     swarm.until(4, partial_files, "")?;
-    start_docker(swarm, source)?;
+    swarm.start_agent(source)?;
+    runs(swarm, "large", 1, "1")?;
     (1..=3).try_for_each(|host| swarm.on(host, "tc qdisc del dev eth0 root").map(drop))?;
     swarm.remove("large")?;
     swarm.until_ready()
@@ -368,6 +416,10 @@ fn unneeded_image_is_removed(swarm: &Swarm) -> Result<()> {
     for name in ["old", "alias"] {
         (1..=4).try_for_each(|host| has_tags(swarm, host, name, 0).map(drop))?;
     }
+    (1..=3).try_for_each(|host| swarm.until(host, "test ! -e old.copy", ""))?;
+    // The last copy of a removed service waits for a new deployment.
+    create(swarm, 1, "pruned", 4, "pruned")?;
+    runs(swarm, "pruned", 1, "1")?;
     let id = swarm.on(2, "cat old.id")?;
     swarm.fails(1, &format!("{ENGINE} image inspect {id}"), "No such image")?;
     // weft has not created the builder's image.
@@ -383,10 +435,11 @@ fn images_outlast_their_builder(swarm: &Swarm) -> Result<()> {
         &format!("{CREATE} --name lone --constraint node.labels.lone==1 lone"),
     )?;
     runs(swarm, "lone", 1, "1")?;
+    has_copy(swarm, 1, "lone")?;
     build(swarm, 2, "lone", "2")?;
     swarm.on(2, "docker service update --detach --image lone lone")?;
     runs(swarm, "lone", 1, "2")?;
-    has_tags(swarm, 1, "lone", 2)?;
+    has_copy(swarm, 1, "lone")?;
 
     swarm.host(2)?.kill_agent()?;
     daemon(swarm, 2, "kill")?;

@@ -4,6 +4,7 @@ mod api;
 mod chaos;
 mod clients;
 mod commands;
+mod copies;
 mod data;
 mod differential;
 mod endings;
@@ -13,6 +14,7 @@ mod placement;
 mod policy;
 mod reach;
 mod recovery;
+mod releases;
 mod secrets;
 mod sessions;
 mod slow_link;
@@ -24,6 +26,8 @@ mod traffic;
 pub(crate) const CASES: &[&[crate::Case]] = &[
     chaos::CASES,
     images::CASES,
+    releases::CASES,
+    copies::CASES,
     traffic::CASES,
     placement::CASES,
     policy::CASES,

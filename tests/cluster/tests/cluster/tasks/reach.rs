@@ -23,6 +23,8 @@ fn managers_reach_tasks_on_other_nodes() -> Result<()> {
             local_container_wins,
             history_omits_the_command,
             only_managers_reach_only_tasks,
+            kill_replaces_the_task,
+            session_outlasts_a_gap,
             failures_are_never_success,
             host_without_tasks_refuses,
         ],
@@ -36,15 +38,28 @@ fn all_names_work(swarm: &Swarm) -> Result<()> {
     let [task] = swarm.running("far")?;
     swarm.running::<2>("all")?;
     let name = format!("far.1.{}", task.id);
-    for name in ["far.1", &name, &task.container, &task.container[..12]] {
+    for name in [
+        "far",
+        "far.1",
+        &name,
+        &task.container,
+        &task.container[..12],
+    ] {
         swarm.prints(1, &format!("docker exec {name} cat /www/index.html"), "far")?;
     }
     for host in ["h1", "h2"] {
         swarm.prints(1, &format!("docker exec all.{host} busybox hostname"), host)?;
     }
-    for name in ["far.2", "far", &task.container[..4]] {
+    for name in ["far.2", &task.container[..4]] {
         swarm.fails(1, &format!("docker exec {name} true"), "No such container")?;
     }
+    swarm.fails(1, "docker exec all true", "all.h2")?;
+    swarm.prints(1, "docker inspect -f {{.Spec.Name}} far all", "far\nall")?;
+    swarm.prints(1, "docker logs far", "serving far")?;
+    ensure!(swarm.request(1, "GET /containers/far/json", "")?.0 == 404);
+    swarm.on(1, "docker volume create far")?;
+    swarm.prints(1, "docker inspect -f {{.Driver}} far", "local")?;
+    swarm.fails(1, "docker exec far true", "far.1")?;
     swarm.prints(1, "docker ps -aq --filter name=far", "")
 }
 
@@ -116,8 +131,21 @@ fn only_managers_reach_only_tasks(swarm: &Swarm) -> Result<()> {
     for name in ["plain", &plain] {
         swarm.fails(1, &format!("docker exec {name} true"), "No such container")?;
     }
-    swarm.fails(1, "docker kill far.1", "No such container")?;
+    swarm.fails(2, "docker kill all.h1", "No such container")?;
     swarm.remove("all")
+}
+
+fn kill_replaces_the_task(swarm: &Swarm) -> Result<()> {
+    let tasks = swarm.running::<1>("far")?;
+    swarm.fails(
+        1,
+        "docker restart far.1",
+        "docker service update --force far",
+    )?;
+    swarm.fails(1, "docker kill far", "far.1")?;
+    swarm.still_runs("far", &tasks)?;
+    swarm.on(1, "docker kill --signal TERM far.1")?;
+    swarm.replaced::<1>("far", &tasks).map(drop)
 }
 
 /// Starts an `exec` that ends with status 0 once `/run/gate/open` exists on h2, and a reader of logs.
@@ -135,14 +163,24 @@ fn begin_sessions(swarm: &Swarm) -> Result<[Running; 2]> {
     Ok(sessions)
 }
 
-fn failures_are_never_success(swarm: &Swarm) -> Result<()> {
+fn session_outlasts_a_gap(swarm: &Swarm) -> Result<()> {
     swarm.on(2, "mkdir gate")?;
     swarm.create(
         "gated",
         &format!("{ON_H2} --mount type=bind,src=/run/gate,dst=/gate"),
     )?;
+    let [exec, _] = begin_sessions(swarm)?;
+    swarm.host(2)?.set_cable(Cable::Silent)?;
+    // The gap itself is the subject: twice the idle timeout of other connections.
+    swarm.on(2, "touch gate/open; sleep 5")?;
+    swarm.host(2)?.set_cable(Cable::In)?;
+    ensure!(exec.wait()?.status == 0);
+    swarm.prints(1, "cat out.exec", "first\nlast")
+}
+
+fn failures_are_never_success(swarm: &Swarm) -> Result<()> {
     let (manager, worker) = (swarm.host(1)?, swarm.host(2)?);
-    // A node counts as down before its connections time out. If it returns in between, its sessions continue.
+    // A node counts as down before it counts as lost. If it returns in between, its sessions continue.
     let until_cut = || swarm.until(1, "test -e out.ended", "");
     type Action<'a> = &'a dyn Fn() -> Result<()>;
     let failures: [(&str, Action<'_>, Action<'_>); 6] = [

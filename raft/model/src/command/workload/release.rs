@@ -1,0 +1,163 @@
+//! Remembers the image behind each deployed name, as a registry does for its tags.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Definition, ImagePin, Workloads};
+use crate::limits::FORMER_IMAGE_NAMES;
+
+/// The image behind a name at one time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// With its tag, and without Docker Hub's host and a digest.
+    pub name: String,
+    /// One for each architecture. Without any, the name follows its registry.
+    pub pins: Vec<Arc<ImagePin>>,
+    /// The manager that had it under this name; empty if that is unknown.
+    pub host: String,
+    /// When it got the name there. This orders the releases of a name; 0 replaces no other.
+    pub named_ms: u64,
+    /// Whether the registry has another image of this name.
+    pub hides_registry: bool,
+}
+
+/// The cluster's record of a name that a manager had at a deployment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageName {
+    /// The newest release that was deployed.
+    pub latest: Arc<Release>,
+    /// Set if a service has gone back from `latest`.
+    pub undone: Option<Undone>,
+    /// When a service with the [offered](Self::offered) release was last removed.
+    pub removed_ms: u64,
+}
+
+/// A rollback from the latest release of a name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undone {
+    /// Its time.
+    pub at_ms: u64,
+    /// The release that has returned, if it has the same name.
+    pub restored: Option<Arc<Release>>,
+}
+
+impl Release {
+    /// Whether it consists of these images. Their layers may be compressed differently.
+    pub fn has_content(&self, pins: &[Arc<ImagePin>]) -> bool {
+        let configs = self.pins.iter().map(|pin| pin.config);
+        configs.eq(pins.iter().map(|pin| pin.config))
+    }
+
+    /// Whether its images come from a manager instead of a registry.
+    pub fn is_pinned(&self) -> bool {
+        !self.pins.is_empty()
+    }
+}
+
+impl ImageName {
+    /// Returns the record of a release that was just deployed.
+    pub fn new(latest: Arc<Release>) -> Self {
+        Self {
+            latest,
+            undone: None,
+            removed_ms: 0,
+        }
+    }
+
+    /// Returns the release that a new service gets.
+    pub fn offered(&self) -> &Arc<Release> {
+        let restored = self.undone.as_ref().and_then(|it| it.restored.as_ref());
+        restored.unwrap_or(&self.latest)
+    }
+}
+
+impl Definition {
+    /// Returns its pinned image for each architecture.
+    pub fn pins(&self) -> &[Arc<ImagePin>] {
+        match &self.release {
+            Some(release) => &release.pins,
+            None => self.pin.as_slice(),
+        }
+    }
+
+    /// Definitions of protocol 13 have the name only in their spec, so their content decides alone.
+    fn runs(&self, release: &Release) -> bool {
+        let has_name = match &self.release {
+            Some(own) => own.name == release.name,
+            None => release.is_pinned(),
+        };
+        has_name && release.has_content(self.pins())
+    }
+}
+
+impl Workloads {
+    /// Makes a release the latest of its name, unless a newer one was deployed.
+    pub(super) fn publish(&mut self, release: &Arc<Release>) {
+        let known = self.image_names.get(&release.name);
+        if release.named_ms > known.map_or(0, |it| it.latest.named_ms) {
+            let record = Arc::new(ImageName::new(release.clone()));
+            self.image_names.insert(release.name.clone(), record);
+            self.forget_oldest_names(&release.name);
+        }
+    }
+
+    /// Records that a service changes to the latest release of a name, or goes back from it.
+    pub(super) fn note_switch(
+        &mut self,
+        old: Option<&Definition>,
+        new: &Definition,
+        is_rollback: bool,
+        at_ms: u64,
+    ) {
+        for (name, record) in &mut self.image_names {
+            let had_latest = old.is_some_and(|old| old.runs(&record.latest));
+            if had_latest == new.runs(&record.latest) {
+                continue;
+            }
+            let restored = new.release.clone().filter(|it| it.name == *name);
+            if !had_latest {
+                Arc::make_mut(record).undone = None;
+            } else if is_rollback || restored.is_some() {
+                Arc::make_mut(record).undone = Some(Undone { at_ms, restored });
+            }
+        }
+    }
+
+    pub(super) fn note_removal(&mut self, definition: &Definition, at_ms: u64) {
+        for record in self.image_names.values_mut() {
+            if definition.runs(record.offered()) {
+                Arc::make_mut(record).removed_ms = at_ms;
+            }
+        }
+    }
+
+    /// Bounds the records: each deployment may have a tag of its own.
+    fn forget_oldest_names(&mut self, newest: &str) {
+        if self.image_names.len() <= FORMER_IMAGE_NAMES {
+            return;
+        }
+        let (mut names, mut earlier_pins) = (BTreeSet::from([newest]), BTreeSet::new());
+        for definition in self.definitions.values() {
+            names.extend(definition.release.as_ref().map(|it| it.name.as_str()));
+            earlier_pins.extend(definition.pin.as_ref().map(|pin| pin.config));
+        }
+        let is_used = |release: &Release| {
+            let mut pins = release.pins.iter();
+            names.contains(release.name.as_str())
+                || pins.any(|pin| earlier_pins.contains(&pin.config))
+        };
+        let former = self.image_names.values().filter(|it| !is_used(&it.latest));
+        let mut former = Vec::from_iter(former.cloned());
+        former.sort_by_key(|it| {
+            (
+                it.offered().is_pinned(),
+                it.removed_ms.max(it.latest.named_ms),
+            )
+        });
+        for record in former.iter().rev().skip(FORMER_IMAGE_NAMES) {
+            self.image_names.remove(&record.latest.name);
+        }
+    }
+}

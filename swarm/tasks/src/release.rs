@@ -1,0 +1,206 @@
+//! Decides which image a request gives a service.
+//!
+//! Only a deployment, `--image`, `--force` or a rollback changes the image. The first three take the newest image that
+//! has got the name on this manager or was deployed under it, and follow the registry if that image was pushed or pulled.
+//! A build that was rolled back returns only with `--image`, or if it gets the name anew.
+
+mod intent;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use weft_model::workload::{Definition, ImageName, Release, Workloads};
+
+use crate::image::{canonical_name, short_hex};
+use crate::version::{Version, Versions};
+
+pub use self::intent::{Intent, mark};
+
+/// The releases of one name that a request can get.
+#[derive(Clone, Copy)]
+pub struct Candidates<'a> {
+    /// As the spec has it.
+    pub name: &'a str,
+    /// The cluster's record.
+    pub known: Option<&'a ImageName>,
+    /// The service's, if it has this name already.
+    pub running: Option<&'a Arc<Release>>,
+    /// The one in this manager's Docker.
+    pub local: Option<&'a Release>,
+}
+
+/// The outcome of a request.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Choice {
+    /// The service's release from now on.
+    pub release: Arc<Release>,
+    /// Set if the client may expect another one.
+    pub notice: Option<Notice>,
+}
+
+/// Why a [`Choice`] may surprise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The manager has a new build, but the request is no release.
+    NotReleased,
+    /// The manager's build is older than the deployed image.
+    Replaced,
+    /// The latest release was rolled back.
+    RolledBack,
+    /// The service changes from a build to its registry.
+    Unpinned,
+}
+
+impl Candidates<'_> {
+    /// Applies the rule.
+    pub fn choose(self, intent: Intent) -> Choice {
+        let fresh = self.fresh();
+        let kept = self.running.cloned();
+        if intent == Intent::Keep {
+            let release = kept.unwrap_or_else(|| from_registry(self.name));
+            let is_behind = fresh.is_some_and(|it| is_other_build(&it, &release));
+            let notice = is_behind.then_some(Notice::NotReleased);
+            return Choice { release, notice };
+        }
+        let (release, notice) = match (fresh, self.known) {
+            (Some(fresh), _) => (Arc::new(fresh), None),
+            (None, None) => (from_registry(self.name), None),
+            (None, Some(known)) if known.undone.is_some() && intent != Intent::Image => {
+                let release = kept.unwrap_or_else(|| known.offered().clone());
+                let is_behind = !release.has_content(&known.latest.pins);
+                (release, is_behind.then_some(Notice::RolledBack))
+            }
+            (None, Some(known)) => (known.latest.clone(), None),
+        };
+        let loses_pin = !release.is_pinned() && self.running.is_some_and(|it| it.is_pinned());
+        let is_replaced = self.local.is_some_and(|it| is_other_build(it, &release));
+        let notice = notice
+            .or(loses_pin.then_some(Notice::Unpinned))
+            .or(is_replaced.then_some(Notice::Replaced));
+        Choice { release, notice }
+    }
+
+    /// Returns the manager's image, if it is newer than all that the cluster knows about the name.
+    fn fresh(self) -> Option<Release> {
+        let local = self.local?;
+        let Some(ImageName { latest, undone, .. }) = self.known else {
+            // Reproducible builds date from the epoch.
+            let named_ms = local.named_ms.max(1);
+            return Some(Release {
+                named_ms,
+                ..local.clone()
+            });
+        };
+        let is_newer = local.named_ms > latest.named_ms;
+        let is_fresh = if local.has_content(&latest.pins) {
+            is_newer && undone.as_ref().is_none_or(|it| local.named_ms > it.at_ms)
+        } else {
+            // A name that has moved on the same host needs no clock.
+            is_newer || (!local.host.is_empty() && local.host == latest.host)
+        };
+        is_fresh.then(|| Release {
+            named_ms: local.named_ms.max(latest.named_ms + 1),
+            ..local.clone()
+        })
+    }
+}
+
+fn is_other_build(one: &Release, other: &Release) -> bool {
+    one.is_pinned() && !one.has_content(&other.pins)
+}
+
+impl Notice {
+    /// Returns the warning for the client.
+    pub fn explain(self, chosen: &Release) -> String {
+        let (name, runs) = (&chosen.name, describe(chosen));
+        match self {
+            Self::NotReleased => format!(
+                "this manager has another build of image {name}, which this update does not roll out; to do that, deploy again, or update with --image or --force"
+            ),
+            Self::Replaced => format!(
+                "this manager's image {name} is older than the deployed one, so the service gets {runs}; to return to it, build it again"
+            ),
+            Self::RolledBack => format!(
+                "the newest image {name} was rolled back, so the service has {runs}; to try it again, run 'docker service update --image {name}'"
+            ),
+            Self::Unpinned => format!(
+                "image {name} was pushed or pulled, so the service follows its registry from now on"
+            ),
+        }
+    }
+}
+
+/// Returns a release without pins that replaces no other.
+pub fn from_registry(name: &str) -> Arc<Release> {
+    Arc::new(Release {
+        name: canonical_name(name),
+        ..Release::default()
+    })
+}
+
+/// Names a build by its hash, its host and its time.
+pub fn describe(release: &Release) -> String {
+    let Some(pin) = release.pins.first() else {
+        return "the registry's image".to_owned();
+    };
+    let hash = short_hex(&pin.config);
+    if release.host.is_empty() {
+        return hash;
+    }
+    let time = jiff::Timestamp::from_millisecond(release.named_ms as i64).unwrap_or_default();
+    format!("{hash} from {} at {time:.0}", release.host)
+}
+
+/// Returns the lasting warning about a build that runs in place of a registry's image.
+pub fn warning(release: &Release) -> Option<String> {
+    let (name, build) = (&release.name, describe(release));
+    release.hides_registry.then(|| format!(
+        "unpushed build of {name} ({build}) runs instead of the registry's image; to follow the registry, run 'docker pull {name}' on a manager, and deploy there"
+    ))
+}
+
+/// Returns the cluster's record of a name.
+pub fn known(all: &Workloads, versions: &Versions, name: &str) -> Option<Arc<ImageName>> {
+    let name = canonical_name(name);
+    let derived = || unrecorded(all, versions).remove(&name).map(ImageName::new);
+    let recorded = all.image_names.get(&name).cloned();
+    recorded.or_else(|| derived().map(Arc::new))
+}
+
+/// Returns the latest release of each name that was pinned with protocol 13, and has no record yet. It dates from its
+/// first task.
+pub fn unrecorded(all: &Workloads, versions: &Versions) -> BTreeMap<String, Arc<Release>> {
+    let releases = all.services.values().filter_map(|row| {
+        let release = &versions.current(row)?.release;
+        if !release.is_pinned() || all.image_names.contains_key(&release.name) {
+            return None;
+        }
+        let tasks = all.tasks.values().filter(|task| {
+            let runs_it = |it: &Version| release.has_content(&it.release.pins);
+            task.service == row.id
+                && task.is_wanted()
+                && versions.of_task(task).is_some_and(runs_it)
+        });
+        let created = tasks.map(|task| task.stamp.created_ms);
+        Some(Release {
+            named_ms: created.fold(row.stamp.updated_ms, u64::min).max(1),
+            ..Release::clone(release)
+        })
+    });
+    let mut releases = Vec::from_iter(releases);
+    releases.sort_by_key(|release| release.named_ms);
+    let mut latest = BTreeMap::new();
+    for release in releases {
+        latest.insert(release.name.clone(), Arc::new(release));
+    }
+    latest
+}
+
+/// Returns when the oldest task of a service was created, if all its tasks serve, and `new` would replace none of them.
+pub fn undisturbed_since(all: &Workloads, stored: &Version, new: &Definition) -> Option<u64> {
+    let tasks = all.tasks.values();
+    let mut own = tasks.filter(|task| task.service == new.service.id && task.is_wanted());
+    let since = own.clone().map(|task| task.stamp.created_ms).min()?;
+    let is_same = Version::of(new).is_ok_and(|new| new.fingerprint == stored.fingerprint);
+    (is_same && own.all(|task| task.is_serving())).then_some(since)
+}

@@ -1,0 +1,278 @@
+//! Random builds, pushes, deployments, updates, rollbacks and prunes, against a model of the rule in docs/images.md.
+//!
+//! The manager h1 has the classic image store, and the manager h2 containerd's. The worker h3 runs the registry.
+
+use anyhow::{Context, Result};
+use weft_cluster_tests::random::{Random, SEED_VARIABLE};
+
+use super::images::CONTAINERD;
+use super::swarm::{ENGINE, START, Swarm, steps};
+use crate::containers::docker_host::daemon;
+
+cases![tasks_run_the_release_that_the_rule_names];
+
+const REGISTRY: &str = "198.18.0.3:5000";
+const NAME: &str = "198.18.0.3:5000/shop/app";
+const DEPLOY: &str = "docker stack deploy --compose-file stack.yml shop";
+const UPDATE: &str = "docker service update --detach shop_app";
+const ROUNDS: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Build,
+    Push,
+    PushElsewhere,
+    Pull,
+    Deploy,
+    Recreate,
+    Image,
+    Force,
+    Scale,
+    ChangeVariable,
+    Rollback,
+    Prune,
+}
+
+/// The actions of each round. Their order and their managers are random.
+const DECK: [Action; 18] = {
+    use Action::*;
+    [
+        Build,
+        Build,
+        Build,
+        Build,
+        Push,
+        PushElsewhere,
+        Pull,
+        Deploy,
+        Deploy,
+        Deploy,
+        Recreate,
+        Image,
+        Force,
+        Scale,
+        ChangeVariable,
+        Rollback,
+        Rollback,
+        Prune,
+    ]
+};
+
+/// Builds are numbered by their step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Source {
+    #[default]
+    Registry,
+    Build(usize),
+}
+
+/// An image with the name on one manager.
+#[derive(Clone, Copy, Debug, Default)]
+struct Named {
+    source: Source,
+    at: usize,
+    /// `None` after a prune.
+    content: Option<usize>,
+    was_pushed: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Deployed {
+    source: Source,
+    content: usize,
+}
+
+#[derive(Debug, Default)]
+struct Model {
+    now: usize,
+    registry: usize,
+    managers: [Named; 2],
+    newest: Named,
+    /// When `newest` was rolled back.
+    rolled_back: Option<usize>,
+    current: Deployed,
+    previous: Option<Deployed>,
+}
+
+impl Model {
+    fn release(&mut self, manager: usize, action: Action) {
+        let own = self.managers[manager - 1];
+        let has_digest = self.current.source == Source::Registry;
+        let is_rolled_back = own.source == self.newest.source && self.rolled_back > Some(own.at);
+        let keeps_digest = has_digest && action == Action::Force;
+        if own.at > self.newest.at
+            && !is_rolled_back
+            && !(keeps_digest && own.source != Source::Registry)
+        {
+            (self.newest, self.rolled_back) = (own, None);
+        }
+        if action == Action::Image && !has_digest {
+            self.rolled_back = None;
+        }
+        self.previous = (action != Action::Recreate).then_some(self.current);
+        if keeps_digest {
+            return;
+        }
+        if self.rolled_back.is_none() {
+            self.current.source = self.newest.source;
+        }
+        self.current.content = match self.current.source {
+            Source::Registry => self.registry,
+            Source::Build(build) => build,
+        };
+    }
+
+    fn roll_back(&mut self, restored: Deployed) {
+        if restored.source == self.newest.source {
+            self.rolled_back = None;
+        } else if self.current.source == self.newest.source {
+            self.rolled_back = Some(self.now);
+        }
+        self.previous = Some(std::mem::replace(&mut self.current, restored));
+    }
+
+    /// Applies an action, and returns its commands for the manager.
+    fn act(&mut self, manager: usize, action: Action) -> String {
+        let (now, own) = (self.now, &mut self.managers[manager - 1]);
+        let named = |source, content| Named {
+            source,
+            at: now,
+            content: Some(content),
+            was_pushed: action == Action::Push,
+        };
+        match (action, own.content, self.previous) {
+            (Action::Build, ..) => {
+                *own = named(Source::Build(now), now);
+                build(now)
+            }
+            (Action::Push, Some(content), _) => {
+                (*own, self.registry) = (named(Source::Registry, content), content);
+                format!("docker push {NAME}")
+            }
+            (Action::Pull, ..) => {
+                *own = named(Source::Registry, self.registry);
+                format!("docker pull {NAME}")
+            }
+            (Action::Deploy | Action::Recreate | Action::Image | Action::Force, ..) => {
+                self.release(manager, action);
+                match action {
+                    Action::Image => format!("{UPDATE} --image {NAME}"),
+                    Action::Force => format!("{UPDATE} --force"),
+                    Action::Recreate => format!("docker service rm shop_app; {DEPLOY}"),
+                    _ => DEPLOY.to_owned(),
+                }
+            }
+            (Action::Scale, ..) => {
+                self.previous = Some(self.current);
+                "docker service scale --detach shop_app=2".to_owned()
+            }
+            (Action::ChangeVariable, ..) => {
+                self.previous = Some(self.current);
+                format!("{UPDATE} --env-add STEP={now}")
+            }
+            (Action::Rollback, _, Some(restored)) => {
+                self.roll_back(restored);
+                "docker service rollback --detach shop_app".to_owned()
+            }
+            _ => "true".to_owned(),
+        }
+    }
+}
+
+fn build(number: usize) -> String {
+    format!("echo {number} >app/release; docker build --tag {NAME} app")
+}
+
+fn tasks_run_the_release_that_the_rule_names() -> Result<()> {
+    Swarm::test(2, 3, steps![hosts_can_build_and_push, random_steps])
+}
+
+fn hosts_can_build_and_push(swarm: &Swarm) -> Result<()> {
+    for host in 1..=3 {
+        let store = if host == 2 { CONTAINERD } else { "" };
+        daemon(swarm, host, "stop")?;
+        daemon(
+            swarm,
+            host,
+            format!("{START} --insecure-registry {REGISTRY} {store}").trim(),
+        )?;
+        swarm.on(
+            host,
+            &format!("name={NAME}\n{}", include_str!("files/releases.sh")),
+        )?;
+    }
+    swarm.until_ready()
+}
+
+fn random_steps(swarm: &Swarm) -> Result<()> {
+    let serve = "exec docker-registry serve /run/registry.yml >/run/registry.log 2>&1";
+    let _registry = swarm.spawn(3, &["sh", "-c", serve])?;
+    swarm.until_says(3, "ss -ltn", &[":5000"])?;
+    let seed = Random::seed()?;
+    let (mut random, mut model) = (Random::new(seed), Model::default());
+    swarm.on(3, &format!("{}; docker push {NAME}", build(0)))?;
+    swarm.on(1, DEPLOY)?;
+    let mut steps = vec![(1, Action::Deploy)];
+    for _ in 0..ROUNDS {
+        let mut deck = DECK.to_vec();
+        while !deck.is_empty() {
+            steps.push((
+                1 + random.index(2),
+                deck.swap_remove(random.index(deck.len())),
+            ));
+        }
+    }
+    for (now, (manager, action)) in steps.iter().copied().enumerate() {
+        model.now = now;
+        let taken = take(swarm, &mut model, manager, action);
+        taken
+            .with_context(|| format!("{SEED_VARIABLE}={seed}: {:?}\n{model:?}", &steps[..=now]))?;
+    }
+    Ok(())
+}
+
+fn take(swarm: &Swarm, model: &mut Model, manager: usize, action: Action) -> Result<()> {
+    match action {
+        Action::PushElsewhere => {
+            model.registry = model.now;
+            swarm.on(3, &format!("{}; docker push {NAME}", build(model.now)))?;
+        }
+        Action::Prune => prune(swarm, model)?,
+        _ => drop(swarm.on(manager, &model.act(manager, action))?),
+    }
+    check(swarm, model.current)
+}
+
+fn prune(swarm: &Swarm, model: &mut Model) -> Result<()> {
+    for host in 1..=3 {
+        swarm.on(host, &format!("{ENGINE} system prune --all --force"))?;
+    }
+    for (host, own) in (1..).zip(&mut model.managers) {
+        if swarm
+            .on(host, &format!("docker images --quiet {NAME}:latest"))?
+            .is_empty()
+        {
+            own.content = None;
+            // Only a push has an effect without its image.
+            if !own.was_pushed {
+                own.at = 0;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Only tasks of the current definition count, so a wrong update cannot hide behind the tasks that it is about to replace.
+fn check(swarm: &Swarm, wanted: Deployed) -> Result<()> {
+    let script = "for id in $(docker service ps -q -f _up-to-date=true -f desired-state=running shop_app); do
+        docker exec $(docker inspect --type task -f {{.Status.ContainerStatus.ContainerID}} $id) cat /release; done";
+    swarm.until(1, script, &format!("{0}\n{0}", wanted.content))?;
+    // The registry always has some image of the name.
+    let warned = if wanted.source == Source::Registry {
+        "0"
+    } else {
+        "2"
+    };
+    let warnings = "docker service ps --no-trunc -f desired-state=running shop_app | grep -c 'docker pull' || true";
+    swarm.until(1, warnings, warned)
+}
