@@ -72,7 +72,7 @@ async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
             (result, _) => _ = result?,
         }
     }
-    for command in descriptions(shared).into_iter().chain(publications(shared)) {
+    for command in descriptions(shared).into_iter().chain(conversions(shared)) {
         // A lasting refusal must not make the planner spin.
         if let Err(error) = shared.backend.submit(command).await {
             debug!(%error, "cannot complete a service of an earlier release yet");
@@ -82,16 +82,12 @@ async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
 }
 
 /// Returns the commands that record the names of images that 0.4.0 has pinned.
-fn publications(shared: &Shared) -> Vec<WorkloadCommand> {
+fn conversions(shared: &Shared) -> Vec<WorkloadCommand> {
     let all = shared.backend.workloads().unwrap_or_default();
     if !shared.is_at(RELEASES) || all.definitions.values().all(|it| it.pin.is_none()) {
         return Vec::new();
     }
-    let releases = weft_tasks::release::unrecorded(&all, &shared.versions(&all));
-    releases
-        .into_values()
-        .map(WorkloadCommand::Publish)
-        .collect()
+    weft_tasks::release::conversions(&all, &shared.versions(&all))
 }
 
 /// Returns the commands that let selectors find the workloads of earlier releases.

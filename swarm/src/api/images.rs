@@ -1,5 +1,6 @@
 //! Gives a service its release, by the rule of [`weft_tasks::release`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,6 +148,7 @@ impl<'a> Pinning<'a> {
         if self.intent == Intent::Keep || !choice.release.is_pinned() {
             return Ok(choice.release);
         }
+        self.check_architectures(spec, &choice.release)?;
         let mut release = Arc::unwrap_or_clone(choice.release);
         let own = local.filter(|it| it.release.has_content(&release.pins));
         let asking = images::ask_registry(self.shared, name, credentials);
@@ -158,6 +160,35 @@ impl<'a> Pinning<'a> {
         };
         self.warnings.extend(release::warning(&release));
         Ok(Arc::new(release))
+    }
+
+    /// A global service would leave the other nodes without a word.
+    fn check_architectures(&mut self, spec: &Spec, release: &Release) -> Result<(), String> {
+        let built = Vec::from_iter(release.pins.iter().map(|pin| pin.architecture.as_str()));
+        let hosts = self
+            .cluster
+            .workloads
+            .engines
+            .values()
+            .map(|it| it.architecture.as_str());
+        let hosts = hosts.filter(|host| !host.is_empty());
+        let (fitting, others): (BTreeSet<_>, BTreeSet<_>) =
+            hosts.partition(|host| built.iter().any(|it| fits(it, host)));
+        if others.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "image {} is built for {}, so nodes with {} run no task of it; build it with --platform for them",
+            release.name,
+            built.join(", "),
+            Vec::from_iter(others).join(", ")
+        );
+        // Replicas keep running until their successors are ready.
+        if fitting.is_empty() && self.stored.is_some() && spec.mode.slots().is_none() {
+            return Err(message);
+        }
+        self.warnings.push(message);
+        Ok(())
     }
 
     /// Makes a pin and a digest replace each other. With neither, each node could run another image.

@@ -6,10 +6,9 @@
 
 mod intent;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use weft_model::workload::{Definition, ImageName, Release, Workloads};
+use weft_model::workload::{Definition, ImageName, Release, Workload, WorkloadCommand, Workloads};
 
 use crate::image::{canonical_name, short_hex};
 use crate::version::{Version, Versions};
@@ -159,41 +158,53 @@ pub fn warning(release: &Release) -> Option<String> {
     ))
 }
 
-/// Returns the cluster's record of a name.
+/// Returns the cluster's record of a name. Protocol 13 has none, so the services stand in for it.
 pub fn known(all: &Workloads, versions: &Versions, name: &str) -> Option<Arc<ImageName>> {
     let name = canonical_name(name);
-    let derived = || unrecorded(all, versions).remove(&name).map(ImageName::new);
-    let recorded = all.image_names.get(&name).cloned();
-    recorded.or_else(|| derived().map(Arc::new))
-}
-
-/// Returns the latest release of each name that was pinned with protocol 13, and has no record yet. It dates from its
-/// first task.
-pub fn unrecorded(all: &Workloads, versions: &Versions) -> BTreeMap<String, Arc<Release>> {
+    if let Some(record) = all.image_names.get(&name) {
+        return Some(record.clone());
+    }
     let releases = all.services.values().filter_map(|row| {
         let release = &versions.current(row)?.release;
-        if !release.is_pinned() || all.image_names.contains_key(&release.name) {
-            return None;
-        }
-        let tasks = all.tasks.values().filter(|task| {
-            let runs_it = |it: &Version| release.has_content(&it.release.pins);
-            task.service == row.id
-                && task.is_wanted()
-                && versions.of_task(task).is_some_and(runs_it)
-        });
-        let created = tasks.map(|task| task.stamp.created_ms);
-        Some(Release {
-            named_ms: created.fold(row.stamp.updated_ms, u64::min).max(1),
-            ..Release::clone(release)
+        (release.is_pinned() && release.name == name).then(|| dated(all, versions, row, release))
+    });
+    let latest = releases.max_by_key(|release| release.named_ms)?;
+    Some(Arc::new(ImageName::new(latest)))
+}
+
+/// Returns the commands that turn the pins of protocol 13 into releases.
+pub fn conversions(all: &Workloads, versions: &Versions) -> Vec<WorkloadCommand> {
+    let pinned = all.definitions.iter().filter(|(_, it)| it.pin.is_some());
+    let commands = pinned.filter_map(|(&(id, definition), _)| {
+        let release = &versions.get(id, definition)?.release;
+        let release = match all.services.get(&id) {
+            Some(row) if row.current == definition => dated(all, versions, row, release),
+            // Without any time, the name of a former tag would not be recorded.
+            _ => Arc::new(Release {
+                named_ms: 1,
+                ..Release::clone(release)
+            }),
+        };
+        Some(WorkloadCommand::ConvertPin {
+            id,
+            definition,
+            release,
         })
     });
-    let mut releases = Vec::from_iter(releases);
-    releases.sort_by_key(|release| release.named_ms);
-    let mut latest = BTreeMap::new();
-    for release in releases {
-        latest.insert(release.name.clone(), Arc::new(release));
-    }
-    latest
+    commands.collect()
+}
+
+/// Gives a service's pin of protocol 13 the time of its oldest task.
+fn dated(all: &Workloads, versions: &Versions, row: &Workload, release: &Release) -> Arc<Release> {
+    let runs_it = |it: &Version| release.has_content(&it.release.pins);
+    let tasks = all.tasks.values().filter(|task| {
+        task.service == row.id && task.is_wanted() && versions.of_task(task).is_some_and(runs_it)
+    });
+    let created = tasks.map(|task| task.stamp.created_ms);
+    Arc::new(Release {
+        named_ms: created.fold(row.stamp.updated_ms, u64::min),
+        ..release.clone()
+    })
 }
 
 /// Returns when the oldest task of a service was created, if all its tasks serve, and `new` would replace none of them.

@@ -355,8 +355,16 @@ pub enum WorkloadCommand {
         Revision,
         Labels,
     ),
-    /// Records the name of an image that was pinned with protocol 13.
-    Publish(#[serde(serialize_with = "since::always::<14, _, _>")] Arc<Release>),
+    /// Replaces [`Definition::pin`] by the same image with its name.
+    ConvertPin {
+        /// The workload.
+        #[serde(serialize_with = "since::always::<14, _, _>")]
+        id: ServiceId,
+        /// One of its definitions.
+        definition: Revision,
+        /// The image.
+        release: Arc<Release>,
+    },
 }
 
 /// The planner's changes to one workload.
@@ -383,7 +391,7 @@ impl WorkloadCommand {
             }
             Self::TakeFiles(_) | Self::RetireNetwork(_) => DEPLOYMENTS,
             Self::Describe(..) => POLICIES,
-            Self::Publish(_) => RELEASES,
+            Self::ConvertPin { .. } => RELEASES,
             _ => TASKS,
         }
     }

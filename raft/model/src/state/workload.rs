@@ -76,7 +76,7 @@ impl State {
             }
             WorkloadCommand::Plan { .. }
             | WorkloadCommand::TakeFiles(_)
-            | WorkloadCommand::Publish(_) => {}
+            | WorkloadCommand::ConvertPin { .. } => {}
             WorkloadCommand::Report(_, statuses) => statuses
                 .iter()
                 .try_for_each(|(_, status)| check_status(status))?,

@@ -65,7 +65,11 @@ impl WorkloadPlanner<'_, '_> {
         let Some(host) = self.round.hosts.by_id.get(&node) else {
             return Some(Desired::Remove);
         };
+        // A task that 0.4.0 has placed there stays until the next update.
+        let lacks_build = self.version.lacks_build_for(host.engine)
+            && slot.current()?.plan.definition != self.workload.current;
         let must_leave = host.is_lost
+            || lacks_build
             || host.node.availability == Availability::Drain
             || self.version.violated(host.node, host.engine).is_some();
         must_leave.then_some(Desired::Shutdown)

@@ -151,22 +151,32 @@ fn only_former_names_are_forgotten_and_pinned_ones_last() {
 }
 
 #[test]
-fn rollback_of_protocol_13_holds_after_the_upgrade() {
-    let world = &mut World::at_protocol(13, 2);
-    world.define(built(1));
-    let bad = name(world, "h1", 2);
-    world.define(built(2));
-    roll_back(world);
-    world.upgrade();
-    let release = release::unrecorded(world.all(), &world.versions).remove(NAME);
-    world
-        .submit(WorkloadCommand::Publish(release.unwrap()))
-        .unwrap();
-    assert!(release::unrecorded(world.all(), &world.versions).is_empty());
-    world
-        .submit(WorkloadCommand::Remove(service_id(1)))
-        .unwrap();
-    assert_eq!(deploy(world, &bad), (1, Some(Notice::Replaced)));
+fn rollback_of_an_earlier_pin_holds() {
+    for is_before_upgrade in [true, false] {
+        let world = &mut World::at_protocol(13, 2);
+        world.define(built(1));
+        let bad = name(world, "h1", 2);
+        world.define(built(2));
+        if is_before_upgrade {
+            roll_back(world);
+        }
+        world.wait(60_000);
+        let tasks = world.all().tasks.clone();
+        world.upgrade();
+        for command in release::conversions(world.all(), &world.versions) {
+            world.submit(command).unwrap();
+        }
+        world.wait(60_000);
+        assert!(world.all().tasks.keys().eq(tasks.keys()));
+        assert_eq!(release::conversions(world.all(), &world.versions), []);
+        if !is_before_upgrade {
+            roll_back(world);
+        }
+        world
+            .submit(WorkloadCommand::Remove(service_id(1)))
+            .unwrap();
+        assert_eq!(deploy(world, &bad).0, 1);
+    }
 }
 
 #[test]

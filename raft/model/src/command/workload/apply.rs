@@ -88,7 +88,11 @@ impl Workloads {
                 }
             }
             WorkloadCommand::TakeFiles(id) => self.take_files(*id),
-            WorkloadCommand::Publish(release) => self.publish(release),
+            WorkloadCommand::ConvertPin {
+                id,
+                definition,
+                release,
+            } => self.convert_pin(*id, *definition, release),
             WorkloadCommand::RetireNetwork(_) | WorkloadCommand::Describe(..) => {}
             WorkloadCommand::RemoveFile(id) => drop(self.files.remove(id)),
             WorkloadCommand::Plan { plans, volumes, .. } => {

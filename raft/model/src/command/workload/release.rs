@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Definition, ImagePin, Workloads};
 use crate::limits::FORMER_IMAGE_NAMES;
+use crate::rows::{Revision, ServiceId};
 
 /// The image behind a name at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,17 +83,27 @@ impl Definition {
         }
     }
 
-    /// Definitions of protocol 13 have the name only in their spec, so their content decides alone.
     fn runs(&self, release: &Release) -> bool {
-        let has_name = match &self.release {
-            Some(own) => own.name == release.name,
-            None => release.is_pinned(),
-        };
-        has_name && release.has_content(self.pins())
+        let own = self.release.as_ref();
+        own.is_some_and(|own| own.name == release.name && own.has_content(&release.pins))
     }
 }
 
 impl Workloads {
+    pub(super) fn convert_pin(
+        &mut self,
+        id: ServiceId,
+        revision: Revision,
+        release: &Arc<Release>,
+    ) {
+        if let Some(definition) = self.definitions.get_mut(&(id, revision)).map(Arc::make_mut)
+            && definition.pin.take().is_some()
+        {
+            definition.release = Some(release.clone());
+            self.publish(release);
+        }
+    }
+
     /// Makes a release the latest of its name, unless a newer one was deployed.
     pub(super) fn publish(&mut self, release: &Arc<Release>) {
         let known = self.image_names.get(&release.name);
@@ -138,17 +149,15 @@ impl Workloads {
         if self.image_names.len() <= FORMER_IMAGE_NAMES {
             return;
         }
-        let (mut names, mut earlier_pins) = (BTreeSet::from([newest]), BTreeSet::new());
-        for definition in self.definitions.values() {
-            names.extend(definition.release.as_ref().map(|it| it.name.as_str()));
-            earlier_pins.extend(definition.pin.as_ref().map(|pin| pin.config));
-        }
-        let is_used = |release: &Release| {
-            let mut pins = release.pins.iter();
-            names.contains(release.name.as_str())
-                || pins.any(|pin| earlier_pins.contains(&pin.config))
-        };
-        let former = self.image_names.values().filter(|it| !is_used(&it.latest));
+        let releases = self
+            .definitions
+            .values()
+            .filter_map(|it| it.release.as_ref());
+        let used = BTreeSet::from_iter(releases.map(|it| it.name.as_str()).chain([newest]));
+        let former = self
+            .image_names
+            .values()
+            .filter(|it| !used.contains(it.latest.name.as_str()));
         let mut former = Vec::from_iter(former.cloned());
         former.sort_by_key(|it| {
             (

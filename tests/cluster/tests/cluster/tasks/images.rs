@@ -228,7 +228,7 @@ fn only_a_new_build_rolls_the_service(swarm: &Swarm) -> Result<()> {
         docker exec $(docker inspect -f {{.Status.ContainerStatus.ContainerID}} $id) cat /release; done | uniq", "2")?;
     swarm.until_says(
         1,
-        "weft service inspect shop_app",
+        "weft service inspect --format table shop_app",
         &["Pinned build", "from h2 at 20"],
     )?;
     swarm.until_says(
@@ -311,7 +311,13 @@ fn other_architecture_gets_no_task(swarm: &Swarm) -> Result<()> {
     build(swarm, 4, "foreign", "own")?;
     create(swarm, 1, "foreign", 4, "foreign")?;
     swarm.until_explains("foreign", &["built for another architecture"])?;
-    swarm.remove("foreign")
+    swarm.create("everywhere", "--mode global --constraint node.hostname==h1")?;
+    swarm.fails(
+        1,
+        "docker service update --detach --image foreign everywhere",
+        "built for s390x",
+    )?;
+    swarm.remove("foreign everywhere")
 }
 
 fn pulled_images_are_not_pinned(swarm: &Swarm) -> Result<()> {

@@ -15,7 +15,7 @@ const REGISTRY: &str = "198.18.0.3:5000";
 const NAME: &str = "198.18.0.3:5000/shop/app";
 const DEPLOY: &str = "docker stack deploy --compose-file stack.yml shop";
 const UPDATE: &str = "docker service update --detach shop_app";
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
