@@ -9,7 +9,7 @@ use weft_base::mutex::lock;
 use weft_engine::objects::Event;
 use weft_tasks::image::{Reference, canonical_name};
 
-/// Names whose last event is kept. For older ones, Docker's own times count.
+/// Names whose last event is kept. For older ones, the time of the build counts.
 const NAMES: usize = 4096;
 /// Time for which a silent registry is not asked again. Otherwise each service of a stack would wait for it.
 const SILENCE: Duration = Duration::from_mins(1);
@@ -18,17 +18,36 @@ const ANNOUNCEMENT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct ImageNames {
-    /// The oldest first.
-    events: Mutex<VecDeque<Naming>>,
+    events: Mutex<Events>,
     silent_registries: Expiring,
     announced: Expiring,
 }
 
-struct Naming {
+#[derive(Default)]
+struct Events {
+    /// From when on none is missing.
+    since_ms: Option<u64>,
+    /// The oldest first.
+    namings: VecDeque<Naming>,
+}
+
+/// The last event about a name.
+#[derive(Clone)]
+pub(crate) struct Naming {
     /// A canonical name, or the ID of a loaded image.
     subject: String,
-    at_ms: u64,
-    is_push: bool,
+    /// The ID of a tagged or loaded image.
+    actor: String,
+    pub(crate) at_ms: u64,
+    pub(crate) way: Way,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// By a build, `docker tag` or `docker load`.
+    Local,
+    Pulled,
+    Pushed,
 }
 
 /// Keys with their deadlines.
@@ -47,44 +66,64 @@ impl ImageNames {
     /// Records an event of Docker about an image.
     pub(crate) fn note(&self, event: &Event, at_ms: u64) {
         let (action, id) = (event.action.as_str(), &event.actor.id);
-        let subject = match (action, event.actor.attributes.get("name")) {
-            ("tag", Some(name)) => canonical_name(name),
-            ("pull" | "push", _) if Reference::parse(id).digest.is_none() => canonical_name(id),
-            ("load", _) => id.clone(),
+        let is_tag = Reference::parse(id).digest.is_none();
+        let (subject, way) = match (action, event.actor.attributes.get("name")) {
+            ("tag", Some(name)) => (canonical_name(name), Way::Local),
+            ("load", _) => (id.clone(), Way::Local),
+            ("pull", _) if is_tag => (canonical_name(id), Way::Pulled),
+            ("push", _) if is_tag => (canonical_name(id), Way::Pushed),
             _ => return,
         };
         let mut events = lock(&self.events);
-        events.retain(|it| it.subject != subject);
-        if events.len() == NAMES {
-            events.pop_front();
+        events.namings.retain(|it| it.subject != subject);
+        if events.namings.len() == NAMES {
+            events.since_ms = events.namings.pop_front().map(|it| it.at_ms);
         }
-        let is_push = action == "push";
-        events.push_back(Naming {
+        let actor = id.clone();
+        events.namings.push_back(Naming {
             subject,
+            actor,
             at_ms,
-            is_push,
+            way,
         });
     }
 
-    /// Forgets the events, because later ones may have been missed.
-    pub(crate) fn forget_events(&self) {
-        lock(&self.events).clear();
+    /// Forgets the events so far, because later ones may have been missed.
+    pub(crate) fn begin_events(&self, now_ms: u64) {
+        *lock(&self.events) = Events {
+            since_ms: Some(now_ms),
+            namings: VecDeque::new(),
+        };
     }
 
-    /// Returns when the image with this ID got a canonical name.
-    pub(crate) fn named_ms(&self, name: &str, id: &str) -> Option<u64> {
+    /// Returns how the image with this ID got a canonical name.
+    pub(crate) fn naming(&self, name: &str, id: &str) -> Option<Naming> {
         let events = lock(&self.events);
-        let last = events
+        events
+            .namings
             .iter()
-            .rfind(|it| it.subject == name || it.subject == id);
-        last.map(|it| it.at_ms)
+            .rfind(|it| it.subject == name || it.subject == id)
+            .cloned()
     }
 
-    /// Returns when a canonical name was pushed, unless it has moved since.
-    pub(crate) fn pushed_ms(&self, name: &str) -> Option<u64> {
+    /// Records that the registry has the image under this name too, as after `docker push --all-tags`.
+    pub(crate) fn note_match(&self, name: &str, id: &str) {
+        let mut events = lock(&self.events);
+        let own = events
+            .namings
+            .iter_mut()
+            .filter(|it| it.subject == name || it.subject == id);
+        own.for_each(|it| it.way = Way::Pushed);
+    }
+
+    /// Whether an image was tagged at this time without an event, as BuildKit does before Docker 27.
+    pub(crate) fn is_unreported(&self, id: &str, tagged_ms: u64) -> bool {
         let events = lock(&self.events);
-        let push = events.iter().find(|it| it.subject == name && it.is_push);
-        push.map(|it| it.at_ms)
+        events.since_ms.is_some_and(|since_ms| since_ms < tagged_ms)
+            && !events
+                .namings
+                .iter()
+                .any(|it| it.actor == id && it.at_ms >= tagged_ms)
     }
 
     pub(crate) fn note_silence(&self, registry: &str) {
@@ -120,23 +159,27 @@ mod tests {
     #[test]
     fn only_events_of_the_name_itself_date_it() {
         let names = ImageNames::default();
-        for (at_ms, action, id, name, named_ms, pushed_ms) in [
-            (1, "tag", "sha256:a", "docker.io/shop/app", 1, None),
-            (2, "tag", "sha256:a", "shop/app:bad", 1, None),
-            (3, "pull", "shop/app@sha256:b", "shop/app", 1, None),
-            (4, "load", "sha256:a", "sha256:a", 4, None),
-            (5, "push", "shop/app:latest", "shop/app", 5, Some(5)),
-            (6, "tag", "sha256:a", "shop/app:latest", 6, None),
+        names.begin_events(1);
+        for (at_ms, action, id, name, expected) in [
+            (2, "tag", "sha256:a", "docker.io/shop/app", (2, Way::Local)),
+            (3, "tag", "sha256:a", "shop/app:bad", (2, Way::Local)),
+            (4, "pull", "shop/app@sha256:b", "shop/app", (2, Way::Local)),
+            (5, "load", "sha256:a", "sha256:a", (5, Way::Local)),
+            (6, "push", "shop/app:latest", "shop/app", (6, Way::Pushed)),
+            (7, "tag", "sha256:a", "shop/app:latest", (7, Way::Local)),
         ] {
             let actor = json!({"ID": id, "Attributes": {"name": name}});
             let event = json!({"Type": "image", "Action": action, "Actor": actor});
             names.note(&serde_json::from_value(event).unwrap(), at_ms);
-            assert_eq!(
-                names.named_ms("shop/app:latest", "sha256:a"),
-                Some(named_ms)
-            );
-            assert_eq!(names.pushed_ms("shop/app:latest"), pushed_ms);
+            let naming = names.naming("shop/app:latest", "sha256:a").unwrap();
+            assert_eq!((naming.at_ms, naming.way), expected);
         }
+        assert_eq!(
+            [7, 8].map(|ms| names.is_unreported("sha256:a", ms)),
+            [false, true]
+        );
+        names.begin_events(9);
+        assert!(!names.is_unreported("sha256:a", 8));
     }
 
     #[tokio::test(start_paused = true)]

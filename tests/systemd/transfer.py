@@ -99,6 +99,8 @@ def by_peers(source: Host, target: Host) -> Round:
 
     source.sh(BUILD + CHANGE)
     whole = measure(target, lambda: source.sh(f"docker save large | ssh {target.name} docker load"))
+    # The classic store does not recognise loaded layers in a pull.
+    remove_images(target)
     push_and_pull()
     source.sh(CHANGE)
     change = measure(target, push_and_pull)

@@ -52,7 +52,8 @@ pub(super) async fn resolve(call: &Call, name: &str) -> Answer {
     let all = shared.backend.workloads().unwrap_or_default();
     let known = release::known(&all, &shared.versions(&all), name);
     let credentials = call.credentials().unwrap_or_default();
-    let local = images::named(shared, name, &credentials.0)
+    let has_pin = known.as_ref().is_some_and(|it| it.offered().is_pinned());
+    let local = images::named(shared, name, &credentials.0, has_pin)
         .await
         .unwrap_or_default();
     let candidates = Candidates {
@@ -124,10 +125,10 @@ impl<'a> Pinning<'a> {
         let is_fixed = name != image && !self.repeats_digest(spec);
         let running = self.stored.map(|it| &it.release);
         let running = running.filter(|it| it.name == canonical_name(name));
+        let has_pin = known.as_ref().is_some_and(|it| it.offered().is_pinned());
         let local = if is_fixed || self.intent == Intent::Keep {
-            self.glance(name, credentials, running).await
+            self.glance(name, credentials, has_pin).await
         } else {
-            let has_pin = known.as_ref().is_some_and(|it| it.offered().is_pinned());
             self.local(name, credentials, has_pin).await?
         };
         if self.runs_unpinned(definition, local.as_ref()) {
@@ -143,8 +144,11 @@ impl<'a> Pinning<'a> {
         if is_fixed && choice.release.is_pinned() {
             return Ok(release::from_registry(name));
         }
-        self.warnings
-            .extend(choice.notice.map(|it| it.explain(&choice.release)));
+        self.warnings.extend(
+            choice
+                .notice
+                .map(|it| it.explain(&choice.release, &spec.name)),
+        );
         if self.intent == Intent::Keep || !choice.release.is_pinned() {
             return Ok(choice.release);
         }
@@ -192,18 +196,24 @@ impl<'a> Pinning<'a> {
     }
 
     /// Makes a pin and a digest replace each other. With neither, each node could run another image.
-    async fn adjust_digest(&self, image: &mut String, release: &Release, credentials: &[u8]) {
-        let had_pin = self
-            .stored
-            .is_some_and(|it| it.release.is_pinned() && it.release.name == release.name);
-        match image.find('@') {
-            Some(digest) if release.is_pinned() => image.truncate(digest),
-            None if had_pin && !release.is_pinned() => {
-                if let Listing::Digest(digest) =
-                    images::ask_registry(self.shared, image, credentials).await
-                {
-                    *image = format!("{image}@{digest}");
-                }
+    async fn adjust_digest(&mut self, image: &mut String, release: &Release, credentials: &[u8]) {
+        if release.is_pinned() {
+            return image.truncate(image.find('@').unwrap_or(image.len()));
+        }
+        let Some(stored) = self.stored.filter(|it| it.release.name == release.name) else {
+            return;
+        };
+        let (had_pin, former) = (stored.release.is_pinned(), &stored.spec.container().image);
+        if image.contains('@') || !(had_pin || former.contains('@')) {
+            return;
+        }
+        match images::ask_registry(self.shared, image, credentials).await {
+            Listing::Digest(digest) if had_pin => *image = format!("{image}@{digest}"),
+            Listing::Unavailable if !had_pin => {
+                self.warnings.push(format!(
+                    "the registry of image {image} is unavailable, so the service keeps its digest"
+                ));
+                image.clone_from(former);
             }
             _ => {}
         }
@@ -233,21 +243,15 @@ impl<'a> Pinning<'a> {
         let since_ms = || release::undisturbed_since(&self.cluster.workloads, stored, definition);
         !stored.release.is_pinned()
             && local.release.is_pinned()
-            && local.is_dated
-            && since_ms() > Some(local.release.named_ms)
+            && local.tagged_ms.is_some_and(|ms| since_ms() > Some(ms))
     }
 
     /// Like [`Self::local`], for a request that cannot take a build.
-    async fn glance(
-        &self,
-        name: &str,
-        credentials: &[u8],
-        running: Option<&Arc<Release>>,
-    ) -> Option<Named> {
-        if self.intent == Intent::Keep && !running?.is_pinned() {
+    async fn glance(&self, name: &str, credentials: &[u8], has_pin: bool) -> Option<Named> {
+        if self.intent == Intent::Keep && !has_pin {
             return None;
         }
-        let examining = images::named(self.shared, name, credentials);
+        let examining = images::named(self.shared, name, credentials, has_pin);
         timeout(GLANCE, examining).await.ok()?.ok()?
     }
 
@@ -258,7 +262,7 @@ impl<'a> Pinning<'a> {
         credentials: &[u8],
         has_pin: bool,
     ) -> Answer<Option<Named>> {
-        let warning = match images::named(self.shared, name, credentials).await {
+        let warning = match images::named(self.shared, name, credentials, has_pin).await {
             Ok(local) => return Ok(local),
             // The deployment would succeed with the former build.
             Err(EngineError::Refused { message }) if has_pin => {

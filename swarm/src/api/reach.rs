@@ -73,18 +73,14 @@ pub(super) async fn direct(mut call: Call) -> Answer<Call> {
     let replicas = Replicas::of(&all, wanted);
     let task = match (&replicas, found.transpose()) {
         (Some(replicas), _) if !has_local_name(&shared, wanted).await => {
+            refuse_local_verb(verb, wanted, replicas.service)?;
             replica::choose(&call, replicas, wanted, verb).await?
         }
         (None, Some(task)) if !is_local(&shared, wanted).await => task?,
         _ => return Ok(call),
     };
-    if LOCAL_VERBS.contains(&verb) {
-        let service = all.definition_of(task).map_or("", |it| &it.service.name);
-        let message = format!(
-            "No such container on this host: {wanted} is a task; replace it with 'docker kill --signal TERM {wanted}', or all tasks with 'docker service update --force {service}', or stop them with 'docker service scale {service}=0'"
-        );
-        return Err(Failure::new(StatusCode::NOT_FOUND, message));
-    }
+    let service = all.definition_of(task).map_or("", |it| &it.service.name);
+    refuse_local_verb(verb, wanted, service)?;
     let mut call = call.with_path(&Object::Container(&task.status.container).path(verb));
     call.service = replicas.is_some().then_some(task.service);
     let elsewhere = task
@@ -97,6 +93,16 @@ pub(super) async fn direct(mut call: Call) -> Answer<Call> {
         name: all.name_of(task),
     });
     Ok(call)
+}
+
+fn refuse_local_verb(verb: &str, wanted: &str, service: &str) -> Answer<()> {
+    if !LOCAL_VERBS.contains(&verb) {
+        return Ok(());
+    }
+    let message = format!(
+        "No such container on this host: {wanted}; restart its service with 'docker service update --force {service}', or one task with 'docker kill --signal TERM {service}.SLOT'; stop and start it with 'docker service scale {service}=NUMBER'"
+    );
+    Err(Failure::new(StatusCode::NOT_FOUND, message))
 }
 
 /// Whether this host has, or may have, a container of that name. A Docker that is stopped or hangs has none to offer.

@@ -40,7 +40,8 @@ pub(super) async fn choose<'a>(
 
 /// Docker 20.10 hides the message of status 404. With the words "not supported", `docker inspect` goes on to the service.
 fn not_a_container(service: &str, advice: &str) -> Failure {
-    format!("service {service} is not supported as a container here; {advice}").into()
+    format!("{service} is a service; {advice} (its name alone is not supported in this case)")
+        .into()
 }
 
 /// Whether `docker inspect` would print another object before a service of this name.

@@ -60,7 +60,7 @@ impl Executor {
         let outdated = Notify::new();
         self.wake_all();
         self.sweep_due.notify_one();
-        self.shared.image_names.forget_events();
+        self.shared.image_names.begin_events(now_ms());
         self.shared.transfers.cleanup_due.notify_one();
         let dispatch = async {
             while let Some(event) = events.next().await {

@@ -9,6 +9,7 @@ use weft_model::workload::{ImagePin, Release};
 use weft_tasks::image::{Reference, canonical_name, format_digest};
 
 use super::local;
+use crate::image_names::Way;
 use crate::shared::{Shared, now_ms};
 
 /// Label of a blob that was pulled or pushed, before the registry's host. It lists repositories, separated by commas.
@@ -21,8 +22,8 @@ pub(crate) struct Named {
     pub(crate) release: Release,
     /// Docker's ID; empty if it was removed after its push.
     pub(crate) id: String,
-    /// Whether its time is that of its name. Otherwise only that of its build is known.
-    pub(crate) is_dated: bool,
+    /// When it last got any name, if that is known.
+    pub(crate) tagged_ms: Option<u64>,
 }
 
 /// A registry's answer about a name.
@@ -55,11 +56,12 @@ pub(crate) async fn ask_registry(shared: &Shared, name: &str, credentials: &[u8]
     }
 }
 
-/// Examines this host's image of a name without a digest.
+/// Examines this host's image of a name without a digest. `has_pin` tells whether the cluster has pinned that name.
 pub(crate) async fn named(
     shared: &Shared,
     name: &str,
     credentials: &[u8],
+    has_pin: bool,
 ) -> Result<Option<Named>, EngineError> {
     let mut release = Release {
         name: canonical_name(name),
@@ -69,30 +71,47 @@ pub(crate) async fn named(
         Ok(Some(image)) => image,
         // Docker refuses an invalid name.
         Ok(None) | Err(EngineError::Refused { .. }) => {
-            let pushed_ms = shared.image_names.pushed_ms(&release.name);
-            return Ok(pushed_ms.map(|named_ms| Named {
+            let naming = shared.image_names.naming(&release.name, "");
+            let push = naming.filter(|it| it.way == Way::Pushed);
+            return Ok(push.map(|push| Named {
                 release: Release {
-                    named_ms,
+                    named_ms: push.at_ms,
                     ..release
                 },
                 id: String::new(),
-                is_dated: true,
+                tagged_ms: None,
             }));
         }
         Err(error) => return Err(error),
     };
-    let pins = shared.unless_hung(pins(shared, &image, Reference::parse(name), credentials));
+    let naming = shared.image_names.naming(&release.name, &image.id);
+    // An archive brings the labels of another host.
+    let may_be_retagged = naming
+        .as_ref()
+        .map_or(has_pin || image.is_loaded(), |it| it.way == Way::Local);
+    let pins = shared.unless_hung(pins(
+        shared,
+        &image,
+        &release.name,
+        credentials,
+        may_be_retagged,
+    ));
     release.pins = pins.await?.into_iter().map(Arc::new).collect();
     let this = shared.backend.local_node();
     release.host = this.map(|node| shared.name_of(node)).unwrap_or_default();
-    // Docker's own time counts all names of an image, and neither a pull nor a load into the classic store.
-    let seen_ms = shared.image_names.named_ms(&release.name, &image.id);
-    let named_ms = seen_ms.or(past_ms(&image.metadata.tagged));
-    release.named_ms = named_ms.max(past_ms(&image.created)).unwrap_or_default();
+    let (seen_ms, tagged_ms) = (naming.map(|it| it.at_ms), past_ms(&image.metadata.tagged));
+    release.named_ms = seen_ms.max(past_ms(&image.created)).unwrap_or_default();
+    // Docker's own time counts all names of an image. A second name must not make an old build the newest.
+    if let Some(ms) = tagged_ms
+        && release.is_pinned()
+        && shared.image_names.is_unreported(&image.id, ms)
+    {
+        release.named_ms = release.named_ms.max(ms);
+    }
     Ok(Some(Named {
         release,
         id: image.id,
-        is_dated: named_ms.is_some(),
+        tagged_ms: seen_ms.max(tagged_ms),
     }))
 }
 
@@ -102,41 +121,60 @@ fn past_ms(time: &str) -> Option<u64> {
     u64::try_from(ms).ok().filter(|ms| *ms <= now_ms())
 }
 
-/// Returns none for an image that was pulled from the name's repository, or pushed there.
+/// Returns none for an image that was pulled or pushed under this name.
+///
+/// Docker records only the repository. So the registry must confirm the tag if the image may have got it here.
 async fn pins(
     shared: &Shared,
     image: &Image,
-    name: Reference<'_>,
+    canonical: &str,
     credentials: &[u8],
+    may_be_retagged: bool,
 ) -> Result<Vec<ImagePin>, EngineError> {
-    if !image.is_in_containerd() {
-        let mut digests = image.repo_digests.iter();
-        if digests.any(|it| Reference::parse(it).repository() == name.repository()) {
-            return Ok(Vec::new());
-        }
-        return Ok(local::describe(shared, image).await?.pins);
-    }
-    // That store gives every image a digest.
-    let is_labelled = has_source(shared, &image.id, name).await?;
-    if is_labelled && !image.is_loaded() {
+    let name = Reference::parse(canonical);
+    let mut digests = image.repo_digests.iter().map(|it| Reference::parse(it));
+    // containerd's store gives every image a digest.
+    let is_in_repository = if image.is_in_containerd() {
+        has_source(shared, &image.id, name).await?
+    } else {
+        digests
+            .clone()
+            .any(|it| it.repository() == name.repository())
+    };
+    if is_in_repository && !may_be_retagged {
         return Ok(Vec::new());
     }
-    // An archive brings the labels of another host. BuildKit's push labels only the layers, which a later build may share.
-    let pins = local::describe(shared, image).await?.pins;
-    let may_be_pushed = match pins.first().and_then(|pin| pin.layers.last()) {
-        Some(top) if !is_labelled => has_source(shared, &format_digest(&top.blob), name).await?,
-        _ => is_labelled,
-    };
-    if !may_be_pushed {
-        return Ok(pins);
+    if is_in_repository
+        && let Listing::Digest(digest) = ask_registry(shared, canonical, credentials).await
+        && digests.any(|it| it.digest == Some(&digest))
+    {
+        shared.image_names.note_match(canonical, &image.id);
+        return Ok(Vec::new());
     }
+    let pins = local::describe(shared, image).await?.pins;
+    if !is_in_repository
+        && image.is_in_containerd()
+        && is_pushed_build(shared, image, &pins, name, credentials).await?
+    {
+        return Ok(Vec::new());
+    }
+    Ok(pins)
+}
+
+/// `docker build --push` causes no event, and labels only the layers, which a later build may share.
+async fn is_pushed_build(
+    shared: &Shared,
+    image: &Image,
+    pins: &[ImagePin],
+    name: Reference<'_>,
+    credentials: &[u8],
+) -> Result<bool, EngineError> {
+    let Some(top) = pins.first().and_then(|pin| pin.layers.last()) else {
+        return Ok(false);
+    };
     let exact = format!("{}@{}", name.repository(), image.id);
-    Ok(match ask_registry(shared, &exact, credentials).await {
-        Listing::Absent => pins,
-        // Operators load images because their hosts cannot pull.
-        Listing::Unavailable if is_labelled => pins,
-        Listing::Digest(_) | Listing::Unavailable => Vec::new(),
-    })
+    Ok(has_source(shared, &format_digest(&top.blob), name).await?
+        && ask_registry(shared, &exact, credentials).await != Listing::Absent)
 }
 
 async fn has_source(

@@ -9,7 +9,8 @@ const CHOICES: usize = 5;
 
 /// The running tasks of a service that a client names in place of a container.
 pub struct Replicas<'a> {
-    service: &'a str,
+    /// Its name.
+    pub service: &'a str,
     /// One for each slot.
     pub tasks: Vec<&'a Task>,
 }

@@ -110,7 +110,7 @@ fn is_other_build(one: &Release, other: &Release) -> bool {
 
 impl Notice {
     /// Returns the warning for the client.
-    pub fn explain(self, chosen: &Release) -> String {
+    pub fn explain(self, chosen: &Release, service: &str) -> String {
         let (name, runs) = (&chosen.name, describe(chosen));
         match self {
             Self::NotReleased => format!(
@@ -120,7 +120,7 @@ impl Notice {
                 "this manager's image {name} is older than the deployed one, so the service gets {runs}; to return to it, build it again"
             ),
             Self::RolledBack => format!(
-                "the newest image {name} was rolled back, so the service has {runs}; to try it again, run 'docker service update --image {name}'"
+                "the newest image {name} was rolled back, so the service has {runs}; to try it again, run 'docker service update --image {name} {service}'"
             ),
             Self::Unpinned => format!(
                 "image {name} was pushed or pulled, so the service follows its registry from now on"

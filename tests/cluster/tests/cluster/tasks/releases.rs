@@ -3,6 +3,8 @@
 //! The manager h1 has the classic image store, and the manager h2 containerd's. The worker h3 runs the registry.
 
 use anyhow::{Context, Result};
+use nix::sys::signal::Signal;
+use weft_cluster_tests::cluster::Running;
 use weft_cluster_tests::random::{Random, SEED_VARIABLE};
 
 use super::images::CONTAINERD;
@@ -184,7 +186,17 @@ fn build(number: usize) -> String {
 }
 
 fn tasks_run_the_release_that_the_rule_names() -> Result<()> {
-    Swarm::test(2, 3, steps![hosts_can_build_and_push, random_steps])
+    Swarm::test(
+        2,
+        3,
+        steps![
+            hosts_can_build_and_push,
+            random_steps,
+            second_name_changes_nothing,
+            pushed_image_is_pinned_under_another_tag,
+            outage_keeps_the_digest
+        ],
+    )
 }
 
 fn hosts_can_build_and_push(swarm: &Swarm) -> Result<()> {
@@ -204,10 +216,80 @@ fn hosts_can_build_and_push(swarm: &Swarm) -> Result<()> {
     swarm.until_ready()
 }
 
-fn random_steps(swarm: &Swarm) -> Result<()> {
+fn registry(swarm: &Swarm) -> Result<Running> {
     let serve = "exec docker-registry serve /run/registry.yml >/run/registry.log 2>&1";
-    let _registry = swarm.spawn(3, &["sh", "-c", serve])?;
+    let running = swarm.spawn(3, &["sh", "-c", serve])?;
     swarm.until_says(3, "ss -ltn", &[":5000"])?;
+    Ok(running)
+}
+
+fn stop(swarm: &Swarm, registry: Running) -> Result<()> {
+    registry.stop(Signal::SIGTERM)?;
+    swarm.until(3, "ss -Hltn sport 5000", "")
+}
+
+fn runs_build(swarm: &Swarm, content: usize) -> Result<()> {
+    let source = Source::Build(content);
+    check(swarm, Deployed { source, content })
+}
+
+/// The agent then no longer knows how its images got their names.
+fn restart_agent(swarm: &Swarm, host: usize) -> Result<()> {
+    swarm.host(host)?.stop_agent()?;
+    swarm.start_agent(host)?;
+    swarm.until_ready()
+}
+
+fn second_name_changes_nothing(swarm: &Swarm) -> Result<()> {
+    let registry = registry(swarm)?;
+    swarm.on(
+        1,
+        &format!("{}; {DEPLOY}; {}; {DEPLOY}", build(101), build(102)),
+    )?;
+    swarm.on(
+        1,
+        &format!("docker service rollback --detach shop_app; docker tag {NAME} debug; {DEPLOY}"),
+    )?;
+    runs_build(swarm, 101)?;
+    restart_agent(swarm, 1)?;
+    swarm.on(1, DEPLOY)?;
+    runs_build(swarm, 101)?;
+    stop(swarm, registry)
+}
+
+fn pushed_image_is_pinned_under_another_tag(swarm: &Swarm) -> Result<()> {
+    let registry = registry(swarm)?;
+    for (host, number) in [(1, 201), (2, 202)] {
+        let push = format!("docker tag {NAME} {NAME}:{number}; docker push {NAME}:{number}");
+        swarm.on(host, &format!("{}; {push}; {DEPLOY}", build(number)))?;
+        runs_build(swarm, number)?;
+    }
+    restart_agent(swarm, 2)?;
+    swarm.on(2, DEPLOY)?;
+    runs_build(swarm, 202)?;
+    stop(swarm, registry)
+}
+
+fn outage_keeps_the_digest(swarm: &Swarm) -> Result<()> {
+    let registry = registry(swarm)?;
+    swarm.on(1, &format!("{}; docker push {NAME}; {DEPLOY}", build(301)))?;
+    let deployed = Deployed {
+        source: Source::Registry,
+        content: 301,
+    };
+    check(swarm, deployed)?;
+    stop(swarm, registry)?;
+    swarm.on(1, DEPLOY)?;
+    swarm.until_says(
+        1,
+        "docker service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} shop_app",
+        &["@sha256:"],
+    )?;
+    check(swarm, deployed)
+}
+
+fn random_steps(swarm: &Swarm) -> Result<()> {
+    let registry = registry(swarm)?;
     let seed = Random::seed()?;
     let (mut random, mut model) = (Random::new(seed), Model::default());
     swarm.on(3, &format!("{}; docker push {NAME}", build(0)))?;
@@ -228,7 +310,7 @@ fn random_steps(swarm: &Swarm) -> Result<()> {
         taken
             .with_context(|| format!("{SEED_VARIABLE}={seed}: {:?}\n{model:?}", &steps[..=now]))?;
     }
-    Ok(())
+    stop(swarm, registry)
 }
 
 fn take(swarm: &Swarm, model: &mut Model, manager: usize, action: Action) -> Result<()> {
