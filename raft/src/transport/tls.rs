@@ -115,7 +115,7 @@ impl Credentials {
         let tls = QuicServerConfig::try_from(tls).map_err(general)?;
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));
         // The shorter timeout of both sides counts (RFC 9000 section 10.1), so the dialling side chooses.
-        let mut transport = transport(limits.session_idle_timeout);
+        let mut transport = transport(limits.session_idle_timeout.max(limits.idle_timeout));
         transport
             .max_concurrent_bidi_streams(limits.max_stranger_streams.into())
             .receive_window(STRANGER_WINDOW.into());

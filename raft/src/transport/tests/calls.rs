@@ -170,13 +170,13 @@ async fn killed_server_resets_connections() {
 #[tokio::test]
 async fn silent_peer_is_detected() {
     let authority = authority();
-    // The shorter timeout of the two sides applies (RFC 9000 section 10.1).
+    // The timeout of the dialling side applies.
     let limits = TransportLimits {
         idle_timeout: TransportLimits::default().idle_timeout,
         ..patient()
     };
-    let (server, _) = server_with(&member(&authority, Role::Manager), limits);
-    let client = client(&member(&authority, Role::Worker));
+    let (server, _) = server(&member(&authority, Role::Manager));
+    let (client, _) = server_with(&member(&authority, Role::Worker), limits);
     let to = server.local_addr();
     let begun = Instant::now();
     let peer = client.core.peer(to, None).await.unwrap();
