@@ -16,10 +16,10 @@ fn images_spare_links_and_disks() -> Result<()> {
         4,
         steps![
             stores_are_mixed,
+            full_disks_are_named,
             only_new_layers_travel,
             program_releases_only_on_purpose,
             each_platform_is_pinned,
-            full_disks_are_named,
             prune_spares_names_and_rollbacks,
         ],
     )
@@ -136,6 +136,7 @@ fn leave_room(swarm: &Swarm, host: usize, bytes: usize) -> Result<()> {
         .map(drop)
 }
 
+/// Runs first: the cleanup after another step would make room.
 fn full_disks_are_named(swarm: &Swarm) -> Result<()> {
     build_padded(swarm, 2, "tight", "1", BASE_BYTES)?;
     [2, 4]

@@ -15,6 +15,7 @@ fn tasks_have_names_and_networks_from_start_to_end() -> Result<()> {
         1,
         2,
         steps![
+            failed_pull,
             early_names,
             explained_failure,
             underlay_mtu,
@@ -37,8 +38,19 @@ fn early_names(swarm: &Swarm) -> Result<()> {
         "db",
         &format!("--network app --replicas 2 --hostname 'db{{{{.Task.Slot}}}}' {check}"),
     )?;
-    swarm.running::<2>("db")?;
-    swarm.until_explains("db", &["the pull failed"])
+    swarm.running::<2>("db").map(drop)
+}
+
+/// Only the worker has this name, so it gets no pin.
+fn failed_pull(swarm: &Swarm) -> Result<()> {
+    swarm.on(2, &format!("docker tag {IMAGE} {IMAGE}:own"))?;
+    swarm.on(
+        1,
+        &format!("{CREATE} --name own --constraint node.hostname==h2 {IMAGE}:own"),
+    )?;
+    swarm.running::<1>("own")?;
+    swarm.until_explains("own", &["the pull failed"])?;
+    swarm.remove("own")
 }
 
 fn explained_failure(swarm: &Swarm) -> Result<()> {
