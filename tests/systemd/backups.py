@@ -183,7 +183,11 @@ def run_timers(fresh: Fresh, vault: Host) -> None:
         timer = f"weft-backup@{name}.timer"
         h1.sh(f"systemctl is-enabled {timer}; systemctl stop {timer}")
         h1.sh(f"touch --date '2 days ago' /var/lib/systemd/timers/stamp-{timer}; systemctl start {timer}")
-    eventually("both report", lambda: require_equal("reports", reports(vault), ["/cluster", "/db"]))
+    try:
+        eventually("both report", lambda: require_equal("reports", reports(vault), ["/cluster", "/db"]))
+    except Failure as failure:
+        log = h1.sh("journalctl --unit 'weft-backup@*' --lines 40 --output short-precise")
+        raise Failure(f"{failure}\n{log}") from failure
     for name in ("cluster", "db"):
         kept = files(h1, f"{LOCAL}/{name}")
         require_equal(f"backups of {name}", len(kept), KEEP)

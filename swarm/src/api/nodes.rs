@@ -140,8 +140,10 @@ fn describe(cluster: &Cluster, node: &Node, leader: Option<NodeId>, tls: &Value)
         .get(&node.id)
         .cloned()
         .unwrap_or_default();
-    let plugins = engine
-        .plugins
+    // This driver is weft's, so a node has it before its Docker has reported.
+    let mut plugins = engine.plugins.clone();
+    plugins.insert(("Network".to_owned(), "overlay".to_owned()));
+    let plugins = plugins
         .iter()
         .map(|(kind, name)| json!({"Type": kind, "Name": name}));
     let reachability = if node.status == NodeStatus::Ready {

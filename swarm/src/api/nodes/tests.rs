@@ -54,6 +54,10 @@ fn node_without_docker_has_a_message() {
         let shown = describe(&cluster, cluster.node("h1").unwrap(), None, &Value::Null);
         assert_eq!(shown["Description"]["Engine"]["EngineVersion"], version);
         assert_eq!(
+            shown["Description"]["Engine"]["Plugins"],
+            json!([{"Type": "Network", "Name": "overlay"}])
+        );
+        assert_eq!(
             shown["Status"].get("Message").is_some(),
             has_message,
             "{shown}"
