@@ -62,11 +62,13 @@ pub(super) async fn resolve(call: &Call, name: &str) -> Answer {
         running: None,
         local: local.as_ref().map(|it| &it.release),
     };
-    if !candidates.choose(Intent::Deploy).release.is_pinned() {
-        return proxy::pass(call, Bytes::new()).await;
-    }
+    let answer = if candidates.choose(Intent::Deploy).release.is_pinned() {
+        ok(json!({"Descriptor": {"mediaType": "", "digest": "", "size": 0}, "Platforms": []}))
+    } else {
+        proxy::pass(call, Bytes::new()).await
+    };
     shared.image_names.announce(call.program(), name);
-    ok(json!({"Descriptor": {"mediaType": "", "digest": "", "size": 0}, "Platforms": []}))
+    answer
 }
 
 impl<'a> Pinning<'a> {
@@ -78,9 +80,13 @@ impl<'a> Pinning<'a> {
         sent: &mut Spec,
     ) -> Self {
         let (shared, name) = (&call.shared, &sent.container().image);
-        let is_deploying =
-            call.is_docker_command() || shared.image_names.take_announcement(call.program(), name);
-        let intent = Intent::take(sent, stored.map(|it| &it.spec), is_deploying);
+        let is_announced = shared.image_names.take_announcement(call.program(), name);
+        let is_deploying = is_announced || call.is_docker_command();
+        let mut intent = Intent::take(sent, stored.map(|it| &it.spec), is_deploying);
+        // `--image` leaves no mark if it resolves to the same digest.
+        if intent == Intent::Keep && is_announced && sent.container().image.contains('@') {
+            intent = Intent::Image;
+        }
         Self {
             shared,
             cluster,
@@ -126,8 +132,13 @@ impl<'a> Pinning<'a> {
         let running = self.stored.map(|it| &it.release);
         let running = running.filter(|it| it.name == canonical_name(name));
         let has_pin = known.as_ref().is_some_and(|it| it.offered().is_pinned());
-        let local = if is_fixed || self.intent == Intent::Keep {
+        let local = if self.intent == Intent::Keep {
             self.glance(name, credentials, has_pin).await
+        } else if is_fixed {
+            // The digest decides, so the manager's image only dates the release.
+            images::named(self.shared, name, credentials, has_pin)
+                .await
+                .unwrap_or_default()
         } else {
             self.local(name, credentials, has_pin).await?
         };
@@ -246,9 +257,9 @@ impl<'a> Pinning<'a> {
             && local.tagged_ms.is_some_and(|ms| since_ms() > Some(ms))
     }
 
-    /// Like [`Self::local`], for a request that cannot take a build.
+    /// Like [`Self::local`], for the warning of an update that takes no build.
     async fn glance(&self, name: &str, credentials: &[u8], has_pin: bool) -> Option<Named> {
-        if self.intent == Intent::Keep && !has_pin {
+        if !has_pin {
             return None;
         }
         let examining = images::named(self.shared, name, credentials, has_pin);

@@ -273,6 +273,10 @@ fn pushed_image_is_pinned_under_another_tag(swarm: &Swarm) -> Result<()> {
 fn outage_keeps_the_digest(swarm: &Swarm) -> Result<()> {
     let registry = registry(swarm)?;
     swarm.on(1, &format!("{}; docker push {NAME}; {DEPLOY}", build(301)))?;
+    // `--image` with an unchanged digest also supersedes the other manager's build.
+    swarm.on(2, &build(302))?;
+    swarm.on(1, &format!("docker pull {NAME}; {UPDATE} --image {NAME}"))?;
+    swarm.on(2, DEPLOY)?;
     let deployed = Deployed {
         source: Source::Registry,
         content: 301,
