@@ -5,7 +5,7 @@ from pathlib import Path
 import base
 import engines
 from bootstrap import Fresh
-from hosts import Host
+from hosts import Host, system
 
 PACKAGES = "ufw,firewalld,postgresql-15,rsync"
 # Debian enables both. ufw's unit does nothing before `ufw enable`.
@@ -56,4 +56,6 @@ def replace_hosts(fresh: Fresh) -> None:
     engines.at_once(Host.shut_down, fresh.hosts)
     fresh.hosts = [new_host(fresh, f"h{number}", number) for number in (1, 2, 3)]
     engines.at_once(start, fresh.hosts)
+    # They have new hardware addresses.
+    system("ip", "neighbour", "flush", "dev", "hosts")
     fresh.report("all hosts are replaced")

@@ -2,13 +2,19 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::time::Duration;
 
+use tokio::time::{Instant, sleep};
 use weft_api::MAX_BACKUP_BYTES;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{ApiError, ErrorCode, InitRequest, Joined, RestoreQuery};
 
 use crate::args::{BackupArgs, RestoreArgs, WhereArgs};
+
+/// Time for which a backup that needs a leader waits for one. A scheduled backup must not fail because of an election.
+const ELECTION: Duration = Duration::from_secs(10);
+const ELECTION_POLL: Duration = Duration::from_secs(1);
 
 const OUTDATED: &str = "no leader is reachable, so the latest changes may be missing";
 
@@ -52,7 +58,12 @@ pub(super) async fn backup(
     // Create the file first, so that an existing file is never overwritten.
     let mut file = create(path)?;
     let saved = async {
-        let backup = client.backup().await?;
+        let deadline = Instant::now() + ELECTION;
+        let mut backup = client.backup().await?;
+        while args.require_leader && !backup.complete && Instant::now() < deadline {
+            sleep(ELECTION_POLL).await;
+            backup = client.backup().await?;
+        }
         if args.require_leader && !backup.complete {
             let message = format!("{OUTDATED}; omit --require-leader to save this manager's state");
             return Err(ApiError::new(ErrorCode::NoLeader, message).into());
