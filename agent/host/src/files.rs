@@ -28,7 +28,7 @@ pub const KNOWN_NETWORKS: &str = "docker-networks";
 pub const IMAGES: &str = "images";
 
 /// Start of the names of unverified files in [`IMAGES`].
-pub const PARTIAL_IMAGE: &str = "partial-";
+pub const PARTIAL_IMAGE: &str = ".weft-partial-";
 
 /// Files in the data directory with the history of events, the older one first.
 pub const EVENT_HISTORY: [&str; 2] = ["events.1", "events"];

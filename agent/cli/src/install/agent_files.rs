@@ -137,12 +137,16 @@ mod tests {
         let (dir, hash) = (tempfile::tempdir().unwrap(), "a".repeat(64));
         let root = dir.path().join(IMAGES);
         fs::create_dir_all(root.join(&hash)).unwrap();
-        for name in [&format!("{hash}/{hash}"), "partial-1", "photo.jpg"] {
+        for name in [
+            &format!("{hash}/{hash}"),
+            ".weft-partial-1",
+            "partial-backup.tar",
+        ] {
             fs::write(root.join(name), "").unwrap();
         }
         remove_images(dir.path()).unwrap();
         assert_eq!(fs::read_dir(&root).unwrap().count(), 1);
-        fs::remove_file(root.join("photo.jpg")).unwrap();
+        fs::remove_file(root.join("partial-backup.tar")).unwrap();
         remove_images(dir.path()).unwrap();
         assert!(!root.exists());
     }
