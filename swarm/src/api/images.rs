@@ -52,7 +52,7 @@ pub(super) async fn resolve(call: &Call, name: &str) -> Answer {
     let all = shared.backend.workloads().unwrap_or_default();
     let known = release::known(&all, &shared.versions(&all), name);
     let credentials = call.credentials().unwrap_or_default();
-    let has_pin = known.as_ref().is_some_and(|it| it.offered().is_pinned());
+    let has_pin = known.as_ref().is_some_and(|it| it.is_pinned());
     let local = images::named(shared, name, &credentials.0, has_pin)
         .await
         .unwrap_or_default();
@@ -131,7 +131,7 @@ impl<'a> Pinning<'a> {
         let is_fixed = name != image && !self.repeats_digest(spec);
         let running = self.stored.map(|it| &it.release);
         let running = running.filter(|it| it.name == canonical_name(name));
-        let has_pin = known.as_ref().is_some_and(|it| it.offered().is_pinned());
+        let has_pin = known.as_ref().is_some_and(|it| it.is_pinned());
         let local = if self.intent == Intent::Keep {
             self.glance(name, credentials, has_pin).await
         } else if is_fixed {

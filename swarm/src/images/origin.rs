@@ -56,7 +56,7 @@ pub(crate) async fn ask_registry(shared: &Shared, name: &str, credentials: &[u8]
     }
 }
 
-/// Examines this host's image of a name without a digest. `has_pin` tells whether the cluster has pinned that name.
+/// Examines this host's image of a name without a digest. `has_pin` is true if the cluster has pinned that name.
 pub(crate) async fn named(
     shared: &Shared,
     name: &str,

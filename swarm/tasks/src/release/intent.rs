@@ -32,7 +32,7 @@ pub fn mark(spec: &mut Spec) {
 }
 
 impl Intent {
-    /// Reads and removes the marks of a spec. `is_deploying` tells whether one without them is a deployment.
+    /// Reads and removes the marks of a spec. With `is_deploying`, one without them is a deployment.
     pub fn take(sent: &mut Spec, stored: Option<&Spec>, is_deploying: bool) -> Self {
         let was_read = sent.labels.remove(LABEL).is_some();
         let task = &mut sent.task_template;

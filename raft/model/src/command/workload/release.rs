@@ -67,6 +67,11 @@ impl ImageName {
         }
     }
 
+    /// Whether a new service gets a build instead of the registry's image.
+    pub fn is_pinned(&self) -> bool {
+        self.offered().is_pinned()
+    }
+
     /// Returns the release that a new service gets.
     pub fn offered(&self) -> &Arc<Release> {
         let restored = self.undone.as_ref().and_then(|it| it.restored.as_ref());
@@ -159,12 +164,7 @@ impl Workloads {
             .values()
             .filter(|it| !used.contains(it.latest.name.as_str()));
         let mut former = Vec::from_iter(former.cloned());
-        former.sort_by_key(|it| {
-            (
-                it.offered().is_pinned(),
-                it.removed_ms.max(it.latest.named_ms),
-            )
-        });
+        former.sort_by_key(|it| (it.is_pinned(), it.removed_ms.max(it.latest.named_ms)));
         for record in former.iter().rev().skip(FORMER_IMAGE_NAMES) {
             self.image_names.remove(&record.latest.name);
         }
