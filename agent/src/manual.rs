@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use weft_raft::control::ControlProblem;
-
+const SUBJECTS: &str = include_str!("../../raft/model/src/fault.rs");
 const PAGE: &str = include_str!("../../docs/reference.md");
 const CONFIGURATION: &str = include_str!("../../deploy/config/weft.toml");
 
@@ -78,16 +77,16 @@ fn metrics_are_documented() {
 #[test]
 fn status_is_documented() {
     let (page, sources) = (documented("Status"), sources());
-    let objects = sources.split("Problem::new(").skip(1).filter_map(|rest| {
-        let (object, _) = rest.trim_start().strip_prefix('"')?.split_once('"')?;
-        Some(object)
-    });
-    for object in objects.chain(ControlProblem::OBJECTS) {
+    let literals = item(SUBJECTS, "impl fmt::Display")
+        .split('"')
+        .skip(1)
+        .step_by(2);
+    for object in literals.filter(|it| !it.contains('{')) {
         assert!(page.contains(object), "`{object}` is missing");
     }
     for entry in page {
         let text = entry.trim_end_matches(" NAME");
-        let is_used = sources.contains(text) || ControlProblem::OBJECTS.contains(&text);
+        let is_used = sources.contains(text) || SUBJECTS.contains(text);
         assert!(is_used, "`{entry}` is obsolete");
     }
 }

@@ -3,7 +3,6 @@
 mod api;
 mod events;
 mod metrics;
-mod problem_events;
 mod removal;
 mod stop_signals;
 mod task_report;
@@ -15,7 +14,6 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use futures_util::FutureExt;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use weft_api::server;
@@ -23,7 +21,7 @@ use weft_api::socket::ApiSocket;
 use weft_base::limits::{self, raise_descriptor_limit};
 use weft_base::lock::DirLock;
 use weft_base::supervision::{self, Tasks};
-use weft_base::task::{self, Failures};
+use weft_base::task::Failures;
 use weft_dataplane::DataplanePaths;
 use weft_enforcement::Enforcer;
 use weft_host::config::Config;
@@ -144,18 +142,7 @@ async fn with_control(
     let mut signals = StopSignals::new()?;
     let socket = ApiSocket::bind(&config.socket, config.socket_group)?;
     let (reconciler, daemon, docker_socket) = assemble(config, control, purpose).await?;
-    let problem_tasks = [
-        (
-            control.renewal_trouble(),
-            "cannot renew the node's certificate",
-        ),
-        (control.outage(), "this manager does not vote"),
-    ];
-    let problem_tasks = problem_tasks.map(|(trouble, what)| {
-        let events = daemon.events.clone();
-        let publishing = problem_events::publish_problems(control.clone(), events, trouble, what);
-        task::spawn_endless("problem events", publishing)
-    });
+
     let (kernel, floating) = (daemon.kernel.clone(), daemon.floating.clone());
 
     let stop = CancellationToken::new();
@@ -195,7 +182,6 @@ async fn with_control(
     info!("agent stopping; the data plane keeps running");
     stop.cancel();
     supervision::wind_down(ended.is_err(), tasks.join()).await;
-    problem_tasks.iter().for_each(JoinHandle::abort);
     ended
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_api::types::Protocol;
-use weft_model::{Endpoint, EndpointId, NetworkId, Revision};
+use weft_api::types::{Fault, Protocol, Subject};
+use weft_model::{Endpoint, EndpointId, NetworkId, Revision, View};
 use weft_overlay::guard::GuardReport;
 
 /// Observed state of this node's kernel, and failures.
@@ -48,6 +48,46 @@ pub struct KernelState {
 }
 
 impl KernelState {
+    /// Returns the objects that are not programmed.
+    pub fn faults(&self, view: &View) -> Vec<Fault> {
+        let unguarded = self.guard_error.as_ref().map(|why| {
+            format!("tunnel packets from hosts outside the cluster are not dropped: {why}")
+        });
+        let mut faults = Vec::new();
+        for (subject, error) in [
+            (Subject::Guard, &unguarded),
+            (Subject::Guard, &self.guard_weakness),
+            (Subject::Hosts, &self.router_error),
+            (Subject::Ports, &self.ports_error),
+        ] {
+            faults.extend(error.as_ref().map(|why| subject.not_programmed(why)));
+        }
+        for (id, lines) in &self.apart {
+            let name = view.networks.get(id).map_or("?", |row| &row.name);
+            faults.extend(
+                lines
+                    .iter()
+                    .map(|line| Subject::Network(name.to_owned()).not_programmed(line)),
+            );
+        }
+        for (id, why) in &self.failed {
+            let row = id.parse().ok().and_then(|id| view.sandbox_network(id));
+            faults.push(
+                Subject::Network(row.map_or(id, |row| &row.name).clone()).not_programmed(why),
+            );
+        }
+        for (id, why) in self.endpoints_failed.iter().chain(&self.services_failed) {
+            let row = id.parse().ok().and_then(|id| view.endpoints.get(&id));
+            faults.push(
+                Subject::Endpoint(row.map_or(id, |row| &row.name).clone()).not_programmed(why),
+            );
+        }
+        for why in BTreeSet::from_iter(self.policies_failed.values()) {
+            faults.push(Subject::Policies.not_programmed(why));
+        }
+        faults
+    }
+
     /// Returns the error that affects an endpoint of this node, if any.
     pub fn failure(&self, row: &Endpoint) -> Option<&String> {
         let id = row.id.to_string();

@@ -118,6 +118,24 @@ pub enum Cause {
     MissingImage,
     /// The file system of Docker's data has few free bytes or inodes.
     EngineDiskFull,
+    /// A manager cannot use its copy of the cluster's state, and does not vote.
+    Store,
+    /// The agent is too old for the cluster's state.
+    Version,
+    /// A tunnel passes ICMP but no TCP, as with a faulty checksum offload.
+    Offload,
+    /// Connections from outside to a published port fail.
+    PortFails,
+    /// Connections from a container to a service fail.
+    ServiceFails,
+    /// The cluster's names do not resolve in a container.
+    NameFails,
+    /// Connections of containers do not leave their host.
+    EgressFails,
+    /// A host has no default route, or its router does not answer.
+    NoRouter,
+    /// A backend is paused, or its program accepts no connections.
+    BackendStalled,
     /// Only the message describes the cause. It has no position, because no [`Explanation`] contains it.
     #[default]
     #[serde(other)]

@@ -15,6 +15,7 @@ pub mod command;
 #[cfg(test)]
 mod encoding_tests;
 pub mod error;
+pub mod fault;
 pub mod limits;
 pub mod protocol;
 mod rows;

@@ -85,15 +85,14 @@ impl ActiveMembership {
             let wait = match self.tend(&own, seed).await {
                 Ok(wait) => {
                     failures = 0;
-                    self.trouble
-                        .send_if_modified(|trouble| trouble.take().is_some());
+                    *lock(&self.renewal_error) = None;
                     wait.min(LOOK)
                 }
                 Err(error) => {
                     failures += 1;
                     tracing::warn!(%error, failures, "cannot renew this node's certificate");
                     if failures >= TROUBLE {
-                        self.trouble.send_replace(Some(error.to_string()));
+                        *lock(&self.renewal_error) = Some(error.to_string());
                     }
                     let left = own.not_after.duration_since(SystemTime::now());
                     renewal::pause(failures, left.unwrap_or_default())

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
 use tokio::time::Instant;
+use weft_model::cause::Cause;
+use weft_model::fault::{Fault, Subject};
 use weft_model::{NodeId, codec};
 
 use super::local::Local;
@@ -37,31 +39,41 @@ impl NodeCopies {
         }
         let before = lock(&self.0).replace((from, Instant::now()));
         if before.is_none_or(|(known, _)| known != from) {
-            tracing::warn!("{}", kept_out(from));
+            tracing::warn!("{}", kept_out(from).advice);
         }
     }
 
     /// Returns the conflict to report to the operator, if any. It ends when the copy has joined with its own
     /// identity: then `is_node` returns true for its address.
-    pub(super) fn conflict(&self, is_node: impl Fn(SocketAddr) -> bool) -> Option<String> {
+    pub(super) fn conflict(&self, is_node: impl Fn(SocketAddr) -> bool) -> Option<Fault> {
         let mut last = lock(&self.0);
         *last = last.filter(|(from, at)| at.elapsed() < REMEMBERED && !is_node(*from));
         last.map(|(from, _)| kept_out(from))
     }
 }
 
-fn kept_out(copy: SocketAddr) -> String {
-    format!(
+fn kept_out(copy: SocketAddr) -> Fault {
+    let reason = format!(
         "the host at {copy} has a copy of this node's identity, for example from a cloned disk, \
-         and is kept out of the cluster; run `weft join` there to give it its own identity"
+         and is kept out of the cluster"
+    );
+    Subject::Identity.fault(
+        Cause::Identity,
+        reason,
+        "run `weft join` there to give it its own identity",
     )
 }
 
-/// Returns the message that a copy reports about itself.
-pub(super) fn stays_out(original: SocketAddr) -> String {
-    format!(
+/// Returns the fault that a copy reports about itself.
+pub(super) fn stays_out(original: SocketAddr) -> Fault {
+    let reason = format!(
         "this host has a copy of the identity of the node at {original}, for example from a cloned \
-         disk, and is kept out of the cluster; run `weft join` here to give it its own identity"
+         disk, and is kept out of the cluster"
+    );
+    Subject::Identity.fault(
+        Cause::Identity,
+        reason,
+        "run `weft join` here to give it its own identity",
     )
 }
 
@@ -124,7 +136,7 @@ mod tests {
         assert_eq!(copies.conflict(|_| false), None);
         copies.note(copy, own);
         let other = SocketAddr::from(([192, 0, 2, 5], 2377));
-        let said = copies.conflict(|addr| addr == other).unwrap();
+        let said = copies.conflict(|addr| addr == other).unwrap().advice.reason;
         assert!(said.contains("192.0.2.4:2377"), "{said}");
         assert_eq!(copies.conflict(|addr| addr == copy), None);
         // Also after that node has left.

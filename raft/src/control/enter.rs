@@ -167,9 +167,7 @@ impl Inner {
             peering: self.peering.clone(),
             astray: Arc::clone(&self.astray),
             locator: self.locator.clone(),
-            trouble: Arc::clone(&self.trouble),
             vault: Arc::clone(&self.vault),
-            outage: Arc::clone(&self.outage),
         };
         ActiveMembership::start(
             parts,

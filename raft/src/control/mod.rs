@@ -54,7 +54,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
 use ring::rand::{SecureRandom, SystemRandom};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use weft_base::lock::DirLock;
 use weft_base::mutex;
@@ -71,7 +71,7 @@ use crate::watch::{Subscription, WatchHub};
 use crate::wire::{Failure, ProposalOrigin, Request, Response, Secret};
 use calls::HandlerSlot;
 use counters::RejectedRequests;
-use running::{ActiveMembership, PersistentError};
+use running::ActiveMembership;
 use unlock::Vault;
 
 pub use crate::consensus::{Compaction, StoreStatus};
@@ -83,7 +83,6 @@ pub use enter::DEFAULT_POOL;
 pub use error::{InitError, JoinError, LeaveError, OpenError, ProposeError, RenewError, TimedOut};
 pub use full_view::{Everything, ViewExtent};
 pub use lineage::ViewCheck;
-pub use problems::ControlProblem;
 pub use reclaim::Unregistered;
 pub use recover::{RecoverError, Recovered, RecoveryAddresses};
 pub use storage_failure::RejoinError;
@@ -114,8 +113,6 @@ struct Inner {
     counters: Arc<RejectedRequests>,
     handler: HandlerSlot,
     peering: Peering,
-    trouble: PersistentError,
-    outage: PersistentError,
     running: RwLock<Option<Arc<ActiveMembership>>>,
     locator: Locator,
     vault: Arc<Vault>,
@@ -203,8 +200,6 @@ impl ControlPlane {
                 counters: Arc::default(),
                 handler: HandlerSlot::default(),
                 peering: Peering::default(),
-                trouble: PersistentError::default(),
-                outage: PersistentError::default(),
                 running: RwLock::new(None),
                 locator: Locator::default(),
                 vault,
@@ -216,7 +211,7 @@ impl ControlPlane {
             };
             let running = inner.resume().await?;
             if let Some(original) = local::original(&inner.config.data_dir) {
-                tracing::error!("{}", duplicate::stays_out(original));
+                tracing::error!("{}", duplicate::stays_out(original).advice);
             }
             inner.set_running(running);
             let inner = Arc::new(inner);
@@ -485,17 +480,6 @@ impl ControlPlane {
         Box::pin(async move { self.inner.member()?.rotate_ca().await })
     }
 
-    /// Reports why this node's certificate is not renewed while renewal keeps failing, otherwise
-    /// `None`.
-    pub fn renewal_trouble(&self) -> watch::Receiver<Option<String>> {
-        self.inner.trouble.subscribe()
-    }
-
-    /// Reports why this manager cannot take part in Raft while its store is unusable, otherwise `None`.
-    pub fn outage(&self) -> watch::Receiver<Option<String>> {
-        self.inner.outage.subscribe()
-    }
-
     /// Records the revision that this node's kernel reflects, and reports it to the leader.
     pub fn report_applied(&self, revision: Revision) {
         if let Some(running) = self.inner.running() {
@@ -536,8 +520,9 @@ impl ControlPlane {
                 member: self.inner.locked(),
                 locked: self.inner.locked().is_some(),
                 removed_from: local::removal(&self.inner.config.data_dir),
-                identity_conflict: local::original(&self.inner.config.data_dir)
-                    .map(duplicate::stays_out),
+                problems: Vec::from_iter(
+                    local::original(&self.inner.config.data_dir).map(duplicate::stays_out),
+                ),
                 ..ControlStatus::default()
             },
         }

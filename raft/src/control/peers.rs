@@ -69,8 +69,10 @@ impl Drop for StatusGuard<'_> {
 }
 
 /// Result of a manager's last probe.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ManagerHealth {
+    /// Whether it has responded that it cannot vote.
+    pub(super) abstains: bool,
     pub(super) reachable: bool,
     pub(super) rtt: Option<Duration>,
 }
@@ -80,7 +82,7 @@ impl Peers {
         match &*self.told.borrow() {
             Some((_, answering)) => Some(ManagerHealth {
                 reachable: answering.contains(&node),
-                rtt: None,
+                ..ManagerHealth::default()
             }),
             None => self.lock().get(&node).copied(),
         }
@@ -154,11 +156,8 @@ impl ActiveMembership {
             .filter(|(node, _)| *node != self.node)
             .collect();
         let probes = others.iter().map(|(node, addr)| async {
-            let rtt = self.probe(*node, *addr).await;
-            let reachable = rtt.is_some();
-            self.peers
-                .lock()
-                .insert(*node, ManagerHealth { reachable, rtt });
+            let health = self.probe(*node, *addr).await.unwrap_or_default();
+            self.peers.lock().insert(*node, health);
         });
         join_all(probes).await;
         let is_manager = |node: &NodeId| others.iter().any(|(other, _)| other == node);
@@ -205,7 +204,7 @@ impl ActiveMembership {
         }
     }
 
-    async fn probe(&self, node: NodeId, addr: SocketAddr) -> Option<Duration> {
+    async fn probe(&self, node: NodeId, addr: SocketAddr) -> Option<ManagerHealth> {
         let asked = Instant::now();
         let answer = self.probe_and_verify(node, addr).await.ok()?;
         let rtt = asked.elapsed();
@@ -225,9 +224,19 @@ impl ActiveMembership {
             Response::Probe(state) if state.leader.is_some() => self.set_leader_hint(state.leader),
             Response::Probe(_) => {}
             Response::Failed(Failure::Unauthorised(_)) => self.sightings.unknown_to.note(node),
+            Response::Failed(Failure::Other(_)) => {
+                return Some(ManagerHealth {
+                    abstains: true,
+                    ..ManagerHealth::default()
+                });
+            }
             _ => return None,
         }
-        Some(rtt)
+        Some(ManagerHealth {
+            abstains: false,
+            reachable: true,
+            rtt: Some(rtt),
+        })
     }
 
     /// Probes the managers while this node is a member. A worker only does so while no manager reports

@@ -5,6 +5,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use weft_model::NodeId;
+use weft_model::cause::Cause;
+use weft_model::fault::{Fault, SYNCHRONISE, Subject};
 use weft_model::timing::Timing;
 
 use super::running::{ActiveMembership, lock};
@@ -12,37 +14,6 @@ use crate::store::{FLUSHES_PER_WRITE, FlushTimes};
 
 /// Detection times for which a sighting is reported, which is longer than the interval of its probes.
 const SIGHTING_LIFE: u32 = 3;
-
-/// A problem of the control plane.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ControlProblem {
-    /// One of [`Self::OBJECTS`].
-    pub object: &'static str,
-    /// The cause.
-    pub message: String,
-    /// The remedy.
-    pub remedy: String,
-}
-
-impl ControlProblem {
-    /// The objects of all such problems.
-    pub const OBJECTS: [&str; 6] = [
-        "disk",
-        "leader",
-        "membership",
-        "registration",
-        "split",
-        "timing",
-    ];
-
-    fn new(object: &'static str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self {
-            object,
-            message: message.into(),
-            remedy: remedy.into(),
-        }
-    }
-}
 
 /// An observation that expires unless it is repeated.
 #[derive(Debug)]
@@ -79,7 +50,7 @@ pub(super) struct Sightings {
 }
 
 impl ActiveMembership {
-    pub(super) fn problems(&self) -> Vec<ControlProblem> {
+    pub(super) fn problems(&self) -> Vec<Fault> {
         let flushes = self
             .group()
             .map(|group| group.flush_times())
@@ -97,10 +68,11 @@ impl ActiveMembership {
         if problems.is_empty() && is_leaderless {
             problems.extend(self.leader_problem());
         }
+        problems.splice(..0, self.own_problems());
         problems.extend(self.stranger_problem());
         problems.extend(lock(&self.unsaved_certificate).iter().map(|reason| {
-            ControlProblem::new(
-                "disk",
+            Subject::Disk.fault(
+                Cause::DiskFailing,
                 format!("this node's renewed certificate is in memory only: {reason}"),
                 "make the disk writable, and the agent saves it",
             )
@@ -108,8 +80,7 @@ impl ActiveMembership {
         problems.extend(self.claims.unregistered().iter().map(|it| {
             let (name, reason) = (&it.endpoint.name, &it.reason);
             let missing = if it.is_attached { "service" } else { "network" };
-            ControlProblem::new(
-                "registration",
+            Subject::Registration.fault(Cause::Registration,
                 format!("endpoint {name} has had no {missing} since the cluster was restored: {reason}"),
                 "remove the conflicting object and the endpoint returns, or start its container anew",
             )
@@ -117,15 +88,38 @@ impl ActiveMembership {
         problems
     }
 
+    /// Returns the faults of this node's store, version, certificate, identity and clock.
+    fn own_problems(&self) -> impl Iterator<Item = Fault> {
+        let store = self.fault().map(|mut advice| {
+            advice.reason.insert_str(0, "this manager does not vote: ");
+            Subject::Store.with(advice)
+        });
+        let version = self.outdated.get().map(|why| {
+            Subject::Version.fault(
+                Cause::Version,
+                format!("this host no longer receives the cluster's state: {why}"),
+                crate::store::SAME_VERSION,
+            )
+        });
+        let certificate = lock(&self.renewal_error).as_ref().map(|why| Subject::Certificate.fault(Cause::Certificate, format!("cannot renew it, retrying: {why}"), "make a manager reachable from this host, and correct the clocks of both if they differ"));
+        let identity = self.copies.conflict(|addr| self.is_other_node(addr));
+        let clock = self
+            .transport
+            .clock_doubt()
+            .map(|why| Subject::Clock.fault(Cause::Clock, why, SYNCHRONISE));
+        [store, version, certificate, identity, clock]
+            .into_iter()
+            .flatten()
+    }
+
     fn node_called(&self, node: NodeId) -> String {
         self.name_of(node).unwrap_or_else(|| node.to_string())
     }
 
-    fn split_problem(&self) -> Option<ControlProblem> {
+    fn split_problem(&self) -> Option<Fault> {
         let other = self.sightings.split.recent(&self.timing);
         let other = self.node_called(other.filter(|_| !self.is_left_behind())?);
-        Some(ControlProblem::new(
-            "split",
+        Some(Subject::Split.fault(Cause::Split,
             format!(
                 "the cluster has split after a restore or --force-new-cluster: {other} continues it separately, \
                  and both sides may assign the same addresses"
@@ -134,11 +128,10 @@ impl ActiveMembership {
         ))
     }
 
-    fn unknown_problem(&self) -> Option<ControlProblem> {
+    fn unknown_problem(&self) -> Option<Fault> {
         let manager = self.sightings.unknown_to.recent(&self.timing);
         let manager = self.node_called(manager.filter(|_| !self.is_led())?);
-        Some(ControlProblem::new(
-            "membership",
+        Some(Subject::Membership.fault(Cause::Membership,
             format!(
                 "the cluster does not know this node: {manager} may have been restored to a state from before it \
                  joined, and may assign the addresses of its containers again"
@@ -147,15 +140,14 @@ impl ActiveMembership {
         ))
     }
 
-    fn stranger_problem(&self) -> Option<ControlProblem> {
+    fn stranger_problem(&self) -> Option<Fault> {
         let ip = self
             .sightings
             .stranger
             .recent(&self.timing)?
             .ip()
             .to_canonical();
-        Some(ControlProblem::new(
-            "membership",
+        Some(Subject::Membership.fault(Cause::Membership,
             format!(
                 "the host at {ip} has a certificate of this cluster but is no member: it may have joined after \
                  a restored backup, and its containers may use addresses that are assigned again"
@@ -164,10 +156,9 @@ impl ActiveMembership {
         ))
     }
 
-    fn hung_disk(&self, flushes: &FlushTimes) -> Option<ControlProblem> {
+    fn hung_disk(&self, flushes: &FlushTimes) -> Option<Fault> {
         (flushes.pending > self.timing.settling()).then(|| {
-            ControlProblem::new(
-                "disk",
+            Subject::Disk.fault(Cause::DiskFailing,
                 format!(
                     "a flush in {} has not finished for {} s, so this manager does not count towards the quorum",
                     self.data_dir().display(),
@@ -178,7 +169,7 @@ impl ActiveMembership {
         })
     }
 
-    fn timing_problem(&self, flushes: &FlushTimes) -> Option<ControlProblem> {
+    fn timing_problem(&self, flushes: &FlushTimes) -> Option<Fault> {
         let managers = self.managers();
         let links = self.transport.links().into_iter();
         let links = links.filter(|link| managers.iter().any(|(node, _)| *node == link.node));
@@ -193,12 +184,11 @@ impl ActiveMembership {
         too_slow(&self.timing, round_trip, flush)
     }
 
-    fn leader_problem(&self) -> Option<ControlProblem> {
+    fn leader_problem(&self) -> Option<Fault> {
         let (quorum, time) = (self.quorum(), self.leaderless_for()?);
         let is_unexplained = quorum.reachable >= quorum.needed && self.fault().is_none();
         is_unexplained.then(|| {
-            ControlProblem::new(
-                "leader",
+            Subject::Leader.fault(Cause::NoLeader,
                 format!(
                     "this node has had no leader for {} s, although {} of {} managers are reachable",
                     time.as_secs(),
@@ -217,7 +207,7 @@ fn too_slow(
     timing: &Timing,
     round_trip: Option<(Duration, String)>,
     flush: Duration,
-) -> Option<ControlProblem> {
+) -> Option<Fault> {
     let (rtt, manager) = round_trip.unwrap_or_default();
     let needed = rtt + flush * FLUSHES_PER_WRITE;
     if needed <= timing.acknowledgement() {
@@ -232,8 +222,7 @@ fn too_slow(
         .div_duration_f64(timing.election_min)
         .ceil();
     let advised = |value: Duration| value.mul_f64(factor).as_millis();
-    Some(ControlProblem::new(
-        "timing",
+    Some(Subject::Timing.fault(Cause::Timing,
         format!(
             "{}, but timing.election-min = {}ms allows {} ms for one round trip and two flushes",
             measured.join(" and "),
@@ -263,12 +252,12 @@ mod tests {
         assert_eq!(check(150, 100), None);
         let problem = check(100, 300).unwrap();
         assert_eq!(
-            problem.message,
+            problem.advice.reason,
             "a round trip to h2 takes 100 ms and a flush to this disk takes 300 ms, but timing.election-min = \
              800ms allows 560 ms for one round trip and two flushes"
         );
         assert!(
-            problem.remedy.contains("election-min = \"2400ms\""),
+            problem.advice.remedy.contains("election-min = \"2400ms\""),
             "{problem:?}"
         );
         assert!(check(600, 0).is_some());

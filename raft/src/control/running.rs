@@ -75,10 +75,8 @@ pub(crate) struct ActiveMembership {
     pub(super) forwards: Semaphore,
     /// Receiver of calls and streams from other agents.
     pub(super) handler: HandlerSlot,
-    /// Reason for repeated failures to renew this node's certificate, if any.
-    pub(super) trouble: PersistentError,
-    /// Reason for a storage failure on this manager, if any.
-    outage: PersistentError,
+    /// Why the renewal of the certificate keeps failing, if it does.
+    pub(super) renewal_error: Mutex<Option<String>>,
     /// Accepts peering connections from other nodes.
     pub(super) door: PeeringAcceptor,
     /// Error for the first message from a version that is too new for this agent.
@@ -107,13 +105,8 @@ pub(super) struct MembershipParts {
     pub(super) peering: Peering,
     pub(super) astray: Arc<Notify>,
     pub(super) locator: Locator,
-    pub(super) trouble: PersistentError,
     pub(super) vault: Arc<Vault>,
-    pub(super) outage: PersistentError,
 }
-
-/// Current persistent error, published to subscribers.
-pub(super) type PersistentError = Arc<watch::Sender<Option<String>>>;
 
 impl ActiveMembership {
     /// Starts the membership: accepts connections and spawns the tasks.
@@ -149,8 +142,7 @@ impl ActiveMembership {
             leader_hint: watch::Sender::new(None),
             forwards: Semaphore::new(FORWARDS),
             handler: parts.handler,
-            trouble: parts.trouble,
-            outage: parts.outage,
+            renewal_error: Mutex::default(),
             door,
             outdated: OnceLock::new(),
             admitted: AtomicBool::new(false),
@@ -195,7 +187,6 @@ impl ActiveMembership {
             self.spawn("saved view", |it| async move { it.keep_saving().await });
         }
         self.spawn("registration", |it| async move { it.keep_claiming().await });
-        self.tell_outage();
         self.take_up_duties();
     }
 
@@ -243,15 +234,8 @@ impl ActiveMembership {
             let mut slot = self.part.write().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *slot, part)
         };
-        self.tell_outage();
         self.take_up_duties();
         before
-    }
-
-    fn tell_outage(&self) {
-        let why = self.outage().map(|outage| outage.why().to_owned());
-        self.outage
-            .send_if_modified(|told| std::mem::replace(told, why.clone()) != why);
     }
 
     /// Replaces the running tasks by those of the node's current role.
@@ -339,8 +323,6 @@ impl ActiveMembership {
             group.stop().await;
         }
         self.transport.close().await;
-        self.outage
-            .send_if_modified(|outage| outage.take().is_some());
     }
 
     /// Stops all tasks without waiting, for an owner that is dropped without [`Self::stop`].

@@ -1,5 +1,7 @@
 use std::net::SocketAddr;
 
+use weft_model::cause::{Advice, Cause};
+use weft_model::fault::SEE_LOG;
 use weft_model::{NodeId, NodeStatus, Role};
 
 use super::running::ActiveMembership;
@@ -39,26 +41,23 @@ impl ActiveMembership {
             transport: self.transport.counters(),
             requests: self.counters.read(),
             store: group.map(RaftGroup::store_status),
-            fault: self.fault(),
+
             problems: self.problems(),
-            renewal_trouble: self.trouble.borrow().clone(),
-            outdated: self.outdated.get().cloned(),
-            identity_conflict: self.copies.conflict(|addr| self.is_other_node(addr)),
-            clock: self.transport.clock_doubt(),
+
             certificate_not_after: self.transport.identity().map(|own| own.not_after),
         }
     }
 
     /// Returns why this manager does not vote, if so.
-    pub(super) fn fault(&self) -> Option<String> {
+    pub(super) fn fault(&self) -> Option<Advice> {
         match self.outage() {
-            Some(outage) => Some(outage.why().to_owned()),
-            None => self.group()?.fault(),
+            Some(outage) => Some(outage.advice().clone()),
+            None => Some(Advice::new(Cause::Store, self.group()?.fault()?, SEE_LOG)),
         }
     }
 
     /// Returns whether another node is up at an address.
-    fn is_other_node(&self, addr: SocketAddr) -> bool {
+    pub(super) fn is_other_node(&self, addr: SocketAddr) -> bool {
         self.hub.with_view(|view| {
             let mut others = view.nodes.values().filter(|node| node.id != self.node);
             others.any(|node| node.addr == addr && node.status == NodeStatus::Ready)
@@ -82,6 +81,7 @@ impl ActiveMembership {
                         Role::Manager => health.is_some_and(|health| health.reachable),
                         Role::Worker => node.status == NodeStatus::Ready,
                     },
+                    abstains: health.is_some_and(|health| health.abstains),
                     rtt: link
                         .map(|link| link.rtt)
                         .or(health.and_then(|health| health.rtt)),

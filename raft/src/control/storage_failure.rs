@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 use weft_model::Revision;
+use weft_model::cause::{Advice, Cause};
 use weft_model::command::Command;
 
 use super::running::ActiveMembership;
 use super::{Inner, OpenError, ProposeError};
 use crate::consensus::RaftGroup;
 use crate::log::RaftId;
-use crate::store::{StoreError, files};
+use crate::store::{SAME_VERSION, StoreError, advice, files};
 use crate::wire::Quorum;
 
 /// Interval of checks whether a manager has rejoined.
@@ -42,7 +43,7 @@ impl From<Option<RaftGroup>> for RaftParticipation {
 /// Reason why a manager cannot use its store.
 #[derive(Debug)]
 pub(super) struct StorageFailure {
-    why: String,
+    advice: Advice,
     cause: StorageFailureCause,
     /// The manager's Raft id before the failure, once known.
     raft_id: OnceLock<RaftId>,
@@ -65,14 +66,22 @@ impl StorageFailure {
     /// Creates an outage for a disk error.
     fn passing(why: &str) -> Self {
         Self {
-            why: format!("{why}; it resumes by itself once the disk is writable"),
+            advice: Advice::new(
+                Cause::Store,
+                why,
+                "free or repair the disk; it resumes by itself once the disk is writable",
+            ),
             cause: StorageFailureCause::Disk,
             raft_id: OnceLock::new(),
         }
     }
 
-    pub(super) fn why(&self) -> &str {
-        &self.why
+    pub(super) fn advice(&self) -> &Advice {
+        &self.advice
+    }
+
+    pub(super) fn why(&self) -> String {
+        self.advice.to_string()
     }
 
     pub(super) fn cause(&self) -> StorageFailureCause {
@@ -93,13 +102,15 @@ impl StorageFailure {
 
 impl From<StoreError> for StorageFailure {
     fn from(error: StoreError) -> Self {
-        let cause = match error {
+        let (cause, remedy) = match &error {
             StoreError::Io { .. } => return Self::passing(&error.to_string()),
-            StoreError::Newer { .. } => StorageFailureCause::Version,
-            _ => StorageFailureCause::Damage,
+            StoreError::Newer { .. } => (StorageFailureCause::Version, SAME_VERSION.to_owned()),
+            StoreError::Missing { path }
+            | StoreError::Damaged { path, .. }
+            | StoreError::Foreign { path } => (StorageFailureCause::Damage, advice(path)),
         };
         Self {
-            why: error.to_string(),
+            advice: Advice::of_message(Cause::Store, &error.to_string(), Some(&remedy)),
             cause,
             raft_id: OnceLock::new(),
         }
@@ -158,7 +169,7 @@ impl Inner {
         let why = "the cluster has changed this manager's role in its absence";
         tracing::info!("{why}");
         running.set_part(RaftParticipation::Out(Arc::new(StorageFailure {
-            why: format!("{why}; it adopts the new role by itself"),
+            advice: Advice::new(Cause::Store, why, "it adopts the new role by itself"),
             cause: StorageFailureCause::Released(at),
             raft_id: group.id().into(),
         })));
@@ -179,7 +190,7 @@ impl Inner {
                     why = outage.why(),
                     "this manager does not take part in Raft for now"
                 );
-                let why = outage.why.clone();
+                let why = outage.why();
                 // First, so that the node watches the other managers from now on.
                 running.set_part(RaftParticipation::Out(Arc::new(outage)));
                 group.stop().await;
@@ -194,11 +205,11 @@ impl Inner {
                 Ok(())
             }
             Err(next) => {
-                let why = next.why.clone();
+                let why = next.why();
                 if let Some(id) = outage.former() {
                     next.raft_id(id);
                 }
-                if why != outage.why {
+                if next.advice != outage.advice {
                     running.set_part(RaftParticipation::Out(Arc::new(next)));
                 }
                 Err(why)
@@ -234,7 +245,7 @@ impl Inner {
             RaftParticipation::None => return Err(RejoinError::Worker),
             RaftParticipation::Member(_) => return Err(RejoinError::Whole),
             RaftParticipation::Out(outage) if outage.cause() != StorageFailureCause::Damage => {
-                return Err(RejoinError::Disk(outage.why().to_owned()));
+                return Err(RejoinError::Disk(outage.why()));
             }
             RaftParticipation::Out(_) => {}
         }

@@ -3,10 +3,10 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use ipnet::{IpNet, Ipv4Net};
+use weft_model::fault::Fault;
 use weft_model::timing::Timing;
 use weft_model::{Availability, ClusterId, NodeId, Revision, Role};
 
-use super::ControlProblem;
 use crate::consensus::{Compaction, StoreStatus};
 use crate::identity::JoinToken;
 use crate::transport::{TransportCounters, TransportLimits};
@@ -145,22 +145,10 @@ pub struct ControlStatus {
     pub requests: RequestCounters,
     /// Status of the store; `None` on workers.
     pub store: Option<StoreStatus>,
-    /// Reason why this manager no longer takes part in consensus, such as a failed store.
-    pub fault: Option<String>,
     /// End of validity of this node's certificate.
     pub certificate_not_after: Option<SystemTime>,
-    /// Reason why certificate renewal keeps failing, if it does.
-    pub renewal_trouble: Option<String>,
-    /// Reason why this agent can no longer read the cluster's state, if its version is too old.
-    pub outdated: Option<String>,
-    /// Conflict with another host that has the same identity, and which of the two stays out of the
-    /// cluster.
-    pub identity_conflict: Option<String>,
-    /// Reason why this host's clock seems to be wrong, if other nodes' certificates are not valid by
-    /// it.
-    pub clock: Option<String>,
-    /// Problems with timing, disks and histories.
-    pub problems: Vec<ControlProblem>,
+    /// The faults of the control plane.
+    pub problems: Vec<Fault>,
 }
 
 /// Status of another node, as seen by this one.
@@ -174,6 +162,8 @@ pub struct PeerStatus {
     pub role: Role,
     /// Whether the node responded recently.
     pub reachable: bool,
+    /// Whether it is a manager that responds, but cannot vote. It does not count as reachable.
+    pub abstains: bool,
     /// Round-trip time of the last successful probe.
     pub rtt: Option<Duration>,
 }

@@ -71,7 +71,7 @@ pub enum StoreError {
     /// A later version of the agent wrote the store.
     #[error(
         "{} has records of protocol {found}, and this agent supports protocols up to {known}: \
-         install the version of weft that the other hosts use",
+         {SAME_VERSION}",
         path.display()
     )]
     Newer {
@@ -98,13 +98,16 @@ pub enum StoreError {
     },
 }
 
-fn advice(path: &Path) -> String {
+pub(crate) fn advice(path: &Path) -> String {
     let dir = path.parent().unwrap_or(path).display();
     format!(
         "`weft rejoin` rebuilds it from the other managers; if there are none, leave the cluster \
          (weft leave --force), which empties {dir}, and restore a backup"
     )
 }
+
+/// Remedy for data of a later protocol.
+pub(crate) const SAME_VERSION: &str = "install the version of weft that the other hosts use";
 
 /// An open store. Raft uses the log, the state machine the rest.
 #[derive(Debug)]

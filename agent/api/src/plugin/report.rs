@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::Revision;
 use weft_model::cause::{Advice, Cause};
+use weft_model::fault::{Fault, Subject};
 
 /// State of weft's networks and their containers in this host's Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +41,33 @@ pub struct Findings {
 }
 
 impl DockerReport {
+    /// Returns the faults of the plugin, the engine, networks and containers.
+    pub fn faults(&self) -> Vec<Fault> {
+        let mut faults = Vec::from_iter(
+            self.error
+                .iter()
+                .map(|why| Subject::Plugin.not_programmed(why)),
+        );
+        if self.is_hung {
+            faults.push(Subject::Engine.fault(
+                Cause::EngineHung,
+                "does not answer, so this node takes no tasks",
+                "see 'journalctl -u docker -u containerd', and restart them",
+            ));
+        }
+        for (name, why) in &self.conflicts {
+            faults.push(Subject::Network(name.clone()).not_programmed(why));
+        }
+        for Findings { name, problems, .. } in self.containers.values() {
+            faults.extend(
+                problems
+                    .iter()
+                    .map(|why| Subject::Container(name.clone()).not_programmed(why)),
+            );
+        }
+        faults
+    }
+
     /// Returns the warnings about networks, images and the disk.
     pub fn advice(&self) -> impl Iterator<Item = Advice> {
         self.networks_in_swarm()

@@ -47,6 +47,9 @@ pub struct Finding {
     /// Names of all nodes that it concerns, including this one and both ends of a path; empty for the cluster.
     #[serde(default)]
     pub nodes: Vec<String>,
+    /// Identifies the problem among those of its cause while the message changes; `null` if the message does.
+    #[serde(default)]
+    pub subject: Option<String>,
 }
 
 /// A node whose own problems are missing from a list.
@@ -74,6 +77,7 @@ impl Finding {
             remedy: remedy.into(),
             cause: Cause::Other,
             nodes: Vec::new(),
+            subject: None,
         }
     }
 
@@ -98,6 +102,14 @@ impl Finding {
             &advice.remedy
         };
         Self::caused(severity, advice.cause, advice.reason, remedy)
+    }
+
+    /// Sets the subject.
+    pub fn about(self, subject: impl ToString) -> Self {
+        Self {
+            subject: Some(subject.to_string()),
+            ..self
+        }
     }
 
     /// Assigns the finding to another node.
@@ -141,7 +153,15 @@ fn check_of(cause: Cause) -> &'static str {
         Cause::NeighboursFull => "neighbours",
         Cause::AgentUnreachable | Cause::ManagersUnreachable => "control-port",
         Cause::NoReport => "report",
-        Cause::NoRoute => "route",
+        Cause::NoRoute | Cause::NoRouter => "route",
+        Cause::Store => "store",
+        Cause::Version => "version",
+        Cause::Offload => "offload",
+        Cause::PortFails
+        | Cause::ServiceFails
+        | Cause::NameFails
+        | Cause::EgressFails
+        | Cause::BackendStalled => "request",
         Cause::SmallMtu | Cause::NarrowPath | Cause::TunnelNarrow | Cause::EspNarrow => "mtu",
         Cause::TunnelUntested | Cause::TunnelBlocked => "tunnel",
         Cause::TunnelLossy | Cause::EspLossy => "packet-loss",

@@ -74,6 +74,7 @@ pub use trace::{DropRule, Hop, ProbedPair, Trace, TraceOutcome, TraceRequest, Tr
 pub use volume::{Volume, VolumeAcceptRequest, VolumeState, VolumesQuery};
 pub use weft_model::cause::{Advice, Cause};
 pub use weft_model::error::{ApiError, ErrorCode};
+pub use weft_model::fault::{Fault, Subject};
 pub use weft_model::{
     Availability, EndpointMode, NodeStatus, Protocol, PublishMode, Role, Scheduler, SourceMode,
 };

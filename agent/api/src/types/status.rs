@@ -108,6 +108,9 @@ pub struct Peer {
     pub role: Role,
     /// Whether it responds; `null` if this node has no connection to it.
     pub reachable: Option<bool>,
+    /// Whether it is a manager that runs, but cannot vote. `reachable` is then false. Only managers know it.
+    #[serde(default)]
+    pub abstains: bool,
     /// Round-trip time of the control connection in microseconds.
     pub rtt_us: Option<u64>,
     /// Log index up to which its kernel is programmed; `null` if unknown to this node.

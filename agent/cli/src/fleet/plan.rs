@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use weft_api::types::{Finding, Severity};
-use weft_api::types::{Node, Problem, Role, Status};
+use weft_api::types::{Node, Role, Status};
 
 use super::request::Request;
 use crate::doctor::{HostReport, Survey};
@@ -233,7 +233,7 @@ fn clocks(hosts: &[Candidate<'_>]) -> Vec<Finding> {
         let seconds = ahead.unsigned_abs() / 1000;
         let message = format!("the clock is {seconds} s {place} those of other hosts");
         (ahead.unsigned_abs() >= CLOCK_TOLERANCE_MS)
-            .then(|| host.problem("clock", message, Problem::SYNCHRONISE))
+            .then(|| host.problem("clock", message, weft_model::fault::SYNCHRONISE))
     });
     wrong.collect()
 }

@@ -3,8 +3,8 @@ use std::io::{self, Write};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{
-    ApiError, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, FastPathStatus, Role,
-    Status,
+    ApiError, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus, FastPathStatus, Problem,
+    Role, Status,
 };
 use weft_base::terminal;
 
@@ -64,6 +64,7 @@ fn page(status: &Status, out: &mut dyn Write) -> io::Result<()> {
         status
             .problems
             .iter()
+            .filter(|problem| !is_among_findings(problem, status))
             .map(|p| format!("{}: {}", p.object, p.message)),
     )?;
     let blocked = status.encryption.iter().flat_map(|all| &all.peers);
@@ -107,6 +108,19 @@ fn page(status: &Status, out: &mut dyn Write) -> io::Result<()> {
             .map(|(name, count)| format!("{name}: {count}")),
     )?;
     findings(status, out)
+}
+
+/// Whether [`findings`] prints a problem, as it does once that has lasted.
+fn is_among_findings(problem: &Problem, status: &Status) -> bool {
+    let advice = problem.advice();
+    let mut own = status
+        .findings
+        .iter()
+        .filter(|it| it.node.is_none() && it.cause == advice.cause);
+    status.cluster.is_some()
+        && own.any(|it| {
+            it.subject.as_ref() == Some(&problem.object) || it.message.contains(&advice.reason)
+        })
 }
 
 fn findings(status: &Status, out: &mut dyn Write) -> io::Result<()> {

@@ -13,10 +13,10 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
-use weft_api::types::{Finding, Status, Unexamined, port_warnings};
+use weft_api::types::{Cause, Finding, Status, Unexamined, port_warnings};
 use weft_base::mutex::lock;
 use weft_base::tick;
-use weft_host::checks::{self, AddressRange, Facts, FileFacts, is_of_path};
+use weft_host::checks::{self, AddressRange, Facts, FileFacts};
 use weft_model::protocol::FINDINGS;
 use weft_model::topic::Topic;
 use weft_model::{NodeId, Role, View};
@@ -131,7 +131,7 @@ impl Daemon {
             let mut reports = lock(&self.findings.reports);
             let before = reports.of(node).unwrap_or_default().to_vec();
             reports.insert(view, row, findings, Instant::now());
-            self.announce_paths(view, node, &before, reports.of(node).unwrap_or_default());
+            self.announce(view, node, &before, reports.of(node).unwrap_or_default());
         });
         Ok(())
     }
@@ -194,22 +194,22 @@ impl Daemon {
         let before = before.as_ref().map_or(&[][..], |before| &before.findings);
         if let Ok(this) = self.this() {
             self.control
-                .with_view(|view| self.announce_paths(view, this, before, &examination.findings));
+                .with_view(|view| self.announce(view, this, before, &examination.findings));
         }
     }
 
-    /// Logs the faults of a node's tunnels that have begun or ended, and records them as events.
-    fn announce_paths(&self, view: &View, node: NodeId, before: &[Finding], now: &[Finding]) {
+    /// Logs the problems of a node that have begun or ended, and records them as events.
+    fn announce(&self, view: &View, node: NodeId, before: &[Finding], now: &[Finding]) {
         for (these, others, cleared) in [(before, now, true), (now, before, false)] {
             let others: BTreeSet<ProblemKey> = others.iter().map(key).collect();
             for finding in these
                 .iter()
-                .filter(|it| is_of_path(it.cause) && !others.contains(&key(it)))
+                .filter(|it| needs_event(it) && !others.contains(&key(it)))
             {
                 if cleared {
-                    info!(fault = finding.message, "a tunnel's fault has ended");
+                    info!(%node, problem = finding.message, "a problem has ended");
                 } else {
-                    warn!(fault = finding.message, "a tunnel is faulty");
+                    warn!(%node, problem = finding.message, "a problem has begun");
                 }
                 self.events
                     .node_trouble(view, node, &finding.message, cleared);
@@ -293,6 +293,11 @@ impl Daemon {
             .inspect_err(|error| debug!(%node, ?topic, %error, "cannot exchange a report"))
             .ok()
     }
+}
+
+/// A host outside a cluster has no events. The reconciler sends those of failed changes, with their networks and endpoints.
+fn needs_event(finding: &Finding) -> bool {
+    !finding.nodes.is_empty() && finding.cause != Cause::NotProgrammed
 }
 
 /// Encodes a report as JSON, which lets later versions add fields and causes.

@@ -285,6 +285,7 @@ fn peers(control: &ControlStatus, applied: &AppliedMap, view: &View) -> Vec<Peer
                 addr: node.addr,
                 role: node.role,
                 reachable: peer.map(|peer| peer.reachable),
+                abstains: peer.is_some_and(|peer| peer.abstains),
                 rtt_us: rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
                 applied: applied.get(&node.id).copied(),
             }

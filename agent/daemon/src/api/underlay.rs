@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use weft_api::types::{
-    Advice, ApiError, Cause, ErrorCode, JoinRequest, Joined, Problem, SmallMtu, Status,
+    Advice, ApiError, Cause, ErrorCode, JoinRequest, Joined, Problem, SmallMtu, Status, Subject,
 };
 use weft_model::{NodeStatus, View};
 use weft_node::small_mtu;
@@ -22,7 +22,7 @@ pub(super) async fn problems(daemon: &Daemon, status: &Status) -> Vec<Problem> {
             found = daemon.control.with_view(|view| reported(view, &silent));
         }
     }
-    let problem = |it: &SmallMtu| Problem::with_remedy(Problem::MTU, &it.message(), &it.remedy());
+    let problem = |it: &SmallMtu| Subject::Mtu.with(advice(it)).into();
     let mtus = found.iter().map(problem);
     mtus.chain(translated_peers(status).await).collect()
 }
@@ -110,7 +110,7 @@ async fn translated_peers(status: &Status) -> Vec<Problem> {
             peer.name, peer.vtep
         );
         let remedy = "add a route to that address through any gateway, or a default route";
-        Problem::with_remedy(Problem::ROUTE, &reason, remedy)
+        Subject::Route.fault(Cause::NoRoute, reason, remedy).into()
     });
     problems.collect()
 }

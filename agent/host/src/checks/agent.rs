@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use weft_api::types::{
-    Advice, Cause, Feature, Finding, Node, Problem, ProtectionState, Severity, Status,
+    Advice, Cause, Feature, Finding, Node, ProtectionState, Severity, Status, Subject,
 };
 use weft_model::limits::ESP_PORT;
 use weft_overlay::IPV6;
@@ -22,11 +22,11 @@ pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     let causes = [stalled_dataplane(facts), esp_port_user(facts)];
     // Report a known cause instead of its symptoms.
     let explained = causes.iter().flatten().flat_map(|(_, objects)| *objects);
-    let explained: Vec<&str> = explained.copied().collect();
+    let explained: Vec<Subject> = explained.cloned().collect();
     if explained.is_empty() {
         findings.extend(encryption(status));
     }
-    if !explained.contains(&Problem::NAMES) {
+    if !explained.contains(&Subject::Names) {
         findings.extend(resolvers(status));
     }
     findings.extend(problems(status, &explained));
@@ -85,8 +85,7 @@ fn certificate(status: &Status) -> Option<Finding> {
             "by this host's clock, this node's certificate expired {} minutes ago",
             expired.expires_in_s.unsigned_abs() / 60
         ),
-        "correct the clock if it is wrong ('timedatectl'); otherwise leave the cluster and join again",
-    ))
+        "correct the clock if it is wrong ('timedatectl'); otherwise leave the cluster and join again", ).about("expiry"))
 }
 
 fn resolvers(status: &Status) -> Option<Finding> {
@@ -114,7 +113,7 @@ fn resolvers(status: &Status) -> Option<Finding> {
 }
 
 /// A finding, and the objects whose problems it explains.
-type RootCause = (Finding, &'static [&'static str]);
+type RootCause = (Finding, &'static [Subject]);
 
 fn stalled_dataplane(facts: &Facts) -> Option<RootCause> {
     let pid = facts.diagnosis.stalled_dataplane?;
@@ -128,10 +127,10 @@ fn stalled_dataplane(facts: &Facts) -> Option<RootCause> {
         format!("end it with 'kill -KILL {pid}'; the agent starts a new one"),
     );
     let objects = &[
-        Problem::DATAPLANE,
-        Problem::ENCRYPTION,
-        Problem::NAMES,
-        Problem::PORTS,
+        Subject::Dataplane,
+        Subject::Encryption,
+        Subject::Names,
+        Subject::Ports,
     ];
     Some((finding, objects))
 }
@@ -147,7 +146,7 @@ fn esp_port_user(facts: &Facts) -> Option<RootCause> {
              address; the agent retries automatically"
         ),
     );
-    Some((finding, &[Problem::ENCRYPTION]))
+    Some((finding, &[Subject::Encryption]))
 }
 
 /// Removes the failures of encrypted tunnels that a problem at one of their ends explains.
@@ -182,9 +181,10 @@ fn encryption(status: &Status) -> impl Iterator<Item = Finding> {
     })
 }
 
-fn problems(status: &Status, explained: &[&str]) -> impl Iterator<Item = Finding> {
+fn problems(status: &Status, explained: &[Subject]) -> impl Iterator<Item = Finding> {
     let problems = status.problems.iter();
-    let problems = problems.filter(|problem| !explained.contains(&problem.object.as_str()));
+    let problems =
+        problems.filter(|problem| explained.iter().all(|it| it.to_string() != problem.object));
     problems.map(|problem| {
         let mut advice = problem.advice();
         advice.reason.insert_str(
@@ -198,7 +198,16 @@ fn problems(status: &Status, explained: &[&str]) -> impl Iterator<Item = Finding
                 _ => String::new(),
             },
         );
-        Finding::advised(Severity::Error, advice)
+        let finding = Finding::advised(Severity::Error, advice);
+        match finding.cause {
+            // Their messages contain a time or an error that changes with each attempt.
+            Cause::Store
+            | Cause::Certificate
+            | Cause::NoLeader
+            | Cause::DiskFailing
+            | Cause::Clock => finding.about(&problem.object),
+            _ => finding,
+        }
     })
 }
 

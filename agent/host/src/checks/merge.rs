@@ -16,7 +16,13 @@ pub fn is_of_path(cause: Cause) -> bool {
     use Cause::{EspBlocked, EspLossy, EspNarrow, TunnelBlocked, TunnelLossy, TunnelNarrow};
     matches!(
         cause,
-        TunnelBlocked | TunnelLossy | TunnelNarrow | EspBlocked | EspLossy | EspNarrow
+        TunnelBlocked
+            | TunnelLossy
+            | TunnelNarrow
+            | EspBlocked
+            | EspLossy
+            | EspNarrow
+            | Cause::Offload
     )
 }
 
@@ -42,7 +48,7 @@ pub fn subject(finding: &Finding) -> &str {
     if is_single || is_of_path(finding.cause) {
         ""
     } else {
-        &finding.message
+        finding.subject.as_ref().unwrap_or(&finding.message)
     }
 }
 

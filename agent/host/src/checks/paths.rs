@@ -5,7 +5,7 @@ mod connectivity;
 #[cfg(test)]
 mod tests;
 
-use weft_api::types::{Advice, Node, Problem, Status, TunnelReport};
+use weft_api::types::{Advice, Node, Status, TunnelReport};
 use weft_api::types::{Cause, Finding, Severity};
 
 pub use self::connectivity::is_silent;
@@ -64,7 +64,7 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
             Severity::Warning,
             Cause::Clock,
             format!("the clock is {seconds} s {place} {of}"),
-            Problem::SYNCHRONISE,
+            weft_model::fault::SYNCHRONISE,
         )
     };
     match wrong.first() {

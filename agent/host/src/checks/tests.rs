@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use weft_api::types::samples::{a_node, a_status};
 use weft_api::types::{
-    Advice, Cause, Certificate, Disk, DnsStatus, Managers, NodeStatus, Problem, Severity,
+    Advice, Cause, Certificate, Disk, DnsStatus, Managers, NodeStatus, Severity, Subject,
     TaskWarning, TunnelReport,
 };
 use weft_overlay::host::HostAddress;
@@ -147,7 +147,9 @@ fn membership_is_checked() {
 fn host_is_checked() {
     let feature = in_status(|status| status.features[0].present = false);
     finds("kernel", None, "lacks vxlan", feature);
-    let problem = Problem::new("network web", "no room");
+    let problem = Subject::Network("web".into())
+        .not_programmed("no room")
+        .into();
     let problem = in_status(|status| status.problems.push(problem));
     finds("kernel-state", None, "network web: no room", problem);
     finds(
@@ -288,9 +290,11 @@ fn lossy_direction_is_named() {
 fn unrenewed_certificate_is_found_before_expiry() {
     let failing = in_status(|status| {
         status.certificate.as_mut().unwrap().expires_in_s = 600;
-        status
-            .problems
-            .push(Problem::new("certificate", "no manager responds"));
+        status.problems.push(
+            Subject::Certificate
+                .fault(Cause::Certificate, "no manager responds", "start one")
+                .into(),
+        );
     });
     let says = "expires in 10 minutes: no manager responds";
     finds("certificate", None, says, failing);

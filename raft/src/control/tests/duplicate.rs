@@ -29,7 +29,7 @@ async fn new_leader_is_not_its_own_copy() {
     let leader = running.leader().unwrap();
     let asked = running.ask(leader.addr, leader.node, &Request::Probe, LONG);
     let answer = asked.await;
-    assert_eq!(first.plane.status().identity_conflict, None, "{answer:?}");
+    assert_eq!(conflict(&first.plane), None, "{answer:?}");
     drop(running);
     shut([first]).await;
 }
@@ -51,9 +51,9 @@ async fn cloned_member_is_kept_out() {
 
         let copy = cloned(&original).await;
         assert_eq!(copy.plane.membership(), None);
-        let said = copy.plane.status().identity_conflict.unwrap();
+        let said = conflict(&copy.plane).unwrap();
         assert!(said.contains(&at.to_string()), "{said}");
-        let said = original.plane.status().identity_conflict.unwrap();
+        let said = conflict(&original.plane).unwrap();
         assert!(said.contains("the host at 127.0.0.1:"), "{said}");
         let known = first.plane.with_view(|view| view.nodes[&id].addr);
         assert_eq!(known, at);
@@ -69,8 +69,14 @@ async fn cloned_member_is_kept_out() {
         copy.plane.join(request).await.unwrap();
         assert_ne!(copy.id(), id);
         let copy = copy.restarted().await;
-        assert_eq!(copy.plane.status().identity_conflict, None);
+        assert_eq!(conflict(&copy.plane), None);
         shut([copy, original]).await;
     }
     shut([first]).await;
+}
+
+fn conflict(plane: &ControlPlane) -> Option<String> {
+    let mut problems = plane.status().problems.into_iter();
+    let found = problems.find(|it| it.subject == weft_model::fault::Subject::Identity)?;
+    Some(found.advice.to_string())
 }

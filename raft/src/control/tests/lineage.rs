@@ -64,7 +64,7 @@ impl TestAgent {
         let problems = self.plane.status().problems;
         problems
             .iter()
-            .any(|problem| problem.message.contains(text))
+            .any(|problem| problem.advice.reason.contains(text))
     }
 
     /// Replaces this manager by a new host at its address.

@@ -70,7 +70,13 @@ async fn survivor_recovers_the_cluster() {
         reopened(second.dir.path()).await,
     ];
     until("they know that the cluster has gone on", || {
-        back.iter().all(|plane| plane.status().fault.is_some())
+        back.iter().all(|plane| {
+            plane
+                .status()
+                .problems
+                .iter()
+                .any(|it| it.subject == weft_model::fault::Subject::Store)
+        })
     })
     .await;
     let refused = back[0].propose(create_network("late"), LONG).await;

@@ -107,7 +107,7 @@ async fn damaged_directory_is_left_unchanged() {
     let out = async |file: &str| {
         let before = listing(host.dir.path());
         let plane = ControlPlane::open(config(host.dir.path())).await.unwrap();
-        let why = plane.outage().borrow().clone().unwrap();
+        let why = plane.status().problems[0].advice.to_string();
         assert!(why.contains(file) && why.contains("rejoin"), "{why}");
         plane.shutdown().await;
         assert_eq!(listing(host.dir.path()), before);

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use weft_api::lookup;
-use weft_api::types::{Advice, ApiError, Cause, FloatingIp, Problem, Status, Warning};
+use weft_api::types::{Advice, ApiError, Cause, FloatingIp, Problem, Status, Subject, Warning};
 use weft_model::{FloatingIp as Row, NodeId, View};
 use weft_node::floating::holder_name;
 use weft_overlay::floating::{AddressState, Holder};
@@ -40,10 +40,8 @@ impl Daemon {
         status.floating_ips = self.list_floating_ips().unwrap_or_default();
         let problems = self.member_view(|view, this| {
             let of_row = |row: &Row| {
-                let (state, object) = (
-                    self.floating.state(row.address),
-                    format!("floating IP {}", row.address),
-                );
+                let subject = Subject::FloatingIp(row.address);
+                let state = self.floating.state(row.address);
                 let rival = second_holder(view, row.address, this, &state)
                     .filter(|_| status.leader.is_some());
                 let is_candidate = view
@@ -54,7 +52,7 @@ impl Daemon {
                 let error = state.error.clone().filter(|_| is_candidate);
                 let error = error.map(|why| Advice::new(Cause::FloatingIp, why, remedy));
                 let found = [conflict(&state), rival, error].into_iter().flatten();
-                found.map(move |advice| Problem::advised(&object, advice))
+                found.map(move |advice| Problem::from(subject.clone().with(advice)))
             };
             Ok(Vec::from_iter(
                 view.floating_ips.values().flat_map(|row| of_row(row)),

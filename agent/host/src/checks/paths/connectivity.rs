@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use weft_api::types::{
-    Cause, EspReport, Finding, Node, NodeStatus, PathFault, PathReport, Severity, Status,
-    TestPackets, TunnelReport,
+    Cause, EspReport, Finding, Node, NodeStatus, PathFault, PathReport, Role, Severity, Status,
+    Subject, TestPackets, TunnelReport,
 };
 
 use super::report;
@@ -19,10 +19,25 @@ const FIREWALLS: &str = "in both directions in the firewalls of both hosts and o
 
 /// Explains why a node's agent does not respond, if so.
 pub(super) fn silence(node: &Node, facts: &Facts, status: &Status) -> Option<Finding> {
+    // The node's own report replaces this finding.
+    if status
+        .peers
+        .iter()
+        .any(|peer| peer.node == node.id && peer.abstains)
+    {
+        let remedy = format!("run 'weft doctor' on {}", node.name);
+        let finding = Finding::caused(
+            Severity::Error,
+            Cause::Store,
+            "this manager runs, but does not vote",
+            remedy,
+        );
+        return Some(finding.about(Subject::Store).of(&node.name));
+    }
     if !is_silent(node, status) {
         return None;
     }
-    let finding = route(node.addr.ip(), facts).unwrap_or_else(|| control_port(node));
+    let finding = route(node.addr.ip(), facts).unwrap_or_else(|| control_port(node, status));
     Some(finding.of(&node.name))
 }
 
@@ -61,7 +76,9 @@ pub(super) fn tunnels(node: &Node, facts: &Facts, status: &Status) -> Vec<Findin
 /// Whether a node is down, or does not respond to this one.
 pub fn is_silent(node: &Node, status: &Status) -> bool {
     let peer = status.peers.iter().find(|peer| peer.node == node.id);
-    peer.is_some_and(|peer| node.status == NodeStatus::Down || peer.reachable == Some(false))
+    peer.is_some_and(|peer| {
+        !peer.abstains && (node.status == NodeStatus::Down || peer.reachable == Some(false))
+    })
 }
 
 /// Explains a failure. Without one, rules for the source address may select a route that the lookup misses.
@@ -93,7 +110,20 @@ fn route(to: IpAddr, facts: &Facts) -> Option<Finding> {
     ))
 }
 
-fn control_port(node: &Node) -> Finding {
+fn control_port(node: &Node, status: &Status) -> Finding {
+    // A worker has only the verdict of its manager, while the leader still gets the node's heartbeats.
+    if status.role == Some(Role::Worker)
+        && status.leader.is_some()
+        && node.status == NodeStatus::Ready
+    {
+        let message = "this manager does not vote, or another manager cannot reach it";
+        return Finding::caused(
+            Severity::Error,
+            Cause::AgentUnreachable,
+            message,
+            "run 'weft doctor' on a manager",
+        );
+    }
     Finding::caused(
         Severity::Error,
         Cause::AgentUnreachable,

@@ -1,6 +1,6 @@
 use weft_api::types::samples::a_status;
 use weft_api::types::{
-    EspReport, MissingRoute, NodeStatus, PathFault, PathReport, Problem, ProtectionState,
+    EspReport, MissingRoute, NodeStatus, PathFault, PathReport, ProtectionState, Subject,
     TestPackets,
 };
 
@@ -55,7 +55,7 @@ fn without_data_path(facts: &mut Facts) {
     encryption.peers[0].state = ProtectionState::Blocked;
     status
         .problems
-        .push(Problem::new(Problem::ENCRYPTION, "failed"));
+        .push(Subject::Encryption.not_programmed("failed").into());
 }
 
 #[test]
