@@ -18,12 +18,6 @@ pub const HEADERS: usize = UDP + VXLAN;
 /// Flag for a valid VNI (RFC 7348 section 5). The other bits are ignored.
 const VNI_VALID: u8 = 0x08;
 
-/// Returns a UDP datagram without data from and to this port. Receivers count and discard it.
-pub(crate) fn empty_datagram(port: u16) -> [u8; UDP] {
-    let [high, low] = port.to_be_bytes();
-    [high, low, high, low, 0, UDP as u8, 0, 0]
-}
-
 /// VXLAN network identifier: 24 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Vni(u32);

@@ -78,8 +78,6 @@ pub struct Userspace {
     threads: Vec<JoinHandle<(DeviceQueues, EspSocket)>>,
     /// Number of sockets, one per thread.
     sockets: usize,
-    /// Handle of the first socket, for test packets.
-    testing: Option<EspSocket>,
     /// Serialises changes of the specification.
     changing: Mutex<()>,
     /// Closed to end the threads.
@@ -119,9 +117,6 @@ impl Userspace {
             shared: Arc::new(EngineState::new(tables)),
             threads: Vec::new(),
             sockets: pairs.len(),
-            testing: pairs
-                .first()
-                .and_then(|(_, socket)| socket.try_clone().ok()),
             changing: Mutex::new(()),
             end: Some(writer),
         };
@@ -194,16 +189,6 @@ impl Userspace {
     /// Erases all keys shared with a peer, which stops all traffic with it.
     pub fn remove_peer(&self, peer: IpAddr) {
         self.shared.write().remove_peer(peer);
-    }
-
-    /// Sends an empty datagram for each entry of `peers`. Both ends count it like other packets.
-    pub fn send_empty(&self, peers: impl Iterator<Item = IpAddr>) {
-        let Some(socket) = &self.testing else {
-            return;
-        };
-        for peer in peers {
-            transmit::send_empty(&self.shared.read(), socket, self.shared.now_ms(), peer);
-        }
     }
 
     /// Returns the current SAs and counters.

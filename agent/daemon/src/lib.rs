@@ -205,7 +205,7 @@ async fn assemble(
     let processes = dataplane.reports();
     let floating = FloatingIps::new(&dataplane, DataplanePaths::new(&config.run_dir));
     let encryptor = Encryptor::start(config, control, &dataplane);
-    let (protection, esp_tester) = (encryptor.reports(), encryptor.tester());
+    let protection = encryptor.reports();
     let fast_path = overlay.fast_path().clone();
     let tunnels = Tunnels::new(&config.run_dir, protection.clone(), fast_path.clone());
     let names = Names::start(config, &dataplane);
@@ -240,7 +240,6 @@ async fn assemble(
         docker_sockets,
         encryption: protection,
         tunnels,
-        esp_tester,
         names: answers,
         expected,
         passes: reconciler.passes(),

@@ -1,8 +1,7 @@
 //! Client of the data-plane process, for the agent and for a successor process.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -23,8 +22,7 @@ use crate::descriptors;
 use crate::dns::{DnsHandedOver, DnsState, DnsUpdate};
 use crate::wire::esp_update::EspUpdate;
 use crate::wire::{
-    self, DataplaneRequest, DataplaneResponse, EspCounts, EspPath, Hello, PROTOCOL, RelaySnapshot,
-    SecretState,
+    self, DataplaneRequest, DataplaneResponse, EspPath, Hello, PROTOCOL, RelaySnapshot, SecretState,
 };
 
 /// Timeout for a response, which normally takes milliseconds.
@@ -157,22 +155,6 @@ impl DataplaneClient {
     pub async fn change_key(&mut self, request: &DataplaneRequest) -> io::Result<()> {
         match call(&mut self.stream, request).await? {
             DataplaneResponse::Done => Ok(()),
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    /// Sends `packets` encrypted test packets to each peer, and returns their counters.
-    ///
-    /// # Errors
-    /// As [`esp`](Self::esp).
-    pub async fn test_esp(
-        &mut self,
-        peers: Vec<IpAddr>,
-        packets: u8,
-    ) -> io::Result<BTreeMap<IpAddr, EspCounts>> {
-        let request = DataplaneRequest::TestEsp { peers, packets };
-        match call(&mut self.stream, &request).await? {
-            DataplaneResponse::Tested(counts) => Ok(counts),
             other => Err(unexpected(&other)),
         }
     }

@@ -1,8 +1,6 @@
 //! Encrypted networks in the data-plane process. Runs the user-space data path, or holds the socket of the
 //! kernel's data path so that it outlives the agent.
 
-mod test_packets;
-
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;

@@ -286,9 +286,6 @@ impl ProcessTasks {
             }
             DataplaneRequest::RemoveInbound(spi) => done(self.esp.remove_inbound(spi)),
             DataplaneRequest::HandOverEsp => return self.hand_over_esp(),
-            DataplaneRequest::TestEsp { peers, packets } => {
-                DataplaneResponse::Tested(self.esp.test(&peers, packets))
-            }
             DataplaneRequest::Dns(update) => match self.dns.want(update) {
                 Ok(state) => DataplaneResponse::Dns(state),
                 Err(why) => DataplaneResponse::Refused(why),

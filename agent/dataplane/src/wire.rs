@@ -6,7 +6,7 @@ pub mod esp_update;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use nix::unistd::geteuid;
@@ -79,13 +79,6 @@ pub enum DataplaneRequest {
     /// Stops carrying encrypted networks and requests their state for a successor process. Answered by
     /// [`DataplaneResponse::EspHandedOver`], followed by the descriptors.
     HandOverEsp,
-    /// Sends encrypted test packets. Answered by [`DataplaneResponse::Tested`].
-    TestEsp {
-        /// VTEP addresses of the receivers.
-        peers: Vec<IpAddr>,
-        /// Number of packets to each.
-        packets: u8,
-    },
     /// Keeps the two [Docker sockets](crate::docker_sockets), whose descriptors follow. Answered by
     /// [`DataplaneResponse::Done`].
     KeepDockerSockets,
@@ -116,15 +109,6 @@ impl DataplaneRequest {
             _ => 0,
         }
     }
-}
-
-/// Counters of one peer after test packets were sent to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EspCounts {
-    /// Test packets that were just sent.
-    pub sent: u64,
-    /// All packets received from the peer so far.
-    pub received: u64,
 }
 
 /// Data path of encrypted networks.
@@ -202,8 +186,6 @@ pub enum DataplaneResponse {
         /// Number of descriptors that follow.
         descriptors: usize,
     },
-    /// Counters of the tested peers that have keys in both directions.
-    Tested(BTreeMap<IpAddr, EspCounts>),
     /// Whether the descriptor of the socket of tasks follows.
     TaskSocket(bool),
     /// Number of descriptors of Docker sockets that follow.

@@ -2,9 +2,10 @@
 //!
 //! Plain and encrypted tunnels each have a `device` that belongs to no network, and whose kernel answers probes. A
 //! `monitor` sends the probes, `health` judges them, and `one_way` asks the other agent before a verdict. The
-//! reconciler follows the `avoided` nodes.
+//! reconciler follows the `avoided` nodes. On request, a `burst` gathers the same evidence at once.
 
 mod avoided;
+mod burst;
 mod device;
 mod health;
 mod monitor;
@@ -18,24 +19,24 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::net::UdpSocket;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
-use weft_api::types::{PathFault, TestPackets, TunnelReport};
+use weft_api::types::PathFault;
 use weft_base::mutex::lock;
 use weft_encrypt::datapath::DeviceForm;
 use weft_model::{Change, NodeId, WatchItem};
 use weft_overlay::fast::FastPath;
-use weft_overlay::reach::{self, ProbeReply, TEST_VNI, TunnelTest};
+use weft_overlay::reach::{ProbeKind, ProbeReply, TEST_VNI, TunnelTest};
 use weft_raft::control::ControlPlane;
 use weft_translate::services::Avoided;
 
 use self::avoided::AvoidedNodes;
+pub use self::burst::BurstReport;
 use self::device::{ExpectedTunnel, TestDevice};
 use self::monitor::Monitor;
-use self::one_way::{Arrivals, PathAnswer, PeerAnswer};
+use self::one_way::{Arrivals, PathAnswer};
 pub(crate) use self::test_network::TestNetwork;
 use super::encryption::{EncryptionReport, Protection};
 
@@ -43,8 +44,6 @@ use super::encryption::{EncryptionReport, Protection};
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Retry interval while the kernel rejects the device, until it has removed that of a killed agent.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long a test waits for the device after the agent's start or join.
-const START: Duration = Duration::from_secs(2);
 
 /// Result of the continuous tests of one tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,7 +138,7 @@ impl Tunnels {
     /// Sends a probe of this size inside the tunnel, for the search of path MTUs.
     pub(super) fn send_sized(&self, encrypted: bool, peer: IpAddr, sequence: u16, size: u32) {
         if let Some(sockets) = self.kind(encrypted).device.sockets() {
-            sockets.sizes.send(peer, sequence, Some(size));
+            sockets.sizes.send(peer, sequence, ProbeKind::Echo(size));
         }
     }
 
@@ -251,65 +250,6 @@ impl Tunnels {
             }
         }
         Some(wanted)
-    }
-
-    /// Tests the plain tunnels to all nodes concurrently.
-    pub async fn reports(&self, control: &ControlPlane) -> Result<Vec<TunnelReport>, String> {
-        let (tunnel, Some(wanted)) = (self.kind(false), self.wanted(false, control)) else {
-            return Ok(Vec::new());
-        };
-        let deadline = Instant::now() + START;
-        while tunnel.device.sockets().is_none() && Instant::now() < deadline {
-            sleep(START / 20).await;
-        }
-        let Some(socket) = tunnel.device.socket(TunnelTest::socket) else {
-            return Err(tunnel
-                .device
-                .error()
-                .unwrap_or_else(|| "the agent has just started".to_owned()));
-        };
-        let mut tested = wanted.peers;
-        tested.retain(|peer, _| tunnel.device.answers_since(*peer).is_some());
-        let started = Instant::now();
-        let answers = &reach::ask(&socket, &tested.keys().copied().collect()).await;
-        let reports = tested.into_iter().map(|(peer, node)| async move {
-            let replies = answers.get(&peer);
-            let answer = match replies {
-                Some(_) => None,
-                None => Some(tunnel.ask_any(control, node, peer).await),
-            };
-            let (arrives, returns) = match answer {
-                // Its agent has started during the test, or is starting.
-                Some(
-                    PeerAnswer::Testing {
-                        arrives: true,
-                        returns: true,
-                        ..
-                    }
-                    | PeerAnswer::Unready,
-                ) => return None,
-                Some(PeerAnswer::Testing { uptime, .. }) if uptime < started.elapsed() => {
-                    return None;
-                }
-                Some(PeerAnswer::Testing {
-                    arrives, returns, ..
-                }) => (Some(arrives), Some(returns)),
-                Some(PeerAnswer::Silent) | None => (None, None),
-            };
-            Some(TunnelReport {
-                node: node.to_string(),
-                port: wanted.vtep.port,
-                works: replies.is_some(),
-                arrives,
-                returns,
-                clock_ahead_ms: replies.and_then(|replies| replies.clock_ahead_ms),
-                round_trips: replies.map(|replies| TestPackets {
-                    sent: replies.requests as u64,
-                    lost: replies.lost as u64,
-                }),
-            })
-        });
-        Ok(join_all(reports).await.into_iter().flatten().collect())
     }
 }
 

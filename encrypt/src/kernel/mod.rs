@@ -259,19 +259,6 @@ impl KernelPath {
         }
     }
 
-    /// Sends an empty datagram for each entry of `peers`. Both ends count it like other packets.
-    pub fn send_empty(&self, peers: impl Iterator<Item = IpAddr>) {
-        let inner = self.inner();
-        let Ok(socket) = watch::sender(inner.spec.local) else {
-            return;
-        };
-        let keyed = inner.outbound();
-        for peer in peers.filter(|peer| keyed.contains_key(peer)) {
-            // The outbound counter shows a failure.
-            let _ = socket.send_to(&[], (peer, inner.spec.inner_port));
-        }
-    }
-
     /// Returns the current SAs and counters.
     pub fn state(&self) -> PathState {
         let mut inner = self.inner();

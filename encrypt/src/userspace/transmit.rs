@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::datapath::PathSpec;
 use crate::esp::{HEADROOM, LONGEST, TAILROOM, sealed_length};
-use crate::inner;
 use crate::offload::outer::Outer;
 use crate::offload::vnet::{Vnet, VnetLayout};
 use crate::offload::{Rejection, SegmentedPacket};
@@ -144,23 +143,6 @@ impl Transmit {
         }
         group.flush();
     }
-}
-
-/// Sends an empty datagram to a peer. The kernel's ESP would not count a dummy packet.
-pub(super) fn send_empty(tables: &DatapathTables, socket: &EspSocket, now_ms: u64, to: IpAddr) {
-    let Some(peer) = tables.peers.get(&to) else {
-        return;
-    };
-    let Some((_, sa)) = &peer.outbound else {
-        return;
-    };
-    let datagram = inner::empty_datagram(tables.spec.inner_port);
-    let payload = HEADROOM..HEADROOM + inner::UDP;
-    let mut buffer = [0; HEADROOM + inner::UDP + TAILROOM];
-    buffer[payload.clone()].copy_from_slice(&datagram);
-    let mut group = SendBatch::new(&mut buffer, tables, socket, now_ms);
-    group.append(peer, 0, inner::UDP, |room| sa.seal(room, payload).is_ok());
-    group.flush();
 }
 
 /// Returns a hash of the frame's flow, from the source port set by the kernel's VXLAN device (RFC 7348

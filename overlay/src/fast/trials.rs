@@ -1,6 +1,6 @@
 //! Compares the fast and the ordinary path to each host by probes.
 //!
-//! A trial sends small and full-sized probes both ways until all are answered. A host gets one when it is new, when a
+//! A trial sends small TCP and full-sized ICMP probes both ways until all are answered. A host gets one when it is new, when a
 //! routine probe is lost or the firewall changes, and repeatedly while it fails.
 
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
@@ -62,6 +62,8 @@ struct Peer {
     /// Start of its next trial.
     due: Option<Moment>,
     failures: u32,
+    /// Whether its next routine probe is full-sized.
+    is_next_large: bool,
     trial: Option<Trial>,
 }
 
@@ -210,7 +212,9 @@ impl Trials {
         let mut peers = later.chain(&self.peers);
         let (&peer, _) = peers.find(|(_, peer)| peer.verdict == Verdict::Works)?;
         self.sequence = self.sequence.wrapping_add(2);
-        let is_large = last.is_some_and(|(probe, _)| !probe.is_large());
+        let state = self.peers.get_mut(&peer)?;
+        let is_large = state.is_next_large;
+        state.is_next_large = !is_large;
         let probe = Probe {
             peer,
             is_fast: true,
@@ -266,6 +270,8 @@ impl Trial {
             [[true, true], [true, true]] => Verdict::Works,
             _ if self.rounds < ROUNDS => return None,
             [[false, false], [false, false]] => Verdict::BothFail,
+            // No firewall of the host sees the protocol inside the tunnel, so the fast path bypasses only a fault.
+            [[false, true], [true, true]] => Verdict::Works,
             _ if exceeds(fast, ordinary) => Verdict::OrdinaryFails,
             _ if exceeds(ordinary, fast) => Verdict::FastFails,
             // The underlay is too narrow for both.
@@ -380,5 +386,24 @@ mod tests {
         assert!(network.all_are(Verdict::Untested));
         network.run(1, |_| true);
         assert!(network.all_are(Verdict::Works));
+    }
+
+    #[test]
+    fn each_host_gets_routine_probes_of_both_sizes() {
+        let mut trials = Trials::default();
+        for last in [1, 2] {
+            trials.peers.insert(
+                Ipv4Addr::new(192, 0, 2, last),
+                Peer {
+                    verdict: Verdict::Works,
+                    ..Peer::default()
+                },
+            );
+        }
+        let probes = std::iter::from_fn(|| trials.next_routine_probe()).take(4);
+        assert_eq!(
+            BTreeSet::from_iter(probes.map(|it| (it.peer, it.is_large()))).len(),
+            4
+        );
     }
 }

@@ -14,7 +14,7 @@ use super::bypassed::BypassMonitor;
 use super::firewall::FirewallMonitor;
 use super::host::FastHost;
 use super::trials::{Probe, ROUND, ROUTINE, Trials};
-use crate::reach::ProbeSocket;
+use crate::reach::{ProbeKind, ProbeSocket};
 
 /// Pause between two steps of attaching programs, in which other programs can change links.
 const STEP: Duration = Duration::from_millis(25);
@@ -125,7 +125,11 @@ fn exchange(trials: &mut Trials, sockets: [&ProbeSocket; 2], mtu: u32, now: Dura
         }
     }
     for probe in trials.advance(now) {
-        let size = probe.is_large().then_some(mtu);
-        sockets[usize::from(probe.is_fast)].send(probe.peer.into(), probe.sequence, size);
+        let kind = if probe.is_large() {
+            ProbeKind::Echo(mtu)
+        } else {
+            ProbeKind::Connection
+        };
+        sockets[usize::from(probe.is_fast)].send(probe.peer.into(), probe.sequence, kind);
     }
 }

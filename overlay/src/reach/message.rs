@@ -92,12 +92,8 @@ fn filter(start: usize, identifier: u16, kinds: [u8; 2]) -> [SockFilter; 7] {
 }
 
 /// Parses a reply. Returns its sequence number, and how many milliseconds the other host's clock is ahead, if
-/// known; `None` if the packet is not a reply. Without the time of its arrival, the request counts as instant.
-pub(super) fn answer(
-    packet: &[u8],
-    family: Family,
-    now_ms: Option<u32>,
-) -> Option<(u16, Option<i64>)> {
+/// known; `None` if the packet is not a reply. The request counts as instant.
+pub(super) fn answer(packet: &[u8], family: Family) -> Option<(u16, Option<i64>)> {
     let (message, kinds) = match family {
         Family::V4 => (packet.get(IPV4_HEADER..)?, [TIMESTAMP_REPLY, ECHO_REPLY]),
         Family::V6 => (packet, [ECHO6_REPLY; 2]),
@@ -115,18 +111,13 @@ pub(super) fn answer(
     let known =
         family == Family::V4 && message[0] == TIMESTAMP_REPLY && there < DAY_MS && sent < DAY_MS;
     let sequence = u16::from_be_bytes([message[6], message[7]]);
-    Some((
-        sequence,
-        known.then(|| ahead(sent, there, now_ms.unwrap_or(sent))),
-    ))
+    Some((sequence, known.then(|| ahead(sent, there))))
 }
 
-/// Returns how far `there`, read between `sent` and `now`, is ahead of their midpoint.
-fn ahead(sent: u32, there: u32, now: u32) -> i64 {
+/// Returns how far `there` is ahead of `sent`.
+fn ahead(sent: u32, there: u32) -> i64 {
     let day = i64::from(DAY_MS);
-    let [sent, there, now] = [sent, there, now].map(i64::from);
-    let middle = sent + (now - sent).rem_euclid(day) / 2;
-    (there - middle + day / 2).rem_euclid(day) - day / 2
+    (i64::from(there) - i64::from(sent) + day / 2).rem_euclid(day) - day / 2
 }
 
 #[cfg(test)]
@@ -135,15 +126,13 @@ mod tests {
 
     #[test]
     fn clocks_compare_across_midnight() {
-        for (sent, there, now, expected) in [
-            (1000, 1005, 1010, 0),
-            (1000, 61_005, 1010, 60_000),
-            (61_000, 1005, 61_010, -60_000),
-            (DAY_MS - 5, 0, 5, 0),
-            (DAY_MS - 5, 3_600_000, 5, 3_600_000),
-            (0, DAY_MS - 1000, 0, -1000),
+        for (sent, there, expected) in [
+            (1000, 61_000, 60_000),
+            (61_000, 1000, -60_000),
+            (DAY_MS - 5, 0, 5),
+            (0, DAY_MS - 1000, -1000),
         ] {
-            assert_eq!(ahead(sent, there, now), expected, "{sent} {there} {now}");
+            assert_eq!(ahead(sent, there), expected, "{sent} {there}");
         }
     }
 
@@ -152,21 +141,18 @@ mod tests {
         let request = request(Family::V4, IDENTIFIER, 7, 1000);
         assert_eq!(checksum(&request), 0);
         let mut reply = [&[0; IPV4_HEADER][..], &request].concat();
-        assert_eq!(answer(&reply, Family::V4, Some(1000)), None);
+        assert_eq!(answer(&reply, Family::V4), None);
         reply[IPV4_HEADER] = TIMESTAMP_REPLY;
         reply[IPV4_HEADER + 16..].copy_from_slice(&3000_u32.to_be_bytes());
-        assert_eq!(
-            answer(&reply, Family::V4, Some(1000)),
-            Some((7, Some(2000)))
-        );
+        assert_eq!(answer(&reply, Family::V4), Some((7, Some(2000))));
         reply[IPV4_HEADER + 16] = 0x80;
-        assert_eq!(answer(&reply, Family::V4, Some(1000)), Some((7, None)));
+        assert_eq!(answer(&reply, Family::V4), Some((7, None)));
         reply[IPV4_HEADER..].copy_from_slice(&echo(Family::V4, IDENTIFIER, 7, 40));
         reply[IPV4_HEADER] = ECHO_REPLY;
-        assert_eq!(answer(&reply, Family::V4, None), Some((7, None)));
-        assert_eq!(answer(&reply[..30], Family::V4, Some(1000)), None);
+        assert_eq!(answer(&reply, Family::V4), Some((7, None)));
+        assert_eq!(answer(&reply[..30], Family::V4), None);
         let mut echo = super::request(Family::V6, IDENTIFIER, 7, 1000);
         echo[0] = ECHO6_REPLY;
-        assert_eq!(answer(&echo, Family::V6, Some(1000)), Some((7, None)));
+        assert_eq!(answer(&echo, Family::V6), Some((7, None)));
     }
 }

@@ -7,29 +7,25 @@
 
 mod message;
 mod probes;
-mod series;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage;
 use nix::net::if_::if_nametoindex;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
-use tokio::time::{Instant, timeout_at};
 use weft_netns::engine::{Setting, requests};
 use weft_netns::objects::{Entry, Forward, Route};
 use weft_netns::rtnl::{Rtnl, RtnlRequest};
 use weft_netns::{Family, Netns, fnv1a};
 
 use self::message::IDENTIFIER;
-pub use self::probes::{ProbeReply, ProbeSocket};
-pub use self::series::Replies;
-use self::series::Series;
+pub use self::probes::{ProbeKind, ProbeReply, ProbeSocket};
 use crate::host::send_probe;
 use crate::kernel::{test_device, unprivileged_from};
 use crate::plan::interface::{ROUTE_METRIC, ROUTE_PROTOCOL};
@@ -43,19 +39,8 @@ const DEVICE: &str = "wftest";
 pub(crate) const MTU: u32 = 65_000;
 /// Number of requests that test one direction.
 const ATTEMPTS: usize = 4;
-/// Time limit of a test.
-const PATIENCE: Duration = Duration::from_millis(1500);
-/// Requests that are sent at once, and the pause after them. Their replies fit into a socket's default buffer.
-const BATCH: usize = 128;
-const PAUSE: Duration = Duration::from_millis(2);
-/// A busy host makes up for this much delay, so that it still sends enough requests to measure loss.
-const CATCH_UP: Duration = Duration::from_millis(20);
 /// Receive buffer in bytes, for replies that arrive while the agent waits for a processor.
 const RECEIVE_BUFFER: usize = 4 << 20;
-/// Requests to all hosts of a healthy cluster, within the limits for each host.
-const BUDGET: usize = 12_000;
-const FEWEST: usize = 16;
-const MOST: usize = 100;
 
 /// Device for reachability tests. Its calls block for a few milliseconds, except those that open a socket.
 #[derive(Debug)]
@@ -189,17 +174,13 @@ impl TunnelTest {
         done.map_err(|error| error.to_string())
     }
 
-    /// Opens the socket for [`ask`] and [`send`]. Call it inside a tokio runtime.
+    /// Opens the socket for [`send`]. Call it inside a tokio runtime.
     ///
     /// # Errors
     /// When the kernel rejects a request.
     pub fn socket(&self) -> io::Result<UdpSocket> {
-        let socket = self.raw_socket()?;
-        // A full buffer would look like packet loss, and other hosts may send their requests at the same time.
-        socket.attach_filter(&message::reply_filter(self.family(), IDENTIFIER))?;
-        socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
         // Raw sockets send and receive like UDP sockets.
-        UdpSocket::from_std(socket.into())
+        UdpSocket::from_std(self.raw_socket()?.into())
     }
 
     /// Opens the socket for [`hear`]. Call it inside a tokio runtime.
@@ -218,6 +199,7 @@ impl TunnelTest {
     /// When the kernel rejects a request.
     pub fn probe_socket(&self, number: u8) -> io::Result<ProbeSocket> {
         ProbeSocket::new(
+            self.netns.clone(),
             self.raw_socket()?,
             self.family(),
             IDENTIFIER + 1 + u16::from(number),
@@ -247,59 +229,12 @@ impl Drop for TunnelTest {
     }
 }
 
-/// Sends requests to hosts through the tunnels. Returns the hosts that replied.
-pub async fn ask(socket: &UdpSocket, peers: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Replies> {
-    let enough = (BUDGET / peers.len().max(1)).clamp(FEWEST, MOST);
-    let mut all: BTreeMap<_, _> = { peers.iter().map(|peer| (*peer, Series::default())) }.collect();
-    let mut waiting: VecDeque<IpAddr> = peers.iter().copied().collect();
-    let (mut next, deadline) = (Instant::now(), Instant::now() + PATIENCE);
-    while !waiting.is_empty() && Instant::now() < deadline {
-        let batch: Vec<IpAddr> = waiting.drain(..BATCH.min(waiting.len())).collect();
-        for peer in batch {
-            let incomplete = all.get_mut(&peer).filter(|it| !it.is_complete(enough));
-            let Some(series) = incomplete else {
-                continue;
-            };
-            if let Some(sequence) = series.request() {
-                request(socket, peer, sequence);
-            }
-            waiting.push_back(peer);
-        }
-        next = (next + PAUSE).max(Instant::now() - CATCH_UP);
-        // Ends only by the timeout.
-        let _ = timeout_at(next, receive(socket, &mut all)).await;
-    }
-    let results = all.into_iter();
-    results
-        .filter_map(|(peer, series)| Some((peer, series.result()?)))
-        .collect()
-}
-
-async fn receive(socket: &UdpSocket, all: &mut BTreeMap<IpAddr, Series>) {
-    let mut buffer = [0; 2048];
-    loop {
-        let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
-            continue;
-        };
-        let packet = buffer.get(..length).unwrap_or_default();
-        let answer = message::answer(packet, Family::of(from.ip()), Some(now_ms()));
-        if let (Some(series), Some((sequence, ahead))) = (all.get_mut(&from.ip()), answer) {
-            series.reply(sequence, ahead);
-        }
-    }
-}
-
 /// Sends requests to a host and ignores its replies. [`hear`] returns them there.
 pub fn send(socket: &UdpSocket, peer: IpAddr) {
+    let packet = message::request(Family::of(peer), IDENTIFIER, 0, now_ms());
     for _ in 0..ATTEMPTS {
-        // No series reaches this number.
-        request(socket, peer, u16::MAX);
+        send_probe(socket, &packet, peer);
     }
-}
-
-fn request(socket: &UdpSocket, peer: IpAddr, sequence: u16) {
-    let packet = message::request(Family::of(peer), IDENTIFIER, sequence, now_ms());
-    send_probe(socket, &packet, peer);
 }
 
 /// Waits for a request of another host. Returns the host's VTEP address.

@@ -1,15 +1,38 @@
-//! Single probes through a tunnel. Their socket is polled, so replies do not wake the agent.
+//! Single probes through a tunnel. Their sockets are polled, so replies do not wake the agent.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use socket2::{SockRef, Socket};
-use weft_netns::Family;
+use socket2::{Domain, SockRef, Socket, Type};
+use weft_netns::{Family, Netns};
 
 use super::{RECEIVE_BUFFER, message, now_ms};
 
 /// Replies that one call reads, so that a flood cannot occupy the caller.
 const BATCH: usize = 4096;
+/// Nothing listens in the namespace of a test device, so its kernel refuses this port like any other.
+const CLOSED_PORT: u16 = 9;
+
+/// The packet of a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProbeKind {
+    /// Small ICMP, whose reply has the other host's clock.
+    Timestamp,
+    /// ICMP whose IP packet has this many bytes inside the tunnel, as has its reply.
+    Echo(u32),
+    /// A TCP connection from an ordinary socket, which the other host refuses. Unlike ICMP, it uses checksum offload,
+    /// and each one has another source port outside the tunnel.
+    Connection,
+}
+
+#[derive(Debug)]
+struct PendingConnection {
+    socket: Socket,
+    reply: ProbeReply,
+    started: Instant,
+}
 
 /// Sends probes, and receives only their replies.
 #[derive(Debug)]
@@ -18,6 +41,8 @@ pub struct ProbeSocket {
     socket: UdpSocket,
     family: Family,
     identifier: u16,
+    netns: Arc<Netns>,
+    connections: Mutex<Vec<PendingConnection>>,
 }
 
 /// Reply to a probe.
@@ -27,30 +52,69 @@ pub struct ProbeReply {
     pub peer: IpAddr,
     /// The probe's number.
     pub sequence: u16,
-    /// Milliseconds by which that host's clock is ahead, including the probe's delay. Only small probes over IPv4
-    /// tell.
+    /// Milliseconds by which that host's clock is ahead, including the probe's delay. Only timestamps over IPv4
+    /// have it.
     pub clock_ahead_ms: Option<i64>,
 }
 
 impl ProbeSocket {
-    pub(super) fn new(socket: Socket, family: Family, identifier: u16) -> io::Result<Self> {
+    /// Time limit of a connection. After a second, the kernel would repeat its packet and so hide the loss.
+    pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(950);
+
+    pub(super) fn new(
+        netns: Arc<Netns>,
+        socket: Socket,
+        family: Family,
+        identifier: u16,
+    ) -> io::Result<Self> {
         socket.attach_filter(&message::reply_filter(family, identifier))?;
         socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
         Ok(Self {
             socket: socket.into(),
             family,
             identifier,
+            netns,
+            connections: Mutex::default(),
         })
     }
 
-    /// Sends a small probe, or one whose IP packet has `size` bytes inside the tunnel. Its reply has the same size.
-    /// A failure counts as packet loss.
-    pub fn send(&self, peer: IpAddr, sequence: u16, size: Option<u32>) {
-        let packet = match size {
-            None => message::request(self.family, self.identifier, sequence, now_ms()),
-            Some(size) => message::echo(self.family, self.identifier, sequence, size),
+    /// Sends a probe. A failure counts as packet loss.
+    pub fn send(&self, peer: IpAddr, sequence: u16, kind: ProbeKind) {
+        let packet = match kind {
+            ProbeKind::Timestamp => {
+                message::request(self.family, self.identifier, sequence, now_ms())
+            }
+            ProbeKind::Echo(size) => message::echo(self.family, self.identifier, sequence, size),
+            ProbeKind::Connection => return self.connect(peer, sequence),
         };
         let _ = SockRef::from(&self.socket).send_to(&packet, &SocketAddr::new(peer, 0).into());
+    }
+
+    fn connect(&self, peer: IpAddr, sequence: u16) {
+        let to = SocketAddr::new(peer, CLOSED_PORT);
+        let Ok(socket) =
+            self.netns
+                .socket(Domain::for_address(to), Type::STREAM.nonblocking(), None)
+        else {
+            return;
+        };
+        // The refusal arrives as the socket's error.
+        let _ = socket.connect(&to.into());
+        self.connections().push(PendingConnection {
+            socket,
+            reply: ProbeReply {
+                peer,
+                sequence,
+                clock_ahead_ms: None,
+            },
+            started: Instant::now(),
+        });
+    }
+
+    fn connections(&self) -> MutexGuard<'_, Vec<PendingConnection>> {
+        self.connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the replies that have arrived.
@@ -58,12 +122,20 @@ impl ProbeSocket {
         // The headers are enough.
         let mut buffer = [0; 64];
         let mut replies = Vec::new();
+        self.connections()
+            .retain(|pending| match pending.socket.take_error() {
+                Ok(Some(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    replies.push(pending.reply);
+                    false
+                }
+                _ => pending.started.elapsed() < Self::CONNECT_TIMEOUT,
+            });
         for _ in 0..BATCH {
             let Ok((length, from)) = self.socket.recv_from(&mut buffer) else {
                 break;
             };
             let packet = buffer.get(..length).unwrap_or_default();
-            let reply = message::answer(packet, self.family, None);
+            let reply = message::answer(packet, self.family);
             replies.extend(reply.map(|(sequence, clock_ahead_ms)| ProbeReply {
                 peer: from.ip(),
                 sequence,

@@ -17,7 +17,7 @@ pub struct Diagnosis {
     pub firewall: Vec<String>,
     /// Disk space for the agent's state.
     pub disk: Option<Disk>,
-    /// Encrypted tunnels that lose packets; at most 20.
+    /// Encrypted tunnels that lose packets. Partial loss is measured over the round trip, and given for both directions.
     #[serde(default)]
     pub esp: Vec<EspReport>,
     /// Name of another program that uses the port of ESP while encrypted networks need it.
@@ -38,7 +38,7 @@ pub struct Diagnosis {
     /// Further warnings about this host.
     #[serde(default)]
     pub warnings: Vec<Warning>,
-    /// Faulty tunnels, according to the continuous tests.
+    /// Faulty tunnels.
     #[serde(default)]
     pub paths: Vec<PathReport>,
     /// On a manager: the problems that the other nodes have reported, and overdue reports.
@@ -46,7 +46,7 @@ pub struct Diagnosis {
     pub reports: Vec<Finding>,
 }
 
-/// A faulty tunnel to a node that shares a network with this one.
+/// A faulty tunnel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PathReport {
     /// Id of the node.
@@ -72,13 +72,20 @@ pub enum PathFault {
         /// Whether packets of the other node reach this one; `null` if unknown.
         returns: Option<bool>,
     },
-    /// Some round trips fail.
+    /// Some round trips of TCP fail. If all do, the tunnel passes only ICMP.
     Lossy(TestPackets),
     /// Only full-sized packets are lost.
     Narrow {
         /// Their size inside the tunnel, in bytes.
         mtu: u32,
     },
+}
+
+impl PathFault {
+    /// Whether the tunnel passes ICMP, but no TCP.
+    pub fn passes_only_icmp(self) -> bool {
+        matches!(self, Self::Lossy(packets) if packets.lost == packets.sent)
+    }
 }
 
 /// Test of the tunnel to a node and back.

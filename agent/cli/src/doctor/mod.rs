@@ -70,6 +70,11 @@ fn discard_unanswered_tests(facts: &mut Facts) {
             .diagnosis
             .tunnels
             .retain(|test| test.works || test.node != silent.id);
+        facts.diagnosis.esp.retain(|test| test.node != silent.id);
+        facts
+            .diagnosis
+            .paths
+            .retain(|path| path.avoided || path.node != silent.id);
     }
 }
 

@@ -18,7 +18,6 @@ use weft_model::{Endpoint, Id, NodeId, NumbersOf, Service, ServiceId, View};
 use weft_node::dataplane::DataplaneReport;
 use weft_node::dataplane::docker_sockets::DockerSockets;
 use weft_node::encryption::EncryptionReport;
-use weft_node::encryption::esp_test::EspTester;
 use weft_node::floating::FloatingIps;
 use weft_node::health;
 use weft_node::health_reasons::Reasons;
@@ -79,8 +78,6 @@ pub(crate) struct Daemon {
     /// Tests the paths to other nodes.
     pub(crate) tunnels: Tunnels,
     pub(super) findings: Findings,
-    /// Tests the encrypted tunnels.
-    pub(super) esp_tester: Arc<EspTester>,
     /// Sockets of the data-plane processes.
     pub(super) dataplane_paths: DataplanePaths,
     /// Directory of the persistent state.
@@ -114,8 +111,6 @@ pub(crate) struct DaemonParts {
     pub(crate) encryption: watch::Receiver<Arc<EncryptionReport>>,
     /// Tests the paths to other nodes.
     pub(crate) tunnels: Tunnels,
-    /// Tests the encrypted tunnels.
-    pub(crate) esp_tester: Arc<EspTester>,
     /// State of name resolution inside containers.
     pub(crate) names: watch::Receiver<Arc<NamesReport>>,
     /// Reserved endpoints whose namespace exists, for DNS.
@@ -158,7 +153,6 @@ impl Daemon {
             records: Records::of(&config.socket),
             tunnels: parts.tunnels,
             findings: Findings::default(),
-            esp_tester: parts.esp_tester,
             dataplane_paths: DataplanePaths::new(&config.run_dir),
             data_dir: config.data_dir.clone(),
             events: parts.events,

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft_api::types::{
-    Diagnosis, EspReport, MissingRoute, PathReport, Protocol, Role, TunnelReport, Warning,
+    Diagnosis, EspReport, MissingRoute, PathFault, PathReport, Protocol, Role, TestPackets,
+    TunnelReport, Warning,
 };
 use weft_dataplane::client::DataplaneClient;
 use weft_encrypt::datapath::ESP_PORT;
 use weft_host::facts::disk;
-use weft_node::encryption::esp_test;
 use weft_node::host_ports::HostPorts;
 use weft_node::port_obstacles;
+use weft_node::tunnels::BurstReport;
 use weft_overlay::host;
 
 use super::daemon::Daemon;
@@ -23,34 +24,38 @@ const STALLED_AFTER: Duration = Duration::from_millis(2500);
 
 /// Runs all tests now.
 pub(super) async fn diagnose(daemon: &Daemon) -> Diagnosis {
-    let tunnels = daemon.tunnels.reports(&daemon.control);
     let firewall = async {
         let member = daemon.control.membership()?;
         port_obstacles::firewall_now(&daemon.control, member.node).await
     };
-    let (known, tunnels, firewall, esp, missing_routes, small_mtus, reports) = tokio::join!(
+    let (mut known, plain, encrypted, firewall, missing_routes, small_mtus, reports) = tokio::join!(
         cheap(daemon),
-        tunnels,
+        daemon.tunnels.burst(&daemon.control, false),
+        daemon.tunnels.burst(&daemon.control, true),
         firewall,
-        esp(daemon),
         missing_routes(daemon),
         underlay::small_mtus(daemon),
         daemon.fetched_reports(),
     );
-    let (tunnels, tunnels_error) = match tunnels {
-        Ok(tunnels) => (tunnels, known.tunnels_error),
-        Err(why) => (Vec::new(), Some(why)),
-    };
+    if plain.is_none() {
+        known
+            .tunnels_error
+            .get_or_insert_with(|| "the agent has just started".to_owned());
+    }
+    let port = data_path_port(daemon);
+    for burst in plain.iter().flatten() {
+        add_burst(&mut known, burst, false, port);
+    }
+    for burst in encrypted.iter().flatten() {
+        add_burst(&mut known, burst, true, ESP_PORT);
+    }
     let firewall = firewall.unwrap_or_default();
     Diagnosis {
-        tunnels,
-        tunnels_error,
         firewall: firewall.iter().map(ToString::to_string).collect(),
         obstacles: firewall
             .iter()
             .map(|it| Warning::advised(None, it))
             .collect(),
-        esp,
         missing_routes,
         small_mtus,
         reports,
@@ -153,12 +158,54 @@ fn data_path_port(daemon: &Daemon) -> u16 {
         .with_view(|view| view.cluster.as_ref().map_or(0, |row| row.data_path_port))
 }
 
-async fn esp(daemon: &Daemon) -> Vec<EspReport> {
-    let nodes = daemon.member_view(|view, this| Ok(esp_test::testable(view, this)));
-    let mut peers = nodes.unwrap_or_default();
-    let report = daemon.encryption.borrow().clone();
-    peers.retain(|node| report.peers.contains_key(node));
-    daemon.esp_tester.reports(peers).await
+/// Adds a fresh result. Its fault replaces the monitor's.
+fn add_burst(known: &mut Diagnosis, burst: &BurstReport, encrypted: bool, port: u16) {
+    let node = burst.node.to_string();
+    if let Some(fault) = burst.fault {
+        match known
+            .paths
+            .iter_mut()
+            .find(|it| it.node == node && it.encrypted == encrypted)
+        {
+            Some(path) => path.fault = fault,
+            None => known.paths.push(PathReport {
+                node: node.clone(),
+                encrypted,
+                port,
+                fault,
+                avoided: false,
+            }),
+        }
+    }
+    let (works, arrives, returns) = match burst.fault {
+        Some(PathFault::Blocked { arrives, returns }) => (false, arrives, returns),
+        _ => (true, None, None),
+    };
+    if !encrypted {
+        known.tunnels.push(TunnelReport {
+            node,
+            port,
+            works,
+            arrives,
+            returns,
+            clock_ahead_ms: burst.clock_ahead_ms,
+            round_trips: works.then_some(burst.round_trips),
+        });
+    } else if burst.fault.is_some() {
+        let [outbound, inbound] = [arrives, returns].map(|passes| match passes {
+            Some(true) => TestPackets {
+                lost: 0,
+                ..burst.round_trips
+            },
+            _ => burst.round_trips,
+        });
+        known.esp.push(EspReport {
+            node,
+            port,
+            outbound,
+            inbound,
+        });
+    }
 }
 
 /// Returns the program that keeps the data path from opening its socket.

@@ -1,14 +1,12 @@
 //! Client for the encrypted networks of the data-plane process.
 
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::net::IpAddr;
 
 use weft_dataplane::DataplanePaths;
 use weft_dataplane::client::DataplaneClient;
 use weft_dataplane::wire::esp_update::{UpdateBase, updates};
-use weft_dataplane::wire::{DataplaneRequest, EspCounts, EspPath, KeyBytes};
+use weft_dataplane::wire::{DataplaneRequest, EspPath, KeyBytes};
 use weft_encrypt::datapath::{PathSpec, PathState, SaName};
 use weft_encrypt::esp::Spi;
 use weft_encrypt::keys::SaKey;
@@ -110,21 +108,6 @@ impl DataPath {
     /// As [`install_inbound`](Self::install_inbound).
     pub(super) async fn remove_inbound(&mut self, spi: Spi) -> Result<(), String> {
         self.change(&DataplaneRequest::RemoveInbound(spi)).await
-    }
-
-    /// Sends test packets to peers, and returns their counters. Uses only an existing connection to a process
-    /// of this version; otherwise the result is empty.
-    pub(super) async fn test(
-        &mut self,
-        peers: Vec<IpAddr>,
-        packets: u8,
-    ) -> BTreeMap<IpAddr, EspCounts> {
-        let Some(mut link) = self.link.take_if(|link| link.is_this_program()) else {
-            return BTreeMap::new();
-        };
-        let counts = link.test_esp(peers, packets).await;
-        self.link = counts.is_ok().then_some(link);
-        counts.unwrap_or_default()
     }
 
     /// Waits until the process has ended. Never returns while there is no connection.

@@ -18,7 +18,6 @@
 mod choice;
 mod closed;
 mod datapath_client;
-pub mod esp_test;
 mod peer;
 mod reconciler;
 mod report;
@@ -27,7 +26,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use weft_encrypt::datapath::PathSpec;
@@ -38,7 +37,6 @@ use weft_translate::NodeEncryption;
 
 use super::dataplane::Dataplane;
 use choice::DatapathSelector;
-use esp_test::EspTester;
 use reconciler::{EncryptionTask, TaskChannels};
 
 pub(super) use choice::SelectedDatapath;
@@ -90,7 +88,6 @@ pub struct Encryptor {
     chooser: DatapathSelector,
     poke: Arc<Notify>,
     ports: watch::Receiver<u64>,
-    tester: Arc<EspTester>,
     task: JoinHandle<()>,
 }
 
@@ -101,13 +98,11 @@ impl Encryptor {
         let (sender, report) = watch::channel(Arc::default());
         let (opened, ports) = watch::channel(0);
         let poke = Arc::new(Notify::new());
-        let (tester, steps) = mpsc::channel(1);
         let ends = TaskChannels {
             wanted: follow,
             report: sender,
             datapath_wakeup: poke.clone(),
             ports: opened,
-            steps,
         };
         let reconciler = EncryptionTask::new(config, control, dataplane, ends);
         let task = weft_base::task::spawn_endless("encryption", reconciler.run());
@@ -118,7 +113,6 @@ impl Encryptor {
             chooser: DatapathSelector::new(config.encryption.path),
             poke,
             ports,
-            tester: Arc::new(EspTester::new(tester)),
             task,
         }
     }
@@ -126,11 +120,6 @@ impl Encryptor {
     /// Returns a receiver of the latest report.
     pub fn reports(&self) -> watch::Receiver<Arc<EncryptionReport>> {
         self.report.clone()
-    }
-
-    /// Returns the tester of the encrypted tunnels.
-    pub fn tester(&self) -> Arc<EspTester> {
-        self.tester.clone()
     }
 
     /// Selects the data path for traffic from a local VTEP. The first call tests the candidates.

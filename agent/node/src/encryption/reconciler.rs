@@ -2,7 +2,6 @@
 
 mod keys;
 mod sweeps;
-mod test_steps;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,7 +29,6 @@ use weft_raft::peering::{PeerEvent, Peering};
 use self::sweeps::Sweeps;
 use super::closed::Closed;
 use super::datapath_client::DataPath;
-use super::esp_test::TestStep;
 use super::peer::{EncryptionPeer, EncryptionSession};
 use super::report::{EncryptionReport, PeerReport, Protection};
 use super::{EncryptionRequest, EncryptionSpec};
@@ -79,8 +77,6 @@ pub(super) struct EncryptionTask {
     waiting: Option<Instant>,
     /// Number of data path connections when ports were last checked.
     connections: u64,
-    steps: mpsc::Receiver<TestStep>,
-    pending: test_steps::PendingStep,
 }
 
 /// The task's ends of its channels to the rest of the agent.
@@ -89,7 +85,6 @@ pub(super) struct TaskChannels {
     pub(super) report: watch::Sender<Arc<EncryptionReport>>,
     pub(super) datapath_wakeup: Arc<Notify>,
     pub(super) ports: watch::Sender<u64>,
-    pub(super) steps: mpsc::Receiver<TestStep>,
 }
 
 impl EncryptionTask {
@@ -127,8 +122,6 @@ impl EncryptionTask {
             failing: None,
             waiting: None,
             connections: 0,
-            steps: ends.steps,
-            pending: test_steps::PendingStep::default(),
         }
     }
 
@@ -145,7 +138,6 @@ impl EncryptionTask {
                     Some(event) => self.handle_event(event).await,
                     None => return,
                 },
-                Some(step) = self.steps.recv() => self.start_step(step).await,
                 changed = self.processes.changed() => look = changed.is_ok(),
                 () = self.path.gone() => look = true,
                 () = self.datapath_wakeup.notified() => look = true,

@@ -65,6 +65,8 @@ pub(super) struct DeviceSockets {
     pub(super) sizes: ProbeSocket,
     /// For the comparison with the fast path.
     pub(super) trials: Arc<ProbeSocket>,
+    /// For tests on request, one at a time.
+    pub(super) bursts: tokio::sync::Mutex<ProbeSocket>,
 }
 
 /// A device for tests.
@@ -144,13 +146,14 @@ impl TestDevice {
         });
         let (now, mut published) = (Instant::now(), lock(&self.published));
         if published.sockets.is_none() {
-            let [probes, sizes, trials] = [0, 1, 2]
+            let [probes, sizes, trials, bursts] = [0, 1, 2, 3]
                 .map(|number| test.probe_socket(number).map_err(|error| error.to_string()));
             published.sockets = Some(Arc::new(DeviceSockets {
                 since: now,
                 probes: probes?,
                 sizes: sizes?,
                 trials: Arc::new(trials?),
+                bursts: bursts?.into(),
             }));
         }
         for peer in wanted.peers.keys() {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use weft_api::types::{PathFault, TestPackets};
 use weft_base::backoff::Backoff;
+use weft_overlay::reach::ProbeKind;
 
 /// Time since the start of the monitor.
 pub(super) type Moment = Duration;
@@ -23,11 +24,14 @@ pub(super) type Moment = Duration;
 /// Age at which an unanswered probe raises a suspicion, and at which it counts as lost.
 const OVERDUE: Duration = Duration::from_millis(900);
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// Every so many probes, one is full-sized.
+/// Every so many probes, one is a full-sized echo, and one a timestamp. The rest are TCP connections.
 const LARGE_EVERY: u16 = 5;
+const TIMESTAMP_EVERY: u16 = 10;
+/// Connections in a row that a tunnel loses, without losing ICMP, if it passes only that.
+const OFFLOAD_PROBES: u32 = 21;
 /// A tunnel is blocked after this many lost probes in a row that span this time.
 const BLOCKED: (u32, Duration) = (10, Duration::from_millis(2500));
-/// Results of small probes that are kept.
+/// Results of connections that are kept.
 const WINDOW: usize = 200;
 /// A tunnel is lossy from this number and share of lost probes, in this many gaps. One interruption is no loss.
 const LOSSY_PROBES: u64 = 8;
@@ -38,7 +42,7 @@ const AVOIDED_PERCENT: u64 = 50;
 const AVOIDED_PROBES: u64 = 50;
 /// Full-sized probes in a row that a narrow tunnel loses.
 const NARROW_PROBES: u32 = 8;
-/// Small probes with at most one loss that end a suspicion.
+/// Connections with at most one loss that end a suspicion.
 const CLEAN_PROBES: usize = 100;
 /// Further clean time that a fault needs if it has returned within [`RELAPSE`].
 const HOLD: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(120));
@@ -72,11 +76,15 @@ struct Evidence {
     /// Whether a full-sized probe has returned since the last loss.
     has_passed: bool,
     pending: VecDeque<Probe>,
-    /// When each small probe was sent, and whether it was answered.
+    /// When each connection began, and whether it was answered.
     results: VecDeque<(Moment, bool)>,
     /// The latest lost probes of any size, and the latest full-sized ones.
     silence: Option<Losses>,
     large: Option<Losses>,
+    /// The latest lost connections, since the last loss of ICMP.
+    only_icmp: Option<Losses>,
+    /// Whether the last timestamp was lost. It takes the link of the full-sized probes, if there are parallel ones.
+    lacks_timestamp: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -106,6 +114,10 @@ fn is_large(sequence: u16) -> bool {
     sequence % LARGE_EVERY == LARGE_EVERY - 1
 }
 
+fn is_connection(sequence: u16) -> bool {
+    !is_large(sequence) && !sequence.is_multiple_of(TIMESTAMP_EVERY)
+}
+
 impl PathHealth {
     /// Continues with a tunnel that an earlier agent has avoided.
     pub(super) fn avoided() -> Self {
@@ -126,7 +138,7 @@ impl PathHealth {
 
     /// Whether probes show that it works. An untested tunnel has no fault either.
     pub(super) fn is_proven(&self) -> bool {
-        self.evidence.has_passed && !self.is_avoided
+        self.evidence.has_passed && self.evidence.only_icmp.is_none() && !self.is_avoided
     }
 
     /// Whether it needs many probes.
@@ -134,8 +146,8 @@ impl PathHealth {
         self.evidence.is_suspect
     }
 
-    /// Records a probe. Returns its number, and its size if it is full-sized.
-    pub(super) fn send(&mut self, now: Moment) -> (u16, Option<u32>) {
+    /// Records a probe. Returns its number and its kind.
+    pub(super) fn send(&mut self, now: Moment) -> (u16, ProbeKind) {
         let sequence = self.sequence;
         self.sequence = sequence.wrapping_add(1);
         self.evidence.pending.push_back(Probe {
@@ -143,7 +155,37 @@ impl PathHealth {
             sent: now,
             is_answered: false,
         });
-        (sequence, is_large(sequence).then_some(self.mtu))
+        let kind = if is_connection(sequence) {
+            ProbeKind::Connection
+        } else if is_large(sequence) {
+            ProbeKind::Echo(self.mtu)
+        } else {
+            ProbeKind::Timestamp
+        };
+        (sequence, kind)
+    }
+
+    /// Whether all probes have been answered.
+    pub(super) fn is_answered(&self) -> bool {
+        self.evidence.pending.iter().all(|probe| probe.is_answered)
+    }
+
+    /// Judges a burst of probes, without [`Self::advance`]. Also returns their round trips.
+    pub(super) fn conclude(mut self) -> (Option<PathFault>, TestPackets) {
+        self.evidence.suspect();
+        let probes = std::mem::take(&mut self.evidence.pending);
+        let lost = probes.iter().filter(|probe| !probe.is_answered).count();
+        let packets = TestPackets {
+            sent: probes.len() as u64,
+            lost: lost as u64,
+        };
+        if lost == probes.len() {
+            return (Some(BLOCKED_FAULT), packets);
+        }
+        probes
+            .into_iter()
+            .for_each(|probe| self.evidence.record(probe));
+        (self.evidence.loss().map(|loss| loss.fault), packets)
     }
 
     pub(super) fn answered(&mut self, sequence: u16) {
@@ -205,7 +247,9 @@ impl PathHealth {
             .results
             .back()
             .is_some_and(|(_, is_answered)| *is_answered);
-        let large = large.filter(|large| large.count >= NARROW_PROBES && passes_small);
+        let large = large.filter(|large| {
+            large.count >= NARROW_PROBES && passes_small && !self.evidence.lacks_timestamp
+        });
         let narrow = large.map(|large| Suspicion {
             fault: PathFault::Narrow { mtu: self.mtu },
             since: large.first,
@@ -223,7 +267,7 @@ impl PathHealth {
             let is_relapse = self.recovered.is_some_and(|at| now < at + RELAPSE);
             self.relapses = if is_relapse { self.relapses + 1 } else { 0 };
         }
-        if matches!(fault, PathFault::Blocked { .. }) {
+        if matches!(fault, PathFault::Blocked { .. }) || fault.passes_only_icmp() {
             self.dismiss();
         }
         self.clean_since = None;
@@ -239,7 +283,8 @@ impl PathHealth {
         self.fault = Some(fault);
         self.is_avoided |= match fault {
             PathFault::Lossy(TestPackets { sent, lost }) => {
-                sent >= AVOIDED_PROBES && lost * 100 >= sent * AVOIDED_PERCENT
+                fault.passes_only_icmp()
+                    || (sent >= AVOIDED_PROBES && lost * 100 >= sent * AVOIDED_PERCENT)
             }
             PathFault::Blocked { .. } | PathFault::Narrow { .. } => true,
         };
@@ -256,6 +301,7 @@ impl PathHealth {
             None => true,
             Some(PathFault::Blocked { .. }) => false,
             Some(PathFault::Narrow { .. }) => !is_large(probe.sequence),
+            Some(fault) if fault.passes_only_icmp() => !is_connection(probe.sequence),
             Some(PathFault::Lossy(_)) => return true,
         };
         probe.is_answered != should_pass
@@ -279,8 +325,15 @@ impl Evidence {
         };
         self.has_passed = probe.is_answered && (self.has_passed || is_large(probe.sequence));
         self.silence = extended(self.silence);
+        if is_connection(probe.sequence) {
+            self.only_icmp = extended(self.only_icmp);
+        } else if !probe.is_answered {
+            self.only_icmp = None;
+        }
         if is_large(probe.sequence) {
             self.large = extended(self.large);
+        } else if !is_connection(probe.sequence) {
+            self.lacks_timestamp = !probe.is_answered;
         } else if self.is_suspect {
             self.results.push_back((probe.sent, probe.is_answered));
             self.results
@@ -294,6 +347,13 @@ impl Evidence {
     }
 
     fn loss(&self) -> Option<Suspicion> {
+        if let Some(losses) = self.only_icmp.filter(|it| it.count >= OFFLOAD_PROBES) {
+            let lost = losses.count.into();
+            return Some(Suspicion {
+                fault: PathFault::Lossy(TestPackets { sent: lost, lost }),
+                since: losses.first,
+            });
+        }
         let (sent, lost) = (self.results.len() as u64, self.lost().count() as u64);
         let pairs = self.results.iter().zip(self.results.iter().skip(1));
         let gaps = pairs.filter(|(first, second)| !first.1 && second.1).count();

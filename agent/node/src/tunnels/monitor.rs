@@ -182,10 +182,10 @@ impl Monitor {
             let (node, path) = &mut paths[place];
             self.turns += 1;
             path.turn = self.turns;
-            let (sequence, size) = path.health.send(now);
+            let (sequence, kind) = path.health.send(now);
             // Without keys, a probe is lost like all other packets. It need not count as a drop.
             if !self.encrypted || self.tunnels.has_keys(**node) {
-                sockets.probes.send(path.address, sequence, size);
+                sockets.probes.send(path.address, sequence, kind);
             }
         }
     }

@@ -116,14 +116,14 @@ impl Tunnel {
         .await
     }
 
-    /// Tests both directions of the plain tunnel with a node of any release. Earlier ones count as running for ever.
+    /// Tests both directions with a node of any release. Earlier ones count as running for ever.
     pub(super) async fn ask_any(
         &self,
         control: &ControlPlane,
         node: NodeId,
         peer: IpAddr,
     ) -> PeerAnswer {
-        if control.with_view(|view| view.is_at(FINDINGS)) {
+        if self.encrypted || control.with_view(|view| view.is_at(FINDINGS)) {
             return self.ask(control, node, peer).await;
         }
         let limit = control.timing().scaled(CALL_TIMEOUT);

@@ -3,16 +3,13 @@
 use std::net::IpAddr;
 
 use weft_api::types::{
-    Cause, EspReport, Finding, Node, NodeStatus, PathFault, PathReport, Role, Severity, Status,
-    Subject, TestPackets, TunnelReport,
+    Cause, Finding, Node, NodeStatus, PathFault, PathReport, Role, Severity, Status, Subject,
+    TestPackets,
 };
 
 use super::report;
 use crate::checks::Facts;
 
-/// Smallest loss that is reported. A busy host may drop a few test packets.
-const LOSS_PERCENT: u64 = 5;
-const LOSS_PACKETS: u64 = 5;
 /// Places where a port may be closed.
 const FIREWALLS: &str = "in both directions in the firewalls of both hosts and of the network between them, \
                          such as a cloud's security group";
@@ -47,23 +44,36 @@ pub(super) fn tunnels(node: &Node, facts: &Facts, status: &Status) -> Vec<Findin
     let (Some(this), false) = (facts.this(), is_silent(node, status)) else {
         return Vec::new();
     };
-    let ends = Ends { this, other: node };
-    let esp = facts.diagnosis.esp.iter().find(|esp| esp.node == node.id);
-    let fresh = [
-        report(node, facts).and_then(|tunnel| ends.tested(tunnel)),
-        esp.and_then(|esp| ends.tested_esp(esp)),
-    ];
-    let findings = [false, true].into_iter().zip(fresh);
-    let findings = findings.filter_map(|(encrypted, fresh)| {
-        let mut paths = facts.diagnosis.paths.iter();
-        let path = paths.find(|path| path.node == node.id && path.encrypted == encrypted);
-        let mut finding = fresh.or_else(|| Some(ends.monitored(path?)))?;
-        if path.is_some_and(|path| path.avoided) {
+    let link = facts.host.link_for(this.data_path_addr);
+    let ends = Ends {
+        this,
+        other: node,
+        uplink: link.map_or("INTERFACE", |link| &link.name),
+    };
+    let mut findings = Vec::new();
+    for path in facts
+        .diagnosis
+        .paths
+        .iter()
+        .filter(|path| path.node == node.id)
+    {
+        let mut finding = ends.faulty(path);
+        if path.avoided {
             finding.message += "; new connections to services use other backends, if there are any";
         }
-        Some(finding)
-    });
-    let mut findings: Vec<Finding> = findings.collect();
+        findings.push(finding);
+    }
+    // Agents up to 0.4.0 have their fresh results only in these lists. An upgrade must know the faults that precede it.
+    if findings.is_empty() {
+        let plain = report(node, facts).filter(|it| !it.works);
+        findings.extend(plain.map(|it| ends.blocked(false, it.port, it.arrives, it.returns)));
+        for esp in facts.diagnosis.esp.iter().filter(|it| it.node == node.id) {
+            let [arrives, returns] = [esp.outbound, esp.inbound].map(|it| percent(it) < 100);
+            if !(arrives && returns) {
+                findings.push(ends.blocked(true, esp.port, Some(arrives), Some(returns)));
+            }
+        }
+    }
     let is_blocked = |it: &Finding| matches!(it.cause, Cause::TunnelBlocked | Cause::EspBlocked);
     if findings.iter().any(is_blocked)
         && let Some(route) = route(node.data_path_addr, facts)
@@ -149,43 +159,18 @@ fn duplicate(there: IpAddr) -> String {
 struct Ends<'a> {
     this: &'a Node,
     other: &'a Node,
+    /// This host's interface to the other node.
+    uplink: &'a str,
 }
 
 impl Ends<'_> {
-    fn tested(&self, tunnel: &TunnelReport) -> Option<Finding> {
-        if !tunnel.works {
-            return Some(self.blocked(false, tunnel.port, tunnel.arrives, tunnel.returns));
-        }
-        let packets = tunnel.round_trips.filter(matters)?;
-        Some(self.lossy(false, tunnel.port, &self.round_trips(packets)))
-    }
-
-    fn tested_esp(&self, esp: &EspReport) -> Option<Finding> {
-        let passes = |packets: TestPackets| packets.sent == 0 || packets.lost < packets.sent;
-        let (arrives, returns) = (passes(esp.outbound), passes(esp.inbound));
-        if !(arrives && returns) {
-            return Some(self.blocked(true, esp.port, Some(arrives), Some(returns)));
-        }
-        let ways = [(esp.outbound, false), (esp.inbound, true)].into_iter();
-        let shares = ways
-            .filter(|(packets, _)| matters(packets))
-            .map(|(packets, arrives)| {
-                format!(
-                    "{} {}",
-                    share(packets),
-                    self.way(Some(arrives), Some(!arrives))
-                )
-            });
-        let shares = shares.reduce(|first, second| format!("{first}, and {second}"))?;
-        Some(self.lossy(true, esp.port, &shares))
-    }
-
-    fn monitored(&self, path: &PathReport) -> Finding {
+    fn faulty(&self, path: &PathReport) -> Finding {
         let (encrypted, port) = (path.encrypted, path.port);
         match path.fault {
             PathFault::Blocked { arrives, returns } => {
                 self.blocked(encrypted, port, arrives, returns)
             }
+            fault if fault.passes_only_icmp() => self.offload(encrypted, port),
             PathFault::Lossy(packets) => self.lossy(encrypted, port, &self.round_trips(packets)),
             PathFault::Narrow { mtu } => self.narrow(encrypted, port, mtu),
         }
@@ -226,7 +211,8 @@ impl Ends<'_> {
         let there = self.other.data_path_addr;
         let message = format!("{} suffer packet loss: {loss}", packets(encrypted, port));
         let remedy = format!(
-            "look for an overloaded or faulty link ('ip -s link' on both hosts, 'ping -c 100 -i 0.2 {there}') \
+            "look for an overloaded or faulty link, also among parallel ones \
+             ('ip -s link' on both hosts, 'ping -c 100 -i 0.2 {there}') \
              and for rate limits on UDP between the hosts, and {}",
             duplicate(there)
         );
@@ -236,6 +222,20 @@ impl Ends<'_> {
             Cause::TunnelLossy
         };
         Finding::caused(Severity::Warning, cause, message, remedy)
+    }
+
+    fn offload(&self, encrypted: bool, port: u16) -> Finding {
+        let message = format!(
+            "{} carry ping but no TCP {}",
+            packets(encrypted, port),
+            self.between()
+        );
+        let remedy = format!(
+            "a card's checksum offload is probably faulty, as that of VMware's vmxnet3 can be: run 'ethtool -K {} tx off' \
+             on {}, likewise on {}, and repeat it at each boot",
+            self.uplink, self.this.name, self.other.name
+        );
+        Finding::caused(Severity::Error, Cause::Offload, message, remedy)
     }
 
     fn narrow(&self, encrypted: bool, port: u16, mtu: u32) -> Finding {
@@ -284,10 +284,6 @@ fn packets(encrypted: bool, port: u16) -> String {
 
 fn percent(TestPackets { sent, lost }: TestPackets) -> u64 {
     lost.saturating_mul(100).checked_div(sent).unwrap_or(0)
-}
-
-fn matters(packets: &TestPackets) -> bool {
-    percent(*packets) >= LOSS_PERCENT && packets.lost >= LOSS_PACKETS
 }
 
 fn share(packets: TestPackets) -> String {

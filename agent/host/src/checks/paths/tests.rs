@@ -70,14 +70,32 @@ fn blocked_esp_port_has_a_direction() {
     }
 }
 
+fn faulty(fault: PathFault) -> impl FnOnce(&mut Facts) {
+    move |facts| {
+        facts.diagnosis.paths.push(PathReport {
+            node: facts.nodes[1].id.clone(),
+            encrypted: true,
+            port: 4500,
+            fault,
+            avoided: true,
+        })
+    }
+}
+
 #[test]
-fn partial_loss_is_a_warning() {
-    let vxlan =
-        |lost| move |facts: &mut Facts| facts.diagnosis.tunnels[0].round_trips = Some(of_100(lost));
-    finds_only(&["warning packet-loss", "VXLAN", "51 % of 100"], vxlan(51));
-    let says = ["warning packet-loss", "30 % of 100 test packets from h2"];
-    finds_only(&says, esp(1, 30));
-    assert_eq!([found(vxlan(4)), found(esp(4, 4))].concat(), [""; 0]);
+fn each_fault_has_its_remedy() {
+    finds_only(
+        &["warning packet-loss", "51 % of 100"],
+        faulty(PathFault::Lossy(of_100(51))),
+    );
+    finds_only(
+        &["error offload", "ping but no TCP", "ethtool -K"],
+        faulty(PathFault::Lossy(of_100(100))),
+    );
+    finds_only(
+        &["error mtu: full-sized ESP", "1408", "other backends"],
+        faulty(PathFault::Narrow { mtu: 1408 }),
+    );
 }
 
 #[test]
@@ -120,29 +138,5 @@ fn data_path_faults_replace_their_symptoms() {
         let dns = facts.status.as_mut().unwrap().dns.as_mut().unwrap();
         dns.error = Some("timed out".into());
         facts.diagnosis.stalled_dataplane = Some(77);
-    });
-}
-
-#[test]
-fn continuous_tests_fill_in_for_fresh_ones() {
-    let monitored = |fault| {
-        move |facts: &mut Facts| {
-            facts.diagnosis.paths.push(PathReport {
-                node: facts.nodes[1].id.clone(),
-                encrypted: true,
-                port: 4500,
-                fault,
-                avoided: true,
-            });
-        }
-    };
-    let narrow = monitored(PathFault::Narrow { mtu: 1408 });
-    finds_only(
-        &["error mtu: full-sized ESP", "1408", "other backends"],
-        narrow,
-    );
-    finds_only(&["from h1", "other backends"], |facts| {
-        monitored(PathFault::Lossy(of_100(60)))(facts);
-        esp(100, 0)(facts);
     });
 }

@@ -12,9 +12,12 @@ use weft_encrypt::rotation::{KeyId, Moment, RotationAction, RotationStatus};
 use weft_model::{NodeId, codec};
 use weft_raft::peering::PeerEvent;
 
-use super::{EncryptionTask, test_steps};
+use super::EncryptionTask;
 use crate::encryption::EncryptionSpec;
 use crate::encryption::peer::{EncryptionPeer, EncryptionSession};
+
+/// Begins the messages of `weft doctor` up to 0.4.0, which omits a peer that does not answer them.
+const EARLIER_TEST: &[u8] = &[0, 0];
 
 /// Random SPIs that are tried before giving up.
 const SPI_TRIES: usize = 16;
@@ -93,8 +96,8 @@ impl EncryptionTask {
                 {
                     return;
                 }
-                if let Some(body) = body.strip_prefix(test_steps::PREFIX) {
-                    return self.handle_test_message(node, body).await;
+                if body.starts_with(EARLIER_TEST) {
+                    return;
                 }
                 match codec::decode::<RotationStatus>(&body) {
                     Ok(status) => {

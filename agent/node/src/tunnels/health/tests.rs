@@ -13,11 +13,11 @@ struct Simulation {
 }
 
 impl Simulation {
-    /// `passes` gets the time, and whether the probe is full-sized.
+    /// `passes` gets the time, and the kind of probe.
     fn run(
         &mut self,
         seconds: u64,
-        mut passes: impl FnMut(u64, bool) -> bool,
+        mut passes: impl FnMut(u64, ProbeKind) -> bool,
     ) -> Option<PathFault> {
         for _ in 0..seconds * 1000 / TICK_MS {
             self.ms += TICK_MS;
@@ -32,9 +32,9 @@ impl Simulation {
             }
             self.moves
                 .extend((health.is_avoided() != was_avoided).then_some(self.ms));
-            let (sequence, size) = health.send(now);
+            let (sequence, kind) = health.send(now);
             self.probes += 1;
-            if passes(self.ms, size.is_some()) {
+            if passes(self.ms, kind) {
                 health.answered(sequence);
             }
         }
@@ -42,7 +42,7 @@ impl Simulation {
     }
 }
 
-fn random(seed: u64, percent: u8) -> impl FnMut(u64, bool) -> bool {
+fn random(seed: u64, percent: u8) -> impl FnMut(u64, ProbeKind) -> bool {
     let mut random = fastrand::Rng::with_seed(seed);
     move |_, _| random.u8(..100) >= percent
 }
@@ -96,8 +96,8 @@ fn loss_is_reported_and_heavy_loss_avoided() {
 fn lost_full_sized_probes_mean_a_narrow_path() {
     let mut path = Simulation::default();
     let narrow = Some(PathFault::Narrow { mtu: 0 });
-    assert_eq!(path.run(11, |_, is_large| !is_large), narrow);
-    assert_eq!(path.run(60, |_, is_large| !is_large), narrow);
+    assert_eq!(path.run(11, |_, kind| kind != ProbeKind::Echo(0)), narrow);
+    assert_eq!(path.run(60, |_, kind| kind != ProbeKind::Echo(0)), narrow);
     assert!(!path.health.is_suspect());
     assert_eq!(path.run(15, |_, _| true), None);
 }
@@ -126,4 +126,32 @@ fn verdict_of_an_earlier_agent_lasts_until_replies() {
     path.health.dismiss();
     assert!(path.health.is_avoided());
     assert_eq!(path.run(10, |_, _| true), None);
+}
+
+#[test]
+fn tunnel_that_passes_only_icmp_is_avoided() {
+    let mut path = Simulation::default();
+    let only_icmp = |_, kind| kind != ProbeKind::Connection;
+    assert!(path.run(7, only_icmp).unwrap().passes_only_icmp());
+    assert!(path.health.is_avoided());
+    let before = path.probes;
+    assert!(path.run(60, only_icmp).unwrap().passes_only_icmp());
+    assert_eq!(path.probes - before, 60);
+    assert_eq!(path.run(12, |_, _| true), None);
+}
+
+#[test]
+fn dead_link_of_four_is_loss_whichever_link_icmp_takes() {
+    for seed in 0..50 {
+        let mut path = Simulation::default();
+        let mut other_link = random(seed, 25);
+        let fault = path.run(60, |ms, kind| match kind {
+            ProbeKind::Connection => other_link(ms, kind),
+            _ => seed % 2 == 0,
+        });
+        assert!(
+            matches!(fault, Some(PathFault::Lossy(_))) && path.moves.is_empty(),
+            "{seed}: {fault:?}"
+        );
+    }
 }

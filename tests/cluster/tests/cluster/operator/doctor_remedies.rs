@@ -72,11 +72,15 @@ fn path_faults_are_told_apart() -> Result<()> {
     is_healthy(&cluster, 1)?;
     finds_blocked_esp(&cluster)?;
 
-    let some = "udp dport { 4500, 4789 } numgen inc mod 10 < 3";
-    drop_on_path(&cluster, 1, "udp dport 4789 numgen inc mod 10 < 3")?;
-    finds_only(&cluster, 1, &[("packet-loss", "h2", "30 % of 4")])?;
+    let some = "udp dport { 4500, 4789 } numgen random mod 10 < 3";
+    drop_on_path(&cluster, 1, "udp dport 4789 numgen random mod 10 < 3")?;
+    finds_only(
+        &cluster,
+        1,
+        &[("packet-loss", "h2", "% of 168 test packets")],
+    )?;
     drop_on_path(&cluster, 1, some)?;
-    let lossy = ["VXLAN", "test packets from h2"].map(|says| ("packet-loss", "h2", says));
+    let lossy = ["VXLAN", "ESP"].map(|says| ("packet-loss", "h2", says));
     finds_only(&cluster, 1, &lossy)?;
     for host in 1..=2 {
         drop_on_path(&cluster, host, "udp dport 9")?;

@@ -1,0 +1,141 @@
+//! Sends the monitor's probes at once, for `weft doctor`. The plain tunnel is also tested to nodes that share no network yet.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until};
+use weft_api::types::{PathFault, TestPackets};
+use weft_model::NodeId;
+use weft_overlay::reach::ProbeSocket;
+use weft_raft::control::ControlPlane;
+
+use super::Tunnels;
+use super::health::{Moment, PathHealth};
+use super::one_way::PeerAnswer;
+
+/// How long a test waits for the device after the agent's start or join.
+const START: Duration = Duration::from_secs(2);
+/// Rounds of a burst, their interval, and the probes in each. With more nodes than that, they take turns.
+const ROUNDS: u32 = 240;
+const PACE: Duration = Duration::from_millis(2);
+const PROBES: usize = 40;
+/// Interval of reading replies.
+const POLL: Duration = Duration::from_millis(20);
+
+/// Result of a burst through one tunnel.
+#[derive(Clone, Copy, Debug)]
+pub struct BurstReport {
+    /// The node at its other end.
+    pub node: NodeId,
+    /// Its fault, if any.
+    pub fault: Option<PathFault>,
+    /// The probes.
+    pub round_trips: TestPackets,
+    /// Milliseconds by which the node's clock is ahead, if known.
+    pub clock_ahead_ms: Option<i64>,
+}
+
+struct ProbedPath {
+    node: NodeId,
+    health: PathHealth,
+    clock_ahead_ms: Option<i64>,
+}
+
+impl Tunnels {
+    /// Tests one kind of tunnel to all nodes. Returns `None` without a device.
+    pub async fn burst(&self, control: &ControlPlane, encrypted: bool) -> Option<Vec<BurstReport>> {
+        let tunnel = self.kind(encrypted);
+        let Some(wanted) = self.wanted(encrypted, control) else {
+            return Some(Vec::new());
+        };
+        let deadline = Instant::now() + START;
+        while tunnel.device.sockets().is_none() && Instant::now() < deadline {
+            sleep(POLL).await;
+        }
+        let sockets = tunnel.device.sockets()?;
+        let monitored = self.monitored(encrypted);
+        let mut paths = BTreeMap::new();
+        for (peer, node) in wanted.peers {
+            let can_pass = !encrypted || (monitored.contains_key(&node) && self.has_keys(node));
+            if can_pass && tunnel.device.answers_since(peer).is_some() {
+                paths.insert(
+                    peer,
+                    ProbedPath {
+                        node,
+                        health: PathHealth::default(),
+                        clock_ahead_ms: None,
+                    },
+                );
+            }
+        }
+        let started = Instant::now();
+        probe(&*sockets.bursts.lock().await, &mut paths).await;
+        let reports = paths.into_iter().map(async |(peer, path)| {
+            let (mut fault, round_trips) = path.health.conclude();
+            if let Some(PathFault::Blocked {
+                arrives: there,
+                returns: back,
+            }) = &mut fault
+            {
+                match tunnel.ask_any(control, path.node, peer).await {
+                    PeerAnswer::Testing {
+                        arrives,
+                        returns,
+                        uptime,
+                    } if !(arrives && returns) && uptime >= started.elapsed() => {
+                        *there = Some(arrives);
+                        *back = Some(returns);
+                    }
+                    // Its agent has started during the test, or is starting.
+                    PeerAnswer::Testing { .. } | PeerAnswer::Unready => return None,
+                    PeerAnswer::Silent => {}
+                }
+            }
+            Some(BurstReport {
+                node: path.node,
+                fault,
+                round_trips,
+                clock_ahead_ms: path.clock_ahead_ms,
+            })
+        });
+        Some(join_all(reports).await.into_iter().flatten().collect())
+    }
+}
+
+async fn probe(socket: &ProbeSocket, paths: &mut BTreeMap<IpAddr, ProbedPath>) {
+    // Discards the late replies of an earlier burst.
+    socket.replies();
+    let peers = Vec::from_iter(paths.keys().copied());
+    let mut turns = peers.iter().cycle();
+    let started = Instant::now();
+    let mut last_read = started;
+    for round in 0..ROUNDS {
+        sleep_until(started + PACE * round).await;
+        for peer in turns.by_ref().take(PROBES.min(peers.len())) {
+            if let Some(path) = paths.get_mut(peer) {
+                let (sequence, kind) = path.health.send(Moment::ZERO);
+                socket.send(*peer, sequence, kind);
+            }
+        }
+        if last_read.elapsed() >= POLL {
+            receive(socket, paths);
+            last_read = Instant::now();
+        }
+    }
+    let deadline = Instant::now() + ProbeSocket::CONNECT_TIMEOUT;
+    while Instant::now() < deadline && !paths.values().all(|path| path.health.is_answered()) {
+        sleep(POLL).await;
+        receive(socket, paths);
+    }
+}
+
+fn receive(socket: &ProbeSocket, paths: &mut BTreeMap<IpAddr, ProbedPath>) {
+    for reply in socket.replies() {
+        if let Some(path) = paths.get_mut(&reply.peer) {
+            path.health.answered(reply.sequence);
+            path.clock_ahead_ms = path.clock_ahead_ms.or(reply.clock_ahead_ms);
+        }
+    }
+}
