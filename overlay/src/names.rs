@@ -36,6 +36,12 @@ const TRACE_PREFIX: &str = "weft-trace-";
 pub const STATS_TABLE: &str = "weft-stats";
 /// The temporary table of `weft flows`.
 pub const FLOWS_TABLE: &str = "weft-flows";
+/// Table of the host that chooses the backends of published ports.
+pub const BALANCE_TABLE: &str = "weft-ports";
+/// Table that keeps the probes of requests on their host.
+pub const PROBES_TABLE: &str = "weft-probes";
+/// Table that counts the handshakes at the ports that Docker publishes for tasks.
+pub const HANDSHAKES_TABLE: &str = "weft-handshakes";
 
 /// `rtm_protocol` and `FRA_PROTOCOL` of the gateway's routes and rules in the host's namespace. Not assigned
 /// in iproute2's `rt_protos`, and not used by the routing daemons that we know.
@@ -63,7 +69,8 @@ pub fn is_observing_table(name: &str) -> bool {
     let number = name
         .strip_prefix(TRACE_PREFIX)
         .and_then(|it| u32::from_str_radix(it, 16).ok());
-    name == FLOWS_TABLE || number.is_some_and(|number| name == trace_table(number))
+    [FLOWS_TABLE, HANDSHAKES_TABLE, PROBES_TABLE].contains(&name)
+        || number.is_some_and(|number| name == trace_table(number))
 }
 
 /// Returns the name of the sandbox's end of an endpoint's veth pair.

@@ -9,9 +9,10 @@ use weft_api::ApiFuture;
 use weft_api::plugin::PluginBackend;
 use weft_api::types::Event;
 use weft_base::session::Session;
+use weft_model::command::NodeChange;
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
-use weft_model::{Endpoint, EndpointId, NodeId, SwarmNames};
+use weft_model::{Endpoint, EndpointId, NodeId};
 
 /// Frames of a stream between nodes. An error breaks the stream.
 pub type Frames = BoxStream<'static, Result<Vec<u8>, String>>;
@@ -38,8 +39,8 @@ pub trait SwarmBackend: PluginBackend {
     fn is_leader(&self) -> bool;
     /// Commits a command, and waits until this node has it. Returns warnings about new published ports.
     fn submit(&self, command: WorkloadCommand) -> ApiFuture<'_, Vec<String>>;
-    /// Records the names in the Swarm that this host manages.
-    fn report_swarm(&self, node: NodeId, names: Arc<SwarmNames>) -> ApiFuture<'_, ()>;
+    /// Records facts about this host in its node's row.
+    fn report_node(&self, node: NodeId, change: NodeChange) -> ApiFuture<'_, ()>;
     /// Takes an endpoint out of its service, and waits for its connections.
     fn drain<'a>(&'a self, row: &'a Endpoint) -> ApiFuture<'a, ()>;
     /// Takes endpoints of any node out of their services, without waiting.

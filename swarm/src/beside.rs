@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 use weft_engine::EngineError;
+use weft_model::command::NodeChange;
 use weft_model::limits::SWARM_NAMES_BYTES;
 use weft_model::protocol::SWARM_REPORTS;
 use weft_model::{SwarmNames, SwarmService, View};
@@ -119,7 +120,11 @@ async fn publish(shared: &Shared, names: &Arc<SwarmNames>) -> bool {
         })
     });
     let Some(this) = this else { return true };
-    let reported = shared.backend.report_swarm(this, names.clone()).await;
+    let change = NodeChange {
+        swarm: Some(names.clone()),
+        ..NodeChange::default()
+    };
+    let reported = shared.backend.report_node(this, change).await;
     reported
         .inspect_err(|error| debug!(%error, "cannot report Swarm's names yet"))
         .is_ok()

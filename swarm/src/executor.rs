@@ -11,6 +11,7 @@ mod files;
 mod image;
 mod link;
 mod listening;
+mod ports;
 mod probe;
 mod runner;
 mod sightings;
@@ -73,6 +74,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         executor.receive(),
         executor.dispatch(),
         executor.report(),
+        executor.report_ports(),
         executor.follow_engine(),
         executor.probe_engine(),
         executor.follow_departure(),
@@ -132,7 +134,7 @@ impl Executor {
                 former.is_none_or(|former| former.tasks.keys().any(|id| !tasks.contains_key(id)));
             former = Some(assignment.clone());
             if may_have_leftovers {
-                self.docker.forget_definitions(&assignment);
+                self.docker.forget_unassigned(&assignment);
                 self.sweep_due.notify_one();
                 self.shared.transfers.cleanup_due.notify_one();
             }

@@ -12,9 +12,9 @@ use crate::types::{
     HistoryQuery, InitRequest, JoinRequest, Joined, KeyChange, LeaveRequest, Network,
     NetworkCreateRequest, NetworkUpdateRequest, Node, NodeSelection, NodeUpdateRequest, Policy,
     PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest, PolicyUpdateRequest,
-    RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, Status,
-    Token, Trace, TraceRequest, UnlockKey, UnlockRequest, Volume, VolumeAcceptRequest,
-    VolumesQuery,
+    RequestTests, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
+    ServiceUpdateRequest, Status, Token, Trace, TraceRequest, UnlockKey, UnlockRequest, Volume,
+    VolumeAcceptRequest, VolumesQuery,
 };
 
 /// Result of an [`ApiBackend`] method.
@@ -167,6 +167,8 @@ pub trait ApiBackend: Send + Sync + 'static {
     fn history(&self, query: HistoryQuery) -> ApiFuture<'_, EventStream>;
     /// Explains a path, and follows one packet along it.
     fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace>;
+    /// Tests requests on this node, and from a manager also on the others.
+    fn test_requests(&self) -> ApiFuture<'_, RequestTests>;
     /// Records flows while the stream exists, and streams their totals.
     fn flows(&self, request: FlowsRequest) -> ApiFuture<'_, BoxStream<'static, FlowReport>>;
     /// Captures packets while the stream exists.

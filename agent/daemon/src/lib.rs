@@ -312,7 +312,6 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
     let floating = daemon.floating.clone().keep(
         control.clone(),
         daemon.kernel.clone(),
-        daemon.tunnels.clone(),
         Arc::new(daemon.events.clone()),
     );
     let ports = port_encryption::keep(
@@ -325,6 +324,8 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
         ("event history", history),
         ("flows", flows),
         ("findings", findings),
+        ("requests", daemon.observer().watch_requests().boxed()),
+        ("fitness", daemon.clone().keep_fitness().boxed()),
         ("floating IPs", floating.boxed()),
         ("denials", daemon.enforcer.clone().keep_sampling().boxed()),
     ] {

@@ -1,15 +1,18 @@
 //! Runs the elections of floating IPs, so that they move while no agent runs.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use weft_overlay::floating::{self, AddressState, FloatingSpec, FloatingState};
 
 use crate::wire::DataplaneResponse;
 
 /// Pause after the host's links could not be read.
 const RETRY: Duration = Duration::from_millis(500);
+/// Seconds without an agent after which its rules may be outdated, because the cluster then replaces its tasks.
+const AGENT_AWAY_S: u32 = 15;
 
 /// The floating IPs of this process.
 #[derive(Debug, Default)]
@@ -17,6 +20,8 @@ pub(crate) struct FloatingIps {
     spec: watch::Sender<FloatingSpec>,
     state: watch::Sender<FloatingState>,
     has_successor: watch::Sender<bool>,
+    /// Seconds since the last request of an agent.
+    unattended_s: AtomicU32,
 }
 
 impl FloatingIps {
@@ -36,6 +41,7 @@ impl FloatingIps {
         if *self.has_successor.borrow() {
             return DataplaneResponse::Refused("another process has taken over".to_owned());
         }
+        self.unattended_s.store(0, Ordering::Relaxed);
         if let Some(spec) = spec {
             self.want(spec);
         }
@@ -61,12 +67,36 @@ impl FloatingIps {
         std::future::pending().await
     }
 
+    /// Passes the specification on, as unfit while no agent follows it. Ticks are counted, since the host may have been paused.
+    async fn watch_agent(&self, effective: &watch::Sender<FloatingSpec>) {
+        let mut given = self.spec.subscribe();
+        loop {
+            let mut spec = given.borrow_and_update().clone();
+            if spec.is_empty() {
+                return;
+            }
+            if self.unattended_s.load(Ordering::Relaxed) >= AGENT_AWAY_S {
+                spec.values_mut().for_each(|it| it.is_fit = false);
+            }
+            if *effective.borrow() != spec {
+                effective.send_replace(spec);
+            }
+            if timeout(Duration::from_secs(1), given.changed())
+                .await
+                .is_err()
+            {
+                self.unattended_s.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
     async fn elect(&self) {
         let mut spec = self.spec.subscribe();
         while spec.wait_for(|spec| !spec.is_empty()).await.is_ok() {
+            let effective = watch::Sender::new(self.spec());
             let failure = tokio::select! {
-                result = floating::keep(self.spec.subscribe(), &self.state) => result.err(),
-                _ = spec.wait_for(FloatingSpec::is_empty) => None,
+                result = floating::keep(effective.subscribe(), &self.state) => result.err(),
+                () = self.watch_agent(&effective) => None,
             };
             let failed = AddressState {
                 error: failure.as_ref().map(ToString::to_string),

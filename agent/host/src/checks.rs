@@ -9,6 +9,7 @@ mod host;
 mod merge;
 mod neighbours;
 mod paths;
+mod requests;
 mod saved;
 #[cfg(test)]
 mod tests;
@@ -145,6 +146,7 @@ pub fn list(facts: &Facts, mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.extend(facts.diagnosis.reports.iter().cloned());
     findings.extend(shared(facts));
     underlay::explain(facts, &mut findings);
+    requests::remove_symptoms(&mut findings);
     agent::remove_symptoms(&mut findings);
     let mut findings = merge::merge(findings);
     findings.sort();

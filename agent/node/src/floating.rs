@@ -1,6 +1,6 @@
 //! Sends the floating IPs to the data-plane process, follows their elections, and reports moves as events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,16 +9,18 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
+use weft_api::types::Advice;
 use weft_dataplane::DataplanePaths;
 use weft_dataplane::client::DataplaneClient;
 use weft_model::{Change, NodeId, View, WatchItem};
-use weft_overlay::floating::{self, AddressState, FloatingSpec, FloatingState, Holder};
+use weft_overlay::floating::{
+    self, AddressSpec, AddressState, FloatingSpec, FloatingState, Holder,
+};
 use weft_raft::control::ControlPlane;
-use weft_translate::floating::{holder, is_cut_off};
+use weft_translate::floating::holder;
 
 use super::dataplane::{Dataplane, ProcessNeed};
 use super::kernel_state::KernelState;
-use super::tunnels::Tunnels;
 use crate::events::Events;
 
 /// Interval of requests to the process while there is a floating IP, and the time limit for one.
@@ -26,16 +28,48 @@ const POLL: Duration = Duration::from_millis(200);
 const ANSWER: Duration = Duration::from_secs(2);
 /// Time for another node to take the addresses of one that leaves.
 const HAND_OVER: Duration = Duration::from_secs(3);
-/// Time for which published ports must fail here before the addresses move, since a move ends connections.
-const UNFIT_AFTER: Duration = Duration::from_secs(5);
 
 /// Handle to this node's elections. Clones share them.
 #[derive(Clone, Debug)]
 pub struct FloatingIps {
     report: watch::Sender<ElectionReport>,
     is_leaving: watch::Sender<bool>,
+    fitness: watch::Sender<BTreeMap<IpAddr, Fitness>>,
     need: ProcessNeed,
     paths: DataplanePaths,
+}
+
+/// How well this node serves an address.
+#[derive(Clone, Debug, Default)]
+pub struct Fitness {
+    /// As a standby node, it refuses offers.
+    pub is_unfit: bool,
+    /// It accepts them nevertheless until this time, because the holder has compared both.
+    pub invited: Option<Instant>,
+    /// As the holder, it offers the address to these better nodes.
+    pub successors: BTreeSet<NodeId>,
+    /// Why the address stays here although it fails.
+    pub warning: Option<Advice>,
+}
+
+impl Fitness {
+    fn apply(&self, spec: &mut AddressSpec, is_holder: bool) {
+        if !is_holder {
+            // The operator has selected no other node.
+            let is_only = spec.successors().next().is_none();
+            spec.is_fit = !self.is_unfit
+                || is_only
+                || self.invited.is_some_and(|until| Instant::now() < until);
+        } else if spec.is_candidate() && !self.successors.is_empty() {
+            spec.is_fit = false;
+            for node in spec.nodes.iter_mut().filter(|node| node.id != spec.this) {
+                node.is_candidate &= node
+                    .id
+                    .parse()
+                    .is_ok_and(|id| self.successors.contains(&id));
+            }
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -50,12 +84,11 @@ struct ElectionFeed {
     handle: FloatingIps,
     control: ControlPlane,
     kernel: watch::Receiver<Arc<KernelState>>,
-    tunnels: Tunnels,
+
     events: Events,
     process: Option<DataplaneClient>,
     /// The specification that the process has.
     sent: Option<Arc<FloatingSpec>>,
-    failing_since: Option<Instant>,
     /// The holders that the last events have named; `None` before the first view.
     holders: Option<BTreeMap<IpAddr, Holder>>,
 }
@@ -66,6 +99,7 @@ impl FloatingIps {
         Self {
             report: watch::Sender::default(),
             is_leaving: watch::Sender::default(),
+            fitness: watch::Sender::default(),
             need: dataplane.floating_need(),
             paths,
         }
@@ -100,6 +134,20 @@ impl FloatingIps {
         }
     }
 
+    /// Changes this node's fitness for an address.
+    pub fn set_fitness(&self, address: IpAddr, change: impl FnOnce(&mut Fitness)) {
+        let spec = self.report.borrow().spec.clone();
+        self.fitness.send_modify(|all| {
+            change(all.entry(address).or_default());
+            all.retain(|address, _| spec.contains_key(address));
+        });
+    }
+
+    /// Returns why an address stays on this node although it fails, if so.
+    pub fn warning(&self, address: IpAddr) -> Option<Advice> {
+        self.fitness.borrow().get(&address)?.warning.clone()
+    }
+
     /// Makes this node a candidate again.
     pub fn resume(&self) {
         self.is_leaving.send_replace(false);
@@ -110,7 +158,7 @@ impl FloatingIps {
         self,
         control: ControlPlane,
         kernel: watch::Receiver<Arc<KernelState>>,
-        tunnels: Tunnels,
+
         events: Events,
     ) {
         let (mut changes, mut is_leaving) = (control.subscribe(), self.is_leaving.subscribe());
@@ -118,11 +166,9 @@ impl FloatingIps {
             handle: self,
             control,
             kernel,
-            tunnels,
             events,
             process: None,
             sent: None,
-            failing_since: None,
             holders: None,
         };
         loop {
@@ -169,31 +215,24 @@ impl ElectionFeed {
     }
 
     /// Returns `None` until the kernel has this node's published ports, and while the view is older than those.
-    fn wanted(&mut self) -> Option<FloatingSpec> {
+    fn wanted(&self) -> Option<FloatingSpec> {
         let (member, kernel) = (self.control.membership(), self.kernel.borrow().clone());
         let is_leaving = *self.handle.is_leaving.borrow();
-        let broken = |encrypted| {
-            let reports = self.tunnels.monitored(encrypted);
-            let avoided = reports.iter().filter(|(_, report)| report.is_avoided);
-            avoided.map(|(node, _)| *node).collect()
-        };
-        let (mut spec, is_failing) =
-            self.control
-                .with_view(|view| match (member, &view.cluster) {
-                    (None, None) => Some((FloatingSpec::new(), false)),
-                    (Some(member), Some(_)) if (1..=view.revision).contains(&kernel.seen) => {
-                        let spec = weft_translate::floating::spec(view, member.node, is_leaving);
-                        let is_failing = !spec.is_empty()
-                            && (kernel.ports_error.is_some() || is_cut_off(view, broken));
-                        Some((spec, is_failing))
-                    }
-                    _ => None,
-                })?;
-        self.failing_since = is_failing.then(|| self.failing_since.unwrap_or_else(Instant::now));
-        let is_fit = self
-            .failing_since
-            .is_none_or(|since| since.elapsed() < UNFIT_AFTER);
-        spec.values_mut().for_each(|it| it.is_fit = is_fit);
+        let mut spec = self
+            .control
+            .with_view(|view| match (member, &view.cluster) {
+                (None, None) => Some(FloatingSpec::new()),
+                (Some(member), Some(_)) if (1..=view.revision).contains(&kernel.seen) => Some(
+                    weft_translate::floating::spec(view, member.node, is_leaving),
+                ),
+                _ => None,
+            })?;
+        for (address, spec) in &mut spec {
+            let is_holder = self.handle.state(*address).holder == Holder::Node(spec.this.clone());
+            if let Some(fitness) = self.handle.fitness.borrow().get(address) {
+                fitness.apply(spec, is_holder);
+            }
+        }
         Some(spec)
     }
 

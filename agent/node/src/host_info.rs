@@ -1,6 +1,7 @@
 //! Publishes facts about this host in its node's row.
 
 mod addresses;
+mod contacts;
 mod links;
 pub mod moved;
 mod name;
@@ -16,12 +17,13 @@ use ipnet::{IpNet, Ipv4Net};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 use weft_model::command::{Command, NodeChange};
-use weft_model::protocol::{ADDRESS_RANGES, FLOATING_IPS};
+use weft_model::protocol::{ADDRESS_RANGES, FLOATING_IPS, REQUESTS};
 use weft_model::{Node, NodeId, NodeLinks, View, codec};
 use weft_overlay::host::{self, HostFacts};
 use weft_raft::control::ControlPlane;
 
 use self::addresses::{HostAddresses, reported, usable};
+use self::contacts::Contacts;
 use self::moved::AddressTracker;
 use super::this_host;
 
@@ -40,6 +42,7 @@ pub(super) struct FactsKeeper {
     gateway_subnet: Option<Ipv4Net>,
     addresses: HostAddresses,
     moves: AddressTracker,
+    contacts: Contacts,
     due: Instant,
     /// Time of the next periodic check, while the row is outdated.
     wakeup: Option<Instant>,
@@ -59,6 +62,7 @@ impl FactsKeeper {
             gateway_subnet,
             addresses: HostAddresses::default(),
             moves: AddressTracker::default(),
+            contacts: Contacts::default(),
             due: Instant::now(),
             wakeup: None,
             reported: None,
@@ -83,6 +87,9 @@ impl FactsKeeper {
     /// Updates the node's row if it is outdated.
     pub(super) async fn keep(&mut self, view: &View, node: NodeId) {
         let now = Instant::now();
+        if self.contacts.follow(view, now) {
+            self.due = now;
+        }
         if now < self.due {
             return;
         }
@@ -105,7 +112,8 @@ impl FactsKeeper {
         };
         self.moves
             .follow((row, view), (&facts, &here), now, &mut change);
-        let surroundings = surroundings::of(&facts, self.gateway_subnet);
+        let surroundings =
+            surroundings::with_contacts(&facts, self.gateway_subnet, self.contacts.addresses());
         let Some(change) = difference(row, (&facts, &here), surroundings, view, change) else {
             self.reported = None;
             if let Some(at) = self.addresses.due() {
@@ -173,7 +181,10 @@ fn difference(
     if are_known && interfaces != row.interfaces {
         change.interfaces = Some(interfaces);
     }
-    let links = links::of(facts, own);
+    let mut links = links::of(facts, own);
+    if !view.is_at(REQUESTS) {
+        links.routed.clear();
+    }
     if view.is_at(FLOATING_IPS) && links != *row.links {
         change.links = Some(Arc::new(links));
     }

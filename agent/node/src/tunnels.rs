@@ -111,7 +111,7 @@ impl Tunnels {
     }
 
     /// Follows the nodes that new connections avoid.
-    pub(super) fn avoided(&self) -> watch::Receiver<Avoided> {
+    pub fn avoided(&self) -> watch::Receiver<Avoided> {
         self.0.avoided.subscribe()
     }
 

@@ -1,10 +1,9 @@
 //! Layout of packets, for filters in the kernel.
 
 use weft_netns::Family;
+pub(crate) use weft_netns::half_open::{ACKNOWLEDGEMENT, SEQUENCE};
 
-/// Offsets in a TCP header (RFC 9293 section 3.1).
-pub(crate) const SEQUENCE: u32 = 4;
-pub(crate) const ACKNOWLEDGEMENT: u32 = 8;
+/// Offset of the flags in a TCP header (RFC 9293 section 3.1).
 pub(crate) const FLAGS: u32 = 13;
 pub(crate) const SYN: u8 = 0x02;
 pub(crate) const RST: u8 = 0x04;

@@ -1,8 +1,9 @@
-//! Traces, flows, captures and the history of events.
+//! Traces, flows, captures, tests of requests, and the history of events.
 //!
 //! The agent that receives a request opens a [`Session`] on each node concerned, including its own. A session owns
 //! the rules, sockets and processes of the request, so they end with the client's connection.
 
+mod attempt;
 pub mod capture;
 mod containers;
 pub mod events;
@@ -11,6 +12,8 @@ mod headers;
 mod peer;
 mod place;
 mod policies;
+mod prober;
+mod requests;
 mod session;
 mod trace;
 
@@ -28,6 +31,7 @@ use weft_model::{NetworkId, NodeId, Role, View};
 use weft_overlay::fast::{FastPath, FastPathPause};
 
 pub use self::policies::{PolicyEffects, PolicyQuery};
+pub use self::requests::PortResult;
 pub use self::session::Session;
 
 /// Concurrent traces on one node.
@@ -57,6 +61,8 @@ pub struct ObserverState {
     fast_path: FastPath,
     enforcer: Enforcer,
     recording: flows::Recording,
+    prober: prober::Prober,
+    requests: requests::RequestState,
     traces: Arc<Semaphore>,
     captures: Arc<Semaphore>,
     /// Captures that this node receives, each with its own limit on the rate.
@@ -71,6 +77,8 @@ impl ObserverState {
             fast_path,
             enforcer,
             recording: flows::Recording::default(),
+            prober: prober::Prober::default(),
+            requests: requests::RequestState::default(),
             traces: Arc::new(Semaphore::new(TRACES)),
             captures: Arc::new(Semaphore::new(CAPTURES)),
             relays: Arc::new(Semaphore::new(CAPTURES)),
@@ -102,6 +110,14 @@ impl Observer {
             row.is_some_and(|row| row.settings.fast_path)
         });
         self.state.fast_path.pause(network.to_string(), is_forced)
+    }
+
+    /// Like [`Self::scope`], with the view that this node has without a manager. `None` outside a cluster.
+    fn own_scope(&self) -> Option<Scope> {
+        Some(Scope {
+            this: self.plugin().local_node()?,
+            view: self.plugin().with_view(View::clone),
+        })
     }
 
     async fn scope(&self) -> Result<Scope, ApiError> {

@@ -148,6 +148,14 @@ pub(crate) fn addresses() -> nix::Result<Vec<(IpAddr, String)>> {
     Ok(found.collect())
 }
 
+/// Returns one of the extended TCP counters of the calling thread's namespace.
+pub(crate) fn tcp_counter(wanted: &str) -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/thread-self/net/netstat").ok()?;
+    let mut lines = text.lines().map(str::split_whitespace);
+    let mut counters = lines.next()?.zip(lines.next()?);
+    counters.find(|(name, _)| *name == wanted)?.1.parse().ok()
+}
+
 /// A table that ends with this value or with the process. Dropping it blocks for a transaction.
 pub(crate) struct TemporaryTable(Option<OwnedTable>);
 

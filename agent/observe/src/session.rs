@@ -7,7 +7,8 @@ use tokio::runtime::Handle;
 
 use crate::capture::{CaptureProcess, CaptureStep};
 use crate::flows::{FlowQuery, Watcher};
-use crate::trace::{ArmedTrace, TraceStep};
+use crate::requests::RequestStep;
+use crate::trace::{ArmedTrace, SendResult, TraceStep};
 use crate::{Channel, Observer, PolicyQuery};
 
 /// A request in JSON, which lets later versions add fields. Each response is a `Result` with a message as its error.
@@ -17,6 +18,7 @@ enum SessionRequest {
     Trace(TraceStep),
     Capture(CaptureStep),
     Policy(PolicyQuery),
+    Requests(RequestStep),
     /// Records flows until the session ends, and returns their totals.
     Flows(FlowQuery),
 }
@@ -88,6 +90,13 @@ impl Resources {
             }
             SessionRequest::Trace(TraceStep::Collect(sequence)) => {
                 success(self.trace.take().context(UNARMED)?.collect(sequence)?)
+            }
+            SessionRequest::Trace(TraceStep::Attempt(attempt, slot, limit)) => {
+                success(SendResult::of_attempt(observer, *attempt, slot, limit)?)
+            }
+            SessionRequest::Requests(RequestStep::Greet) => success(()),
+            SessionRequest::Requests(RequestStep::TestRequests) => {
+                success(Handle::current().block_on(observer.test_own_requests()))
             }
             SessionRequest::Policy(query) => success(observer.own_policy_effects(&query)?),
             SessionRequest::Flows(query) => {

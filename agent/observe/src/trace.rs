@@ -5,6 +5,7 @@
 //! for the other hosts of services.
 
 mod armed;
+mod attempts;
 mod origin;
 mod pairs;
 mod path;
@@ -13,7 +14,7 @@ mod probe;
 mod resolve;
 mod rules;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod verdict;
 mod visit;
 
@@ -30,12 +31,14 @@ use weft_api::types::{
 use weft_enforcement::name_servers;
 use weft_model::Role;
 
-pub(crate) use self::armed::{ArmedTrace, TraceStep};
+pub(crate) use self::armed::{ArmedTrace, SendResult, TraceStep};
 use self::armed::{ClientPacket, Collected};
+pub(crate) use self::attempts::is_permitted;
 use self::origin::Origin;
 use self::pairs::HostPair;
 use self::plan::{Stop, TracePlan, policy};
 use self::verdict::Evidence;
+pub(crate) use self::verdict::{TraceEnd, misrouted};
 use crate::peer::Peer;
 use crate::{Observer, Scope};
 
@@ -208,7 +211,21 @@ impl Observer {
         wait: Duration,
     ) -> Result<Trace, ApiError> {
         let mut warnings = Vec::new();
-        let mut peers = self.arm(scope, plan, &mut warnings).await;
+        let evidence = self.gather(scope, plan, wait, &mut warnings).await?;
+        Ok(Trace {
+            warnings,
+            ..evidence.conclude()
+        })
+    }
+
+    async fn gather<'a>(
+        &self,
+        scope: &'a Scope,
+        plan: &'a TracePlan,
+        wait: Duration,
+        warnings: &mut Vec<Warning>,
+    ) -> Result<Evidence<'a>, ApiError> {
+        let mut peers = self.arm(scope, plan, warnings).await;
         let mut evidence = Evidence::new(scope, plan);
         let limit = self.backend.scaled(ANSWER_TIMEOUT);
         let mut sequence = None;
@@ -218,9 +235,11 @@ impl Observer {
                     .iter_mut()
                     .find(|peer| peer.node == node && !peer.is_silent);
                 if let Some(source) = source {
-                    let sent = source
-                        .ask(&TraceStep::Send(place, plan.target, limit), STEP_TIMEOUT)
-                        .await;
+                    let step = match &plan.attempt {
+                        Some((attempt, slot)) => TraceStep::Attempt(attempt.clone(), *slot, limit),
+                        None => TraceStep::Send(place, plan.target, limit),
+                    };
+                    let sent = source.ask(&step, STEP_TIMEOUT).await;
                     evidence.sent = sent.map_err(|error| {
                         let first = warnings.iter().find(|it| it.node == error.node);
                         ApiError::failed(format!(
@@ -231,9 +250,9 @@ impl Observer {
                 }
             }
             Origin::Client(client) => {
-                let packet = await_client(&mut peers, Instant::now() + wait, &mut warnings).await;
+                let packet = await_client(&mut peers, Instant::now() + wait, warnings).await;
                 sequence = packet
-                    .ok_or_else(|| absent(client, plan, &warnings))?
+                    .ok_or_else(|| absent(client, plan, warnings))?
                     .sequence;
                 sleep(limit).await;
             }
@@ -257,14 +276,15 @@ impl Observer {
             .filter(|peer| peer.is_silent)
             .map(|peer| peer.node)
             .collect();
-        Ok(Trace {
-            warnings,
-            ..evidence.conclude()
-        })
+        Ok(evidence)
     }
 
     async fn arm(&self, scope: &Scope, plan: &TracePlan, warnings: &mut Vec<Warning>) -> Vec<Peer> {
-        let spec = &plan.spec(&scope.view, fastrand::u32(..));
+        let mark = match &plan.attempt {
+            Some((attempt, slot)) => attempt.way.signature().sequence(*slot),
+            None => fastrand::u32(..),
+        };
+        let spec = &plan.spec(&scope.view, mark);
         if !plan.places.keys().all(|node| scope.includes(*node)) {
             warnings.push(Warning::new(None, scope.restriction()));
         }

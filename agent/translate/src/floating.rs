@@ -1,13 +1,13 @@
 //! Translates floating IPs into the elections in which a node takes part.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub mod ports;
+
 use std::net::IpAddr;
 
-use weft_model::{FloatingIp, Node, NodeId, ServiceId, View};
+use weft_model::{FloatingIp, Node, NodeId, View};
 use weft_overlay::floating::{AddressSpec, AddressState, FloatingSpec, Holder, SegmentNode};
 
 use crate::mac;
-use crate::services::weight;
 
 /// Returns the floating IPs in this node's subnets. A node that `is_leaving` is no candidate.
 pub fn spec(view: &View, local: NodeId, is_leaving: bool) -> FloatingSpec {
@@ -32,18 +32,21 @@ pub fn spec(view: &View, local: NodeId, is_leaving: bool) -> FloatingSpec {
     specs.collect()
 }
 
-/// Orders the nodes in the subnet of the address with this number: first the candidates that are up and hold the
-/// fewest other addresses. Each address starts at another node, which spreads them when all hosts start together.
+/// Orders the nodes in the subnet of the address with this number: first the candidates that are up, serve the most
+/// ports and hold the fewest other addresses.
+/// Each address starts at another node, which spreads them when all hosts start together.
 fn succession<'a>(view: &'a View, row: &FloatingIp, number: usize) -> Vec<&'a Node> {
     let nodes = view.nodes.values().map(AsRef::as_ref);
     let mut nodes = Vec::from_iter(nodes.filter(|it| it.links.subnet_of(row.address).is_some()));
     let start = number % nodes.len().max(1);
     nodes.rotate_left(start);
+    let host_ports = ports::in_host_mode(view, row.address);
     nodes.sort_by_key(|node| {
         let others = node.links.floating.iter().filter(|it| **it != row.address);
         (
             !row.has_candidate(node),
             view.is_down(node.id),
+            ports::lacking(&host_ports, node.id),
             others.count(),
         )
     });
@@ -66,33 +69,6 @@ pub fn holder(view: &View, address: IpAddr, seen: &AddressState, has_leader: boo
         Some(node) => Holder::Node(node.id.to_string()),
         None => Holder::Missing,
     }
-}
-
-/// Whether a service with ports in ingress mode has all its ready backends behind broken tunnels. `broken` returns the
-/// nodes at the other ends of the encrypted or the plain ones.
-pub fn is_cut_off(view: &View, broken: impl Fn(bool) -> BTreeSet<NodeId>) -> bool {
-    let [plain, encrypted] = [false, true].map(broken);
-    if plain.is_empty() && encrypted.is_empty() {
-        return false;
-    }
-    let is_all_encrypted = view.ingress().is_some_and(|it| it.settings.encrypted);
-    let mut is_cut: BTreeMap<ServiceId, bool> = BTreeMap::new();
-    for row in view.endpoints.values() {
-        if let Some(service) = row.service.and_then(|id| view.services.get(&id))
-            && weight(view, row).is_some_and(|weight| weight > 0)
-            && !view.is_down(row.node)
-        {
-            *is_cut.entry(service.id).or_insert(true) &= service.ingress_ports().any(|port| {
-                let broken = if is_all_encrypted || service.encrypts(port) {
-                    &encrypted
-                } else {
-                    &plain
-                };
-                broken.contains(&row.node)
-            });
-        }
-    }
-    is_cut.into_values().any(|is_cut| is_cut)
 }
 
 #[cfg(test)]

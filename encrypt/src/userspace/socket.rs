@@ -53,11 +53,6 @@ impl EspSocket {
         Self::with(Socket::from(fd))
     }
 
-    /// Returns another handle of the socket.
-    pub(super) fn try_clone(&self) -> io::Result<Self> {
-        Self::with(self.socket.try_clone()?)
-    }
-
     fn with(socket: Socket) -> io::Result<Self> {
         let bytes = |bytes: usize| libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
         let fd = socket.as_fd();

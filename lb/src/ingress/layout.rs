@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_netns::nft::{
-    Elements, KeyType, Map, MapData, MapTarget, TableContent, device_key, set_elements,
+    Counter, Elements, KeyType, Map, MapData, MapTarget, TableContent, device_key, set_elements,
 };
 use weft_netns::octets;
 
@@ -47,10 +47,16 @@ pub(super) enum IngressSet {
     Networks,
     /// Zones by source MAC.
     Zones,
+    /// Counts the SYNs of clients by port.
+    Attempts,
+    /// Counts the answers that accept them.
+    Answers,
 }
 
 impl IngressSet {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 13] = [
+        Self::Answers,
+        Self::Attempts,
         Self::Allowed(Family::V4),
         Self::Allowed(Family::V6),
         Self::Networks,
@@ -87,10 +93,12 @@ impl IngressSet {
             Self::Sources(Family::V4) => "sources4",
             Self::Sources(Family::V6) => "sources6",
             Self::Zones => "zones",
+            Self::Attempts => "attempts",
+            Self::Answers => "answers",
         }
     }
 
-    fn object(self, table: &str) -> Map {
+    pub(super) fn object(self, table: &str) -> Map {
         let nothing = MapTarget::Nothing;
         let mark = MapTarget::value(&[KeyType::MARK]);
         let (key, target): (&[KeyType], _) = match self {
@@ -116,6 +124,7 @@ impl IngressSet {
                 ],
                 MapTarget::RangeEnd,
             ),
+            Self::Attempts | Self::Answers => (&[KeyType::PORT], MapTarget::Counted { size: None }),
             Self::Networks => (&[KeyType::DEVICE], nothing),
             Self::Peers(family) => (&[KeyType::address(family); 2], nothing),
         };
@@ -166,6 +175,7 @@ impl IngressLayout {
                 let marks = sources.map(|(own, mark)| (octets(*own), value(*mark)));
                 marks.collect()
             }
+            IngressSet::Attempts | IngressSet::Answers => counters(&spec.counted_ports),
             IngressSet::Networks => set_elements(spec.networks.iter().map(|name| device_key(name))),
             IngressSet::Zones => {
                 let entries = spec.entries.iter().map(|(mac, number)| {
@@ -202,6 +212,18 @@ impl IngressLayout {
             }
         }
     }
+}
+
+pub(super) fn counters(ports: &BTreeSet<u16>) -> Elements {
+    ports
+        .iter()
+        .map(|port| {
+            (
+                port.to_be_bytes().to_vec(),
+                MapData::Counter(Counter::default()),
+            )
+        })
+        .collect()
 }
 
 fn value(mark: u32) -> MapData {

@@ -5,6 +5,7 @@
 
 mod access;
 mod forward;
+pub(super) mod handshakes;
 mod marks;
 mod outside;
 pub(super) mod paths;
@@ -41,6 +42,8 @@ const TO_MESH: &str = "to-mesh";
 const TO_GATEWAY: &str = "to-gateway";
 const LEAVING: &str = "leaving";
 const FITTING: &str = "fitting";
+const ATTEMPT: &str = "attempt";
+const ANSWER: &str = "answer";
 const LIMITS: &str = "limits";
 
 /// A rule's chain and expressions.
@@ -91,6 +94,8 @@ impl IngressLayout {
         let mut chains = DropReason::ALL.map(|reason| chain(reason.chain())).to_vec();
         chains.extend([
             chain(LIMITS),
+            chain(ATTEMPT),
+            chain(ANSWER),
             chain(LOOPBACK),
             chain(SESSIONS),
             chain(REPLIES),
@@ -123,6 +128,7 @@ impl IngressLayout {
             .to_vec();
         rules.extend(access::loopback(spec));
         if spec.marks {
+            rules.extend(handshakes::rules());
             rules.extend(marks::rules(spec));
             rules.extend(outside::rules(spec));
         }

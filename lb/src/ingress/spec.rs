@@ -67,6 +67,8 @@ pub struct IngressSpec {
     pub peers: BTreeMap<IpAddr, IpAddr>,
     /// Ports whose backends see a node's address instead of the client's.
     pub snat_ports: BTreeSet<ProtocolPort>,
+    /// TCP ports whose [`Handshakes`](super::Handshakes) are counted.
+    pub counted_ports: BTreeSet<u16>,
     /// Restricted ports with the prefixes that may connect. An empty set admits no client.
     pub allowed: BTreeMap<ProtocolPort, BTreeSet<IpNet>>,
     /// Like [`snat_ports`](Self::snat_ports), for one destination address each.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use weft_netns::half_open::{SEQUENCE, Signature};
 use weft_netns::nft::condition::{has_none, is_device, status};
 use weft_netns::nft::{
-    Chain, Counter, CtDirection, CtKey, Expr, Hook, KeyType, Map, MapData, MapTarget, MetaKey,
-    PayloadBase, Register, Rule, TableContent, priority,
+    Chain, CompareOp, Counter, CtDirection, CtKey, Expr, Hook, KeyType, Map, MapData, MapTarget,
+    MetaKey, PayloadBase, Register, Rule, TableContent, priority,
 };
 use weft_netns::octets;
 
@@ -150,6 +151,7 @@ impl StatsLayout {
     fn rules(&self) -> Vec<Rule> {
         use CountedQuantity::{Connections, Received, Sent};
         let (original, reply) = (flows(CtDirection::ORIGINAL), flows(CtDirection::REPLY));
+        let is_no_probe = Signature::ANY.compare(CompareOp::NE, SEQUENCE);
         let mut rules = self.redirect_rules();
         if !self.spec.ports.is_empty() {
             let on_leg =
@@ -158,6 +160,7 @@ impl StatsLayout {
                 &original[..],
                 &count_port(Received),
                 &first(),
+                &is_no_probe,
                 &count_port(Connections),
             ];
             rules.extend([
@@ -175,6 +178,7 @@ impl StatsLayout {
                 &is_outside(MetaKey::INPUT_INDEX),
                 &count(family, Received),
                 &first(),
+                &is_no_probe,
                 &count(family, Connections),
             ];
             let answered = [

@@ -1,5 +1,6 @@
 //! Lists and aborts the TCP connections of the current network namespace.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 
@@ -42,6 +43,40 @@ pub fn list() -> io::Result<Vec<TcpConnection>> {
         }
     });
     Ok(sockets.collect())
+}
+
+/// Returns the connections that wait until their server accepts them: the port, and a number that is never reused.
+///
+/// # Errors
+/// As for [`list`].
+pub fn unaccepted() -> io::Result<BTreeSet<(u16, u64)>> {
+    let listeners = dump(IPPROTO_TCP, StateFlags::LISTEN)?
+        .into_iter()
+        .map(|socket| socket.header);
+    let ports = BTreeSet::from_iter(
+        listeners
+            .filter(|it| it.recv_queue > 0)
+            .map(|it| it.socket_id.source_port),
+    );
+    // The second dump walks a large table.
+    if ports.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let sockets = dump(
+        IPPROTO_TCP,
+        StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT,
+    )?
+    .into_iter()
+    .map(|socket| socket.header);
+    let waiting = sockets.filter(|it| it.inode == 0 && ports.contains(&it.socket_id.source_port));
+    Ok(waiting
+        .map(|it| {
+            (
+                it.socket_id.source_port,
+                u64::from_ne_bytes(it.socket_id.cookie),
+            )
+        })
+        .collect())
 }
 
 /// Aborts a connection: its program gets an error, and its peer a reset.

@@ -8,6 +8,7 @@ pub mod connections;
 pub mod conntrack;
 pub mod engine;
 mod family;
+pub mod half_open;
 pub mod listeners;
 mod namespace;
 mod nfnetlink;

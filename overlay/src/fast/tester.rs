@@ -17,6 +17,7 @@ use super::bridge::{FastBridge, Portal};
 use super::describe;
 use super::spec::{BridgeSpec, LocalSpec};
 use crate::Vtep;
+use crate::kernel::remove_former;
 use crate::names::{self, PORTAL};
 use crate::plan::sandbox::quiet;
 use crate::reach::{self, ProbeSocket, TEST_VNI, TunnelTest, twin};
@@ -112,19 +113,6 @@ impl Drop for Tester {
     fn drop(&mut self) {
         let _ = self.sandbox.change(&requests::delete(PORTAL));
     }
-}
-
-/// Removes the interface of a killed agent, which the kernel may not have done yet.
-fn remove_former(host: &Netns, name: &str) -> Result<(), String> {
-    let mut rtnl = Rtnl::open(host)?;
-    let link = rtnl.link(name).map_err(|error| error.to_string())?;
-    match link.map(|link| LinkView::new(link).link.kind) {
-        // It may vanish meanwhile.
-        Some(Kind::Veth(_)) => drop(rtnl.change(&requests::delete(name))),
-        Some(_) => return Err(format!("another program's interface has the name {name}")),
-        None => {}
-    }
-    Ok(())
 }
 
 /// Attaches a program to a new interface, starts that, and returns its index.

@@ -172,6 +172,14 @@ impl Election {
         let Some(node) = spec.node_with(from) else {
             if message == Message::Claim {
                 self.hear_foreign(from);
+            } else if matches!(message, Message::Question(Question::Offer(_)))
+                && spec.is_willing()
+                && !self.holds()
+            {
+                // Only weft makes offers, so this is a node that was removed while its agent was away.
+                self.role = ElectionRole::Holding(Holding::new(None, now));
+                self.foreign = None;
+                self.last_probe = Some(now);
             }
             return;
         };

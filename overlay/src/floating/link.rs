@@ -12,7 +12,7 @@ use weft_netns::{FrameReceiver, FrameSender};
 
 use super::election::Outgoing;
 use crate::discovery::{self, FRAME_BYTES, Message, Question};
-use crate::host::{self, HostFacts};
+use crate::host::{self, HostFacts, NextHop};
 use crate::spec::Mac;
 
 const RECEIVE_BUFFER: usize = 256 << 10;
@@ -37,10 +37,12 @@ impl Uplink {
         let usable = facts
             .on_ethernet()
             .filter(|(own, link)| own.contains(&address) && link.carrier);
-        // The link that has the address keeps it.
+        let routed = NextHop::to(address).ok().flatten().map(|hop| hop.link);
+        // The link that has the address keeps it. Otherwise the kernel's route decides, as it does for the replies.
         let best = usable.max_by_key(|(own, link)| {
             (
                 facts.floating.contains(&(address, link.index)),
+                routed == Some(link.index),
                 own.prefix_len(),
             )
         });
@@ -53,6 +55,11 @@ impl Uplink {
         });
         uplink.ok_or_else(|| "this host has no link with a carrier in its subnet".to_owned())
     }
+}
+
+/// Returns the host's own address on the link that has a floating IP, or would get it.
+pub fn own_address(facts: &HostFacts, address: IpAddr) -> Option<IpAddr> {
+    Uplink::of(facts, address).ok().map(|uplink| uplink.own)
 }
 
 /// The sockets for one address.

@@ -9,5 +9,5 @@ mod link;
 mod spec;
 
 pub use keeper::{keep, remove_all};
-pub use link::{AddressUser, find_user};
+pub use link::{AddressUser, find_user, own_address};
 pub use spec::{AddressSpec, AddressState, FloatingSpec, FloatingState, Holder, SegmentNode};

@@ -3,6 +3,7 @@ use std::io;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_netns::Family;
 use weft_netns::objects::Mac;
 
 /// Snapshot of the addresses, links and routes of one network namespace.
@@ -22,6 +23,21 @@ pub struct HostFacts {
     pub routes_omitted: usize,
     /// Next hops of the main table's routes.
     pub routers: BTreeSet<RouteNextHop>,
+    /// The main table's default routes, the preferred ones first.
+    pub defaults: BTreeSet<DefaultRoute>,
+    /// IPv6 prefixes that a link reaches without a router, with its index. Only read if an address has no subnet.
+    pub on_link: BTreeSet<(IpNet, u32)>,
+}
+
+/// One link of a default route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DefaultRoute {
+    /// Its IP version.
+    pub family: Family,
+    /// Its metric.
+    pub metric: u32,
+    /// Index of the link.
+    pub ifindex: u32,
 }
 
 /// Next hop of a third-party route.
@@ -72,6 +88,12 @@ pub struct HostLink {
     pub mac: Option<Mac>,
 }
 
+impl HostAddress {
+    pub(super) fn lacks_subnet6(&self) -> bool {
+        self.global && self.address.prefix_len() == 128
+    }
+}
+
 impl HostFacts {
     /// Returns the MTU in bytes of the device with the address `local`, if any.
     pub fn mtu_for(&self, local: IpAddr) -> Option<u32> {
@@ -98,8 +120,27 @@ impl HostFacts {
     /// Returns the lasting addresses on Ethernet links of other programs, with their links.
     pub fn on_ethernet(&self) -> impl Iterator<Item = (IpNet, &HostLink)> {
         let lasting = self.addresses.iter().filter(|it| it.global && it.stable);
-        let placed = lasting.filter_map(|it| Some((it.address, self.link(it.ifindex)?)));
+        let placed = lasting.filter_map(|it| Some((self.subnet_of(it), self.link(it.ifindex)?)));
         placed.filter(|(_, link)| link.mac.is_some() && !is_own_link(&link.name))
+    }
+
+    /// Returns an address with the length of its subnet. That of an address from DHCPv6 is in a route (RFC 5942).
+    pub fn subnet_of(&self, own: &HostAddress) -> IpNet {
+        let routes = self
+            .on_link
+            .iter()
+            .filter(|(prefix, link)| *link == own.ifindex && prefix.contains(&own.address));
+        match routes.map(|(prefix, _)| prefix.prefix_len()).max() {
+            Some(length) if own.lacks_subnet6() => IpNet::new_assert(own.address.addr(), length),
+            _ => own.address,
+        }
+    }
+
+    /// Whether a default route of this IP version uses a link.
+    pub fn has_default(&self, family: Family, link: u32) -> bool {
+        self.defaults
+            .iter()
+            .any(|it| it.family == family && it.ifindex == link)
     }
 
     /// Returns the device with an index.

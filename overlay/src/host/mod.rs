@@ -8,7 +8,9 @@
 mod echo;
 mod facts;
 pub mod firewall;
+mod injector;
 mod monitor;
+mod next_hop;
 mod pick;
 pub mod portmap;
 mod read;
@@ -19,12 +21,16 @@ mod vxlan;
 
 pub use echo::EchoSocket;
 pub(crate) use echo::send_probe;
-pub use facts::{HostAddress, HostError, HostFacts, HostLink, RouteNextHop, is_own_link};
+pub use facts::{
+    DefaultRoute, HostAddress, HostError, HostFacts, HostLink, RouteNextHop, is_own_link,
+};
+pub use injector::Injector;
 pub(crate) use monitor::link_name;
 pub use monitor::{HostMonitor, monitor};
+pub use next_hop::NextHop;
 pub use pick::{PickError, Purpose};
-pub use read::facts;
-pub(crate) use read::links_and_addresses;
+pub use read::{facts, links_and_addresses};
+
 pub use route::{RejectingRoute, mtus_to, unrouted};
 pub(crate) use route::{route_device, route_mtu};
 pub use routes::ROUTES_MAX;

@@ -14,7 +14,9 @@ use tokio::task::JoinHandle;
 use weft_netns::Family;
 use weft_netns::objects::{Mac, interface_address, is_floating, route_address};
 
-use super::facts::{HostAddress, HostError, HostFacts, HostLink, RouteNextHop, is_own_link};
+use super::facts::{
+    DefaultRoute, HostAddress, HostError, HostFacts, HostLink, RouteNextHop, is_own_link,
+};
 use super::routes::summarise;
 use crate::router::PROTOCOL;
 
@@ -29,14 +31,26 @@ const TEMPORARY: AddressFlags = AddressFlags::Secondary;
 /// When the netlink socket cannot be opened or a dump fails. Reading needs no privilege.
 pub async fn facts() -> Result<HostFacts, HostError> {
     let mut facts = links_and_addresses().await?;
-    let prefixes;
-    (prefixes, facts.routers) = foreign_routes(&RouteSocket::open()?, &names(&facts.links)).await?;
+    let names = names(&facts.links);
+    let mut prefixes = Vec::new();
+    let socket = RouteSocket::open()?;
+    for family in Family::ALL {
+        each_foreign_route(&socket, family, &names, |route| {
+            facts.routers.extend(next_hops(route));
+            facts.defaults.extend(defaults(route, family));
+            prefixes.extend(destination(route));
+        })
+        .await?;
+    }
     (facts.routes, facts.routes_omitted) = summarise(prefixes);
     Ok(facts)
 }
 
 /// Like [`facts`], without the routes, of which a host may have a million.
-pub(crate) async fn links_and_addresses() -> Result<HostFacts, HostError> {
+///
+/// # Errors
+/// As for [`facts`].
+pub async fn links_and_addresses() -> Result<HostFacts, HostError> {
     let route = RouteSocket::open()?;
     let links = collect("links", route.handle.link().get().execute()).await?;
     let mut links: Vec<HostLink> = links.iter().map(host_link).collect();
@@ -51,8 +65,21 @@ pub(crate) async fn links_and_addresses() -> Result<HostFacts, HostError> {
         .filter_map(|message| host_address(message, &names))
         .collect();
     addresses.sort_by_key(|a| (a.ifindex, a.address));
+    let mut on_link = BTreeSet::new();
+    if addresses.iter().any(HostAddress::lacks_subnet6) {
+        each_foreign_route(&route, Family::V6, &names, |route| {
+            if let Some(prefix) = destination(route)
+                && prefix.prefix_len() < prefix.max_prefix_len()
+                && next_hops(route).is_empty()
+            {
+                on_link.extend(devices(route).into_iter().map(|link| (prefix, link)));
+            }
+        })
+        .await?;
+    }
     Ok(HostFacts {
         addresses,
+        on_link,
         floating: floating.iter().filter_map(place).collect(),
         links,
         ..HostFacts::default()
@@ -63,28 +90,43 @@ fn names(links: &[HostLink]) -> BTreeMap<u32, &str> {
     links.iter().map(|l| (l.index, l.name.as_str())).collect()
 }
 
-/// Returns the prefixes and routers of all relevant routes. Keeps nothing else, because the table may
-/// be large.
-async fn foreign_routes(
+/// Visits the relevant routes without keeping them, because the table may be large.
+async fn each_foreign_route(
     socket: &RouteSocket,
+    family: Family,
     names: &BTreeMap<u32, &str>,
-) -> Result<(Vec<IpNet>, BTreeSet<RouteNextHop>), HostError> {
-    let (mut prefixes, mut routers) = (Vec::new(), BTreeSet::new());
-    for family in Family::ALL {
-        let mut wanted = RouteMessageBuilder::<IpAddr>::new().build();
-        wanted.header.address_family = family.into();
-        let routes = socket.handle.route().get(wanted).execute();
-        let found = routes.try_filter_map(|route| {
-            let is_foreign = is_foreign(&route, names);
-            if is_foreign {
-                routers.extend(next_hops(&route));
-            }
-            let prefix = destination(&route).filter(|_| is_foreign);
-            std::future::ready(Ok(prefix))
-        });
-        prefixes.extend(collect("routes", found).await?);
+    mut visit: impl FnMut(&RouteMessage),
+) -> Result<(), HostError> {
+    let mut wanted = RouteMessageBuilder::<IpAddr>::new().build();
+    wanted.header.address_family = family.into();
+    let routes = socket.handle.route().get(wanted).execute();
+    let visited = routes.map_ok(|route| {
+        if is_foreign(&route, names) {
+            visit(&route);
+        }
+    });
+    collect("routes", visited).await.map(drop)
+}
+
+fn defaults(route: &RouteMessage, family: Family) -> Vec<DefaultRoute> {
+    if route.header.destination_prefix_length > 0 || route.header.kind != RouteType::Unicast {
+        return Vec::new();
     }
-    Ok((prefixes, routers))
+    let metric = route
+        .attributes
+        .iter()
+        .find_map(|attribute| match attribute {
+            RouteAttribute::Priority(metric) => Some(*metric),
+            _ => None,
+        });
+    let links = devices(route).into_iter();
+    links
+        .map(|ifindex| DefaultRoute {
+            family,
+            metric: metric.unwrap_or(0),
+            ifindex,
+        })
+        .collect()
 }
 
 /// Route socket with its driver task, which ends when this is dropped.
@@ -231,7 +273,7 @@ pub(super) fn table(message: &RouteMessage) -> u32 {
     long.unwrap_or(message.header.table.into())
 }
 
-fn next_hops(message: &RouteMessage) -> Vec<RouteNextHop> {
+pub(super) fn next_hops(message: &RouteMessage) -> Vec<RouteNextHop> {
     let router = |ifindex, attributes: &[RouteAttribute]| {
         let address = attributes.iter().find_map(|attribute| match attribute {
             RouteAttribute::Gateway(address) => route_address(address),

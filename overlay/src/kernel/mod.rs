@@ -1,6 +1,7 @@
 //! Reads and changes the kernel's state of overlay networks.
 
 mod announce;
+mod leftover;
 mod network;
 mod probe;
 pub(crate) mod read;
@@ -23,6 +24,7 @@ use crate::sources::FilterTable;
 use crate::spec::SandboxSpec;
 use crate::{ApplyError, ReconcileReport};
 
+pub(crate) use leftover::remove_former;
 pub(crate) use network::{OverlayContext, Scope};
 pub(crate) use probe::probe;
 pub(crate) use tunnels::{test_device, tunnel_ports, unprivileged_from};

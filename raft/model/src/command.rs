@@ -18,7 +18,7 @@ pub use self::outcome::{CommandResult, Object, Outcome, Refusal, RefusalKind};
 use crate::codec::{self, OLDEST_VERSION, since};
 use crate::protocol::{
     ADDRESS_RANGES, ENCRYPTED_PORTS, FLOATING_IPS, GROWING_NETWORKS, HISTORIES, HOST_PORTS,
-    POLICIES, REPLICAS, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
+    POLICIES, REPLICAS, REQUESTS, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
 };
 use crate::rows::name::{is_alias, is_name, is_plain};
 use crate::rows::{
@@ -26,7 +26,7 @@ use crate::rows::{
     EndpointKind, EndpointMode, FloatingIp, HealthCheck, Hold, Labels, Listener, MacAddr,
     NetworkId, NetworkSettings, NetworkSettingsChange, NodeCertificate, NodeId, NodeLinks,
     NodeStatus, Notice, Policy, PolicyId, PortEncryption, PublishedPort, Revision, Role, Route,
-    Scheduler, ServiceId, ServiceNetwork, SwarmNames, Vni,
+    Scheduler, ServiceId, ServiceNetwork, SwarmNames, TaskPorts, Vni,
 };
 #[cfg(doc)]
 use crate::rows::{Endpoint, Network, Node, Service};
@@ -211,6 +211,15 @@ impl Command {
             Self::SetUnlockKey(_) => return 8,
             Self::UpdateNode { change, .. } if change.port_encryption.is_some() => {
                 return ENCRYPTED_PORTS;
+            }
+            Self::UpdateNode { change, .. }
+                if change.task_ports.is_some()
+                    || change
+                        .links
+                        .as_ref()
+                        .is_some_and(|it| !it.routed.is_empty()) =>
+            {
+                return REQUESTS;
             }
             Self::PutPolicy(_) | Self::RemovePolicy(_) => return POLICIES,
             Self::PutFloatingIp(_) | Self::RemoveFloatingIp(_) => return FLOATING_IPS,
@@ -422,6 +431,12 @@ pub struct NodeChange {
         deserialize_with = "since::read::<14, _, _>"
     )]
     pub port_encryption: Option<PortEncryption>,
+    /// See [`Node::task_ports`].
+    #[serde(
+        serialize_with = "since::write::<14, _, _>",
+        deserialize_with = "since::read::<14, _, _>"
+    )]
+    pub task_ports: Option<Arc<TaskPorts>>,
 }
 
 /// Network to create.

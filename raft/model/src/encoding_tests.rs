@@ -85,6 +85,7 @@ fn commands() -> Vec<Command> {
             change: Box::new(NodeChange {
                 links: None,
                 port_encryption: None,
+                task_ports: None,
                 addr: Some("[2001:db8::2]:2377".parse().unwrap()),
                 data_path_addr: Some("198.18.0.22".parse().unwrap()),
                 underlay_mtu: Some(9000),

@@ -57,6 +57,8 @@ pub const ROUTES_PER_NETWORK: usize = 64;
 pub const HOST_ROUTES: usize = 1024;
 /// Prefixes around one node that subnets from the address pools avoid.
 pub const SURROUNDINGS: usize = 256;
+/// Ports of tasks in host mode that a node reports.
+pub const TASK_PORTS: usize = 256;
 /// Interfaces that one node reports: those of its control address and its VTEP.
 pub const NODE_INTERFACES: usize = 2;
 /// Addresses that one node reports.

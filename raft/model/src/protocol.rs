@@ -79,3 +79,9 @@ pub const DATA_IDENTITY: u16 = 14;
 
 /// The cluster remembers the releases of pinned names, and transfers omit the layers that their receiver has.
 pub const RELEASES: u16 = 14;
+
+/// Nodes test requests, report their routers, and compare their fitness for floating IPs.
+pub const REQUESTS: u16 = 14;
+
+/// Networks grow in a rarely used part of their pool.
+pub const REMOTE_GROWTH: u16 = 14;

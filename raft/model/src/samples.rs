@@ -35,6 +35,7 @@ pub fn node(number: u8, mtu: u32) -> Node {
         updated_ms: 0,
         links: Arc::default(),
         port_encryption: Default::default(),
+        task_ports: Default::default(),
         swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),

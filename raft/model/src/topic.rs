@@ -44,6 +44,8 @@ pub enum Topic {
     Volumes,
     /// Sizes of volumes and paths on the receiving node. It needs protocol 14.
     VolumeSizes,
+    /// How well the receiver serves the ports of a floating IP, for its holder. It needs protocol 14.
+    Fitness,
 }
 
 impl Topic {
@@ -67,6 +69,7 @@ impl Topic {
                 | Self::TestPath
                 | Self::ProbeAddress
                 | Self::VolumeSizes
+                | Self::Fitness
         )
     }
 
@@ -85,6 +88,8 @@ impl Topic {
             Self::TaskLogs | Self::Observe | Self::Container => false,
             // The receiver asks a manager whether the caller has a task with that image.
             Self::Image => true,
+            // Workers hold floating IPs too. The receiver runs one round of probes at a time.
+            Self::Fitness => true,
             // The caller must know the image's digest already.
             Self::ImageUse => true,
             // The answers concern only the caller.

@@ -231,6 +231,7 @@ fn row(id: NodeId, addr: SocketAddr) -> Node {
         updated_ms: 0,
         links: Default::default(),
         port_encryption: Default::default(),
+        task_ports: Default::default(),
         swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),

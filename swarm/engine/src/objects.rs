@@ -230,6 +230,9 @@ impl Health {
 pub struct HostConfig {
     /// `container:` and a name or id, if it uses the namespace of another container.
     pub network_mode: String,
+    /// The requested ports of the host.
+    #[serde(default, deserialize_with = "or_default")]
+    pub port_bindings: PortMap,
     /// Only when inspected.
     pub restart_policy: RestartPolicy,
 }
@@ -250,7 +253,7 @@ pub struct NetworkSettings {
     pub networks: BTreeMap<String, Connection>,
     /// Published ports by `PORT/PROTOCOL`.
     #[serde(deserialize_with = "or_default")]
-    pub ports: BTreeMap<String, Option<Vec<PortBinding>>>,
+    pub ports: PortMap,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -338,34 +341,38 @@ impl Listed {
     }
 }
 
+/// Ports of the host, by the container's `PORT/PROTOCOL`.
+pub type PortMap = BTreeMap<String, Option<Vec<PortBinding>>>;
+
+fn numbered(map: &PortMap) -> Vec<(Protocol, u16, u16)> {
+    let ports = map.iter().flat_map(|(key, bindings)| {
+        bindings.iter().flatten().filter_map(|binding| {
+            let (target, protocol) = key.split_once('/')?;
+            let protocol = if protocol == "udp" {
+                Protocol::Udp
+            } else {
+                Protocol::Tcp
+            };
+            Some((
+                protocol,
+                target.parse().ok()?,
+                binding.host_port.parse().ok()?,
+            ))
+        })
+    });
+    // Docker lists a port once for each IP family.
+    Vec::from_iter(BTreeSet::from_iter(ports))
+}
+
 impl Container {
     /// Returns protocol, target and number of each published port.
     pub fn host_ports(&self) -> Vec<(Protocol, u16, u16)> {
-        let ports = self
-            .network_settings
-            .ports
-            .iter()
-            .flat_map(|(key, bindings)| {
-                bindings.iter().flatten().filter_map(|binding| {
-                    let (target, protocol) = key.split_once('/')?;
-                    let protocol = if protocol == "udp" {
-                        Protocol::Udp
-                    } else {
-                        Protocol::Tcp
-                    };
-                    Some((
-                        protocol,
-                        target.parse().ok()?,
-                        binding.host_port.parse().ok()?,
-                    ))
-                })
-            });
-        // Docker lists a port once for each IP family.
-        ports
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .take(weft_model::limits::PORTS_PER_SERVICE)
-            .collect()
+        numbered(&self.network_settings.ports)
+    }
+
+    /// Returns the ports that were requested with a number, also before the start.
+    pub fn fixed_host_ports(&self) -> Vec<(Protocol, u16, u16)> {
+        numbered(&self.host_config.port_bindings)
     }
 
     pub fn has_health_check(&self) -> bool {

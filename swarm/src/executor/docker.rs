@@ -19,6 +19,7 @@ use weft_tasks::template::Context;
 use weft_tasks::version::Version;
 
 use super::image::{Provided, Pull};
+use super::ports::InspectedPorts;
 use super::runner::{End, Fault, Progress, Runtime, Step, transient};
 use super::{endpoints, files, sightings, volumes, writers};
 use crate::feed::{self, Assigned, Assignment, FileContent, Question};
@@ -52,6 +53,7 @@ pub(super) struct Docker {
     definitions: Mutex<BTreeMap<(ServiceId, Revision), Arc<PerDefinition>>>,
     failed_starts: Mutex<BTreeMap<TaskId, u32>>,
     turns: Turns,
+    pub(super) inspected: watch::Sender<BTreeMap<TaskId, InspectedPorts>>,
 }
 
 impl From<EngineError> for Fault {
@@ -95,10 +97,13 @@ impl Docker {
             definitions: Mutex::default(),
             failed_starts: Mutex::default(),
             turns: Turns::new(AT_ONCE),
+            inspected: watch::Sender::default(),
         }
     }
 
-    pub(super) fn forget_definitions(&self, assignment: &Assignment) {
+    pub(super) fn forget_unassigned(&self, assignment: &Assignment) {
+        self.inspected
+            .send_modify(|all| all.retain(|id, _| assignment.tasks.contains_key(id)));
         lock(&self.definitions).retain(|key, _| {
             assignment
                 .tasks
@@ -238,7 +243,14 @@ impl Runtime for Docker {
                 let task = self
                     .shared
                     .task_of(&assigned.name, &container.config.labels);
-                Ok((task == Some(assigned.task.id)).then_some(container))
+                if task != Some(assigned.task.id) {
+                    return Ok(None);
+                }
+                let ports = InspectedPorts::of(&container);
+                self.inspected.send_if_modified(|all| {
+                    all.insert(assigned.task.id, ports.clone()) != Some(ports)
+                });
+                Ok(Some(container))
             }
             Err(EngineError::NotFound(_)) => Ok(None),
             Err(error) => Err(transient(error)),

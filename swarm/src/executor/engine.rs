@@ -53,6 +53,7 @@ impl Executor {
             "type": ["container", "volume", "plugin", "daemon", "image"],
             "event": [
                 "create", "destroy", "start", "die", "health_status", "enable", "disable", "reload",
+                "pause", "unpause",
                 "tag", "load", "pull", "push",
             ],
         });

@@ -12,7 +12,8 @@ use super::Client;
 use crate::REQUEST_TIMEOUT;
 use crate::exit::CliError;
 use crate::types::{
-    CaptureItem, CaptureRequest, Event, FlowReport, FlowsRequest, HistoryQuery, Trace, TraceRequest,
+    CaptureItem, CaptureRequest, Event, FlowReport, FlowsRequest, HistoryQuery, RequestTests,
+    Trace, TraceRequest,
 };
 
 /// Maximum size of a line; sufficient for the names of 100,000 endpoints in a capture.
@@ -43,6 +44,11 @@ impl Client {
                 .ask(Method::POST, "/v1/trace", self.encode(request)?, limit)
                 .await?,
         )
+    }
+
+    /// See [`crate::ApiBackend::test_requests`].
+    pub async fn test_requests(&self) -> Result<RequestTests, CliError> {
+        self.get("/v1/diagnosis/requests").await
     }
 
     /// See [`crate::ApiBackend::flows`].

@@ -184,6 +184,7 @@ fn a_node(byte: u8, name: &str) -> Node {
         updated_ms: 0,
         links: Default::default(),
         port_encryption: Default::default(),
+        task_ports: Default::default(),
         swarm: Default::default(),
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),

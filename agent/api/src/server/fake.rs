@@ -260,6 +260,9 @@ impl ApiBackend for Fake {
             FloatingIp::default(),
         )
     }
+    fn test_requests(&self) -> ApiFuture<'_, RequestTests> {
+        self.reply("test_requests".into(), RequestTests::default())
+    }
     fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace> {
         self.reply(format!("{request:?}"), Trace::default())
     }

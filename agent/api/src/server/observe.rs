@@ -17,7 +17,7 @@ use super::Api;
 use super::answer::{ApiResult, ErrorResponse, JsonBody, QueryString};
 use crate::types::{
     ApiError, CaptureItem, CaptureRequest, Event, EventType, EventsQuery, FlowReport, FlowsRequest,
-    HistoryQuery, Trace, TraceRequest,
+    HistoryQuery, RequestTests, Trace, TraceRequest,
 };
 
 pub(super) fn documented() -> OpenApiRouter<Api> {
@@ -25,6 +25,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
         .routes(routes!(events))
         .routes(routes!(history))
         .routes(routes!(trace))
+        .routes(routes!(test_requests))
         .routes(routes!(flows))
         .routes(routes!(capture))
 }
@@ -79,6 +80,16 @@ async fn trace(
     Ok(Json(
         trace.ok_or_else(|| ApiError::failed("the agent stopped"))??,
     ))
+}
+
+/// Test published ports, services, names and egress, and trace the failures
+#[utoipa::path(get, path = "/v1/diagnosis/requests", tag = "traffic", responses(
+    (status = 200, description = "success", body = RequestTests),
+    (status = "default", description = "refused", body = ApiError)
+))]
+async fn test_requests(State(api): State<Api>) -> ApiResult<RequestTests> {
+    let _permit = api.reader()?;
+    Ok(Json(api.backend.test_requests().await?))
 }
 
 /// Record flows until the connection ends, and stream their totals every two seconds

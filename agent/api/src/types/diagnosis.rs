@@ -46,6 +46,17 @@ pub struct Diagnosis {
     pub reports: Vec<Finding>,
 }
 
+/// Results of test requests: to published ports, to services, for names, and to the outside.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RequestTests {
+    /// Names of the nodes that have sent them.
+    pub nodes: Vec<String>,
+    /// The failures.
+    pub findings: Vec<Finding>,
+    /// Requests that were not tested, one line for each reason.
+    pub untested: Vec<String>,
+}
+
 /// A faulty tunnel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PathReport {

@@ -104,6 +104,11 @@ impl Finding {
         Self::caused(severity, advice.cause, advice.reason, remedy)
     }
 
+    /// Whether the tests of requests have found it.
+    pub fn is_of_requests(&self) -> bool {
+        self.cause == Cause::NoRouter || self.check == check_of(Cause::PortFails)
+    }
+
     /// Sets the subject.
     pub fn about(self, subject: impl ToString) -> Self {
         Self {

@@ -61,6 +61,9 @@ pub struct FloatingIpCreateRequest {
     /// See `NodeSelection`.
     #[serde(default)]
     pub node_labels: BTreeMap<String, String>,
+    /// Accept an address that another program, such as keepalived, has put on a node. weft takes it when that releases it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub take_over: bool,
 }
 
 impl From<IpAddr> for FloatingIpCreateRequest {
@@ -68,6 +71,7 @@ impl From<IpAddr> for FloatingIpCreateRequest {
     fn from(address: IpAddr) -> Self {
         Self {
             address,
+            take_over: false,
             nodes: Vec::new(),
             node_labels: BTreeMap::new(),
         }

@@ -33,8 +33,8 @@ mod workload;
 
 pub use capture::{CaptureItem, CaptureProtocol, CaptureRequest, CapturedPacket};
 pub use diagnosis::{
-    Diagnosis, Disk, EspReport, MissingRoute, PathFault, PathReport, SmallMtu, TestPackets,
-    TunnelReport,
+    Diagnosis, Disk, EspReport, MissingRoute, PathFault, PathReport, RequestTests, SmallMtu,
+    TestPackets, TunnelReport,
 };
 pub use endpoint::{Endpoint, EndpointState, Kind};
 pub use event::{

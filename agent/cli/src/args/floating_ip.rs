@@ -27,6 +27,9 @@ another one takes the address within about a second, even without a manager.")]
         /// The nodes that may hold it.
         #[command(flatten)]
         selection: SelectionArgs,
+        /// Accept an address that keepalived or a similar program has on a node
+        #[arg(long)]
+        take_over: bool,
     },
     /// List all floating IPs and their holders
     #[command(visible_alias = "list")]

@@ -1,4 +1,4 @@
-//! `weft doctor`: tests this host and its paths to the other nodes, adds the reports of the other nodes, and prints a
+//! `weft doctor`: tests this host, its paths and requests, adds the reports of the other nodes, and prints a
 //! remedy for each finding.
 //!
 //! - [`read`] collects facts from the agent and the host.
@@ -39,10 +39,19 @@ const BRIEF: [Cause; 4] = [
     Cause::NotProgrammed,
 ];
 
+struct Examination {
+    findings: Vec<Finding>,
+    unexamined: Vec<Unexamined>,
+    untested: Vec<String>,
+}
+
 /// Runs all checks. The most severe findings come first.
-async fn examine(client: &Client) -> (Vec<Finding>, Vec<Unexamined>) {
+async fn examine(client: &Client) -> Examination {
     let started = Instant::now();
-    let (mut facts, installation) = read::facts(client, Some(DATA_PATH_PORT)).await;
+    let ((mut facts, installation), requests) = tokio::join!(
+        read::facts(client, Some(DATA_PATH_PORT)),
+        read::requests(client)
+    );
     // Tests of a broken path take most of the time limit, and an outage is no time to wait.
     let deadline = (Instant::now() + SETTLING).min(started + read::LIMIT);
     while is_unsettled(&facts) && Instant::now() < deadline {
@@ -50,10 +59,20 @@ async fn examine(client: &Client) -> (Vec<Finding>, Vec<Unexamined>) {
         sleep(SETTLING_POLL).await;
         read::refresh(client, &mut facts).await;
     }
+    // Fresh results replace those that the same nodes have reported.
+    let reports = &mut facts.diagnosis.reports;
+    reports.retain(|it| {
+        !(it.is_of_requests() && it.nodes.iter().all(|node| requests.nodes.contains(node)))
+    });
+    reports.extend(requests.findings);
     let mut findings = checks::list(&facts, checks::own(&facts));
     findings.extend(installation_checks::examine(&installation));
     findings.sort();
-    (findings, facts.status.unwrap_or_default().unexamined)
+    Examination {
+        findings,
+        unexamined: facts.status.unwrap_or_default().unexamined,
+        untested: requests.untested,
+    }
 }
 
 /// A node without an agent fails the tunnel test, which must not be reported after that agent has returned.
@@ -99,7 +118,11 @@ pub(crate) async fn run(
     format: Format,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let (findings, unexamined) = examine(client).await;
+    let Examination {
+        findings,
+        unexamined,
+        untested,
+    } = examine(client).await;
     match format {
         Format::Json => {
             let text = serde_json::to_string_pretty(&findings)
@@ -112,6 +135,9 @@ pub(crate) async fn run(
             }
             print(&findings, "", out)?;
             print_unexamined(&unexamined, out)?;
+            for line in untested {
+                writeln!(out, "Not tested: {}.", terminal::line(&line))?;
+            }
         }
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_api::types::{Diagnosis, Network};
+use weft_api::types::{Diagnosis, Network, RequestTests};
 use weft_host::checks::{AddressRange, Facts, FileFacts};
 use weft_host::config::Config;
 use weft_overlay::host;
@@ -74,6 +74,20 @@ pub(super) async fn facts(client: &Client, port: Option<u16>) -> (Facts, Install
         ..Facts::now()
     };
     (facts, installation)
+}
+
+/// Lets the agent test requests. That may take long, so it must respond first.
+pub(super) async fn requests(client: &Client) -> RequestTests {
+    if optional(client.status()).await.node.is_none() {
+        return RequestTests::default();
+    }
+    client
+        .test_requests()
+        .await
+        .unwrap_or_else(|error| RequestTests {
+            untested: vec![format!("requests ({error})")],
+            ..RequestTests::default()
+        })
 }
 
 /// Reads the status and the nodes again.

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_api::types::{Finding, Severity};
+use weft_api::types::{Cause, Finding, Severity};
 use weft_api::types::{Node, Role, Status};
 use weft_host::checks::{self, Facts};
 use weft_host::config::Config;
@@ -116,6 +116,12 @@ impl HostReport {
 
 fn findings(facts: &Facts, installation: &Installation, is_member: bool) -> Vec<Finding> {
     let mut findings = checks::local(facts);
+    // An upgrade is undone if an error appears, and agents up to 0.4.0 did not report these under such a check.
+    for finding in &mut findings {
+        if [Cause::Offload, Cause::Store].contains(&finding.cause) {
+            finding.severity = Severity::Warning;
+        }
+    }
     findings.extend(installation_checks::examine(installation));
     findings.sort();
     if facts.status.is_some() || installation.agent != Silence::Stopped {

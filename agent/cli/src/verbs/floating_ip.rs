@@ -20,12 +20,17 @@ pub(super) async fn run(
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
     match command {
-        FloatingIpCommand::Create { address, selection } => {
+        FloatingIpCommand::Create {
+            address,
+            selection,
+            take_over,
+        } => {
             let NodeSelection { nodes, node_labels } = selection.into();
             let request = FloatingIpCreateRequest {
                 address,
                 nodes,
                 node_labels,
+                take_over,
             };
             print(&client.floating_ip_create(&request).await?, out)?;
         }

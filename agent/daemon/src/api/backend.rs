@@ -12,9 +12,9 @@ use weft_api::types::{
     HistoryQuery, InitRequest, JoinRequest, Joined, KeyChange, LeaveRequest, Network,
     NetworkCreateRequest, NetworkUpdateRequest, Node, NodeSelection, NodeUpdateRequest, Policy,
     PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest, PolicyUpdateRequest,
-    RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, Status,
-    Token, Trace, TraceRequest, UnlockKey, UnlockRequest, Volume, VolumeAcceptRequest,
-    VolumesQuery,
+    RequestTests, RestoreQuery, Role, Service, ServiceAnswer, ServiceCreateRequest,
+    ServiceUpdateRequest, Status, Token, Trace, TraceRequest, UnlockKey, UnlockRequest, Volume,
+    VolumeAcceptRequest, VolumesQuery,
 };
 use weft_api::{ApiBackend, ApiFuture, WaitFor, lookup};
 use weft_model::BackupFile;
@@ -332,6 +332,10 @@ impl ApiBackend for Daemon {
 
     fn floating_ip_remove(&self, address: IpAddr) -> ApiFuture<'_, FloatingIp> {
         Box::pin(self.remove_floating_ip(address))
+    }
+
+    fn test_requests(&self) -> ApiFuture<'_, RequestTests> {
+        Box::pin(async { Ok(self.observer().test_requests().await) })
     }
 
     fn trace(&self, request: TraceRequest) -> ApiFuture<'_, Trace> {

@@ -91,6 +91,7 @@ impl Callees {
             }
             Topic::TestTunnel => encode(&test(false).map(|(arrives, _)| arrives))?,
             Topic::TestPath => encode(&test(decode(&body)?))?,
+            Topic::Fitness => encode(&daemon.answer_fitness(caller, decode(&body)?).await?)?,
             Topic::OwnFindings => daemon.own_report().await?,
             Topic::ProbeAddress => encode(
                 &find_user(decode(&body)?)

@@ -103,6 +103,8 @@ async fn cheap(daemon: &Daemon) -> Diagnosis {
     let own = daemon.member_view(|view, this| Ok(view.nodes.get(&this).cloned()));
     warnings.extend(own.iter().flatten().flat_map(|own| lost_addresses(own)));
     warnings.extend(daemon.enforcer.warnings());
+    let held = own.iter().flatten().flat_map(|own| &own.links.floating);
+    warnings.extend(held.filter_map(|address| daemon.floating.warning(*address)));
     let (faults, tunnels) = (daemon.fast_path.faults(), daemon.tunnels.monitored(false));
     let fault = |view: &_| super::fast_path::fault(&faults, view, &tunnels);
     warnings.extend(daemon.control.with_view(fault));

@@ -159,6 +159,7 @@ impl Daemon {
             let mut facts = self.own_facts().await;
             self.excuse_restarts(&mut facts);
             let mut findings = checks::own(&facts);
+            findings.extend(self.observer().request_findings());
             findings.sort();
             let is_quiet = findings.is_empty();
             let has_new = sightings.keep_lasting(&mut findings, Instant::now());

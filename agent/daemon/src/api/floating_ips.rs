@@ -1,6 +1,8 @@
 //! Creates, changes and removes floating IPs.
 
 mod describe;
+mod fitness;
+mod standing;
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use weft_api::types::{
 };
 use weft_model::command::Command;
 use weft_model::protocol::FLOATING_IPS;
-use weft_model::state::check_floating_ip;
+use weft_model::state::{address_owner, check_floating_ip};
 use weft_model::topic::Topic;
 use weft_model::{FloatingIp as Row, MacAddr, Node, NodeId, Revision, Role, View};
 use weft_node::call::call;
@@ -39,14 +41,37 @@ impl Daemon {
             address,
             nodes,
             node_labels,
+            take_over,
         } = request;
         let row = self.floating_row(address, 0, NodeSelection { nodes, node_labels })?;
         self.until(REPORT_TIMEOUT, |view| check_floating_ip(view, &row).is_ok())
             .await;
         self.control
             .with_view(|view| check_floating_ip(view, &row))?;
-        self.check_unanswered(&row).await?;
-        self.put_floating_ip(row).await
+        let owner = self
+            .control
+            .with_view(|view| address_owner(view, address).map(|node| node.name.clone()));
+        let Some(owner) = owner else {
+            self.check_unanswered(&row).await?;
+            return self.put_floating_ip(row).await;
+        };
+        if !take_over {
+            return Err(ApiError::new(
+                ErrorCode::Conflict,
+                format!(
+                    "address {address} belongs to node {owner}; use a free address of the hosts' subnet, or --take-over if \
+                 keepalived has put it there"
+                ),
+            ));
+        }
+        self.propose(Command::PutFloatingIp(Box::new(row))).await?;
+        let message = format!(
+            "weft takes {address} when the program on {owner} releases it; stop that on the other nodes first"
+        );
+        Ok(FloatingIp {
+            warnings: vec![Warning::new(None, message)],
+            ..self.describe_floating_ip(address)?
+        })
     }
 
     pub(super) async fn update_floating_ip(

@@ -11,7 +11,7 @@ use weft_base::session::Session;
 use weft_model::command::{Command, NodeChange, ServiceSpec};
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
-use weft_model::{BackendState, Endpoint, EndpointId, NodeId, Role, SwarmNames};
+use weft_model::{BackendState, Endpoint, EndpointId, NodeId, Role};
 use weft_raft::transport::FrameStream;
 use weft_swarm::{Departure, Frames, SwarmBackend};
 
@@ -56,11 +56,8 @@ impl SwarmBackend for Daemon {
         })
     }
 
-    fn report_swarm(&self, id: NodeId, names: Arc<SwarmNames>) -> ApiFuture<'_, ()> {
-        let change = Box::new(NodeChange {
-            swarm: Some(names),
-            ..NodeChange::default()
-        });
+    fn report_node(&self, id: NodeId, change: NodeChange) -> ApiFuture<'_, ()> {
+        let change = Box::new(change);
         Box::pin(async move {
             self.propose(Command::UpdateNode { id, change })
                 .await

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_model::{MacAddr, NodeLinks, limits};
+use weft_netns::Family;
 use weft_overlay::host::HostFacts;
 
 /// Returns the host's Ethernet links, except its bridges for containers. `own` are the node's advertised addresses.
@@ -33,8 +34,13 @@ pub(super) fn of(facts: &HostFacts, own: [IpAddr; 2]) -> NodeLinks {
         macs.extend(mac.map(|mac| MacAddr(mac.0)));
     }
     let floating = facts.floating.iter().map(|(address, _)| *address);
+    let addresses: BTreeSet<IpNet> = subnets.into_values().collect();
+    let routed = found.iter().filter(|(own, link)| {
+        addresses.contains(own) && facts.has_default(Family::of(own.addr()), link.index)
+    });
     NodeLinks {
-        addresses: subnets.into_values().collect(),
+        routed: routed.map(|(own, _)| *own).collect(),
+        addresses,
         macs,
         floating: floating.take(limits::FLOATING_IPS).collect(),
     }

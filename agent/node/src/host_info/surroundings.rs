@@ -27,6 +27,17 @@ pub fn of(facts: &HostFacts, gateway: Option<Ipv4Net>) -> Vec<Ipv4Net> {
     around(facts, &name_servers(), gateway)
 }
 
+/// Like [`of`], with further machines that the host uses.
+pub(super) fn with_contacts(
+    facts: &HostFacts,
+    gateway: Option<Ipv4Net>,
+    contacts: impl Iterator<Item = IpAddr>,
+) -> Vec<Ipv4Net> {
+    let mut servers = name_servers();
+    servers.extend(contacts);
+    around(facts, &servers, gateway)
+}
+
 fn around(facts: &HostFacts, servers: &[IpAddr], gateway: Option<Ipv4Net>) -> Vec<Ipv4Net> {
     let routers = facts.routers.iter().map(|router| router.address);
     let is_routed = |ip: &IpAddr| facts.routes.iter().any(|route| route.contains(ip));

@@ -2,7 +2,7 @@
 //!
 //! A node is marked down when its agent is unreachable. Its containers may still run, for example while the
 //! agent is replaced, and so may their flows. Flows are removed only when the backend itself stops
-//! responding. The test is a TCP connection from the flow's own namespace to the port that it uses; a live
+//! responding. The test is a half-open connection from the flow's own namespace to the port that it uses; a live
 //! host accepts or refuses it. Flows that another backend can take over are removed within seconds, established
 //! TCP connections only after a silence that is no longer a pause.
 
@@ -15,15 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 use weft_base::backoff::Backoff;
 use weft_lb::spec::{Backend, ServiceKey};
 use weft_netns::Netns;
+use weft_netns::half_open::{Dialer, HalfOpen, Signature, source_for};
 use weft_overlay::NetnsRef;
 use weft_translate::services::DownBackends;
 
@@ -151,9 +150,11 @@ async fn ask(suspects: Arc<Suspects>) -> ProbeResults {
             netns,
             address,
         } = question;
-        let socket = spawn_blocking(move || socket(&netns, address)).await;
-        let answered = match socket.map_err(io::Error::other).flatten() {
-            Ok(socket) => answers(socket, address).await,
+        let sent =
+            spawn_blocking(move || netns.visit(|| send(address)).map_err(io::Error::other)?).await;
+        let answered = match sent.map_err(io::Error::other).flatten() {
+            Ok(Some((dialer, probe))) => answers(&dialer, &probe).await,
+            Ok(None) => false,
             Err(error) => {
                 debug!(%address, %error, "cannot probe the backend; keeping its flows");
                 true
@@ -198,23 +199,27 @@ fn questions_from(
     Ok(in_use.map(question).collect())
 }
 
-/// Creates the socket of a probe. Blocks.
-fn socket(netns: &Netns, address: SocketAddr) -> io::Result<Socket> {
-    let domain = Domain::for_address(address);
-    let socket = netns.socket(domain, Type::STREAM, Some(Protocol::TCP));
-    let socket = socket.map_err(io::Error::other)?;
-    socket.set_nonblocking(true)?;
-    Ok(socket)
+/// Sends a probe from the calling thread's namespace. Returns `None` without a route.
+fn send(to: SocketAddr) -> io::Result<Option<(Dialer, HalfOpen)>> {
+    let Ok(from) = source_for(to) else {
+        return Ok(None);
+    };
+    let dialer = Dialer::open(from)?;
+    let probe = HalfOpen::new(from, to, Signature::ANY.sequence(0));
+    dialer.send(&probe);
+    Ok(Some((dialer, probe)))
 }
 
 /// Whether the host responds, be it by refusing the connection.
-async fn answers(socket: Socket, address: SocketAddr) -> bool {
-    let connect = TcpSocket::from_std_stream(socket.into()).connect(address);
-    match timeout(ANSWER, connect).await {
-        Ok(Ok(_)) => true,
-        Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
-        Err(_) => false,
+async fn answers(dialer: &Dialer, probe: &HalfOpen) -> bool {
+    let deadline = Instant::now() + ANSWER;
+    while Instant::now() < deadline {
+        sleep(ANSWER / 25).await;
+        if dialer.answered().any(|port| port == probe.from.port()) {
+            return true;
+        }
     }
+    false
 }
 
 async fn remove_flows(site: FlowNamespace, silent: Vec<Suspect>, removal: Removal) {
@@ -279,19 +284,5 @@ mod tests {
         let left = worth_probing(&of(&[(1, false), (2, false), (3, true)]), &asked);
         assert_eq!(left, of(&[(1, false), (3, true)]));
         assert!(worth_probing(&of(&[(2, false)]), &asked).is_empty());
-    }
-
-    #[tokio::test]
-    async fn live_host_accepts_or_resets() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let socket = || {
-            let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-            socket.set_nonblocking(true).unwrap();
-            socket
-        };
-        assert!(answers(socket(), address).await);
-        drop(listener);
-        assert!(answers(socket(), address).await);
     }
 }

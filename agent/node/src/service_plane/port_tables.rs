@@ -10,17 +10,15 @@ use weft_lb::ingress::{Ingress, IngressError, PathsSpec};
 use weft_lb::spec::{Changes, Protocol, ServiceKey, ServicePorts, Spec};
 use weft_netns::Netns;
 use weft_netns::nft::OwnedTable;
+use weft_overlay::names::BALANCE_TABLE;
 use weft_translate::services::published::Published;
 
 use super::programs::Programs;
 use crate::host_ports::HostPorts;
 use crate::this_host::addresses_on;
 
-/// Name of the nftables table that balances published ports. It differs from the table of a container's
-/// service addresses, because the host's namespace may also be a container's.
-const BALANCE_TABLE: &str = "weft-ports";
 /// Name of the ingress table, which returns replies through their entry node.
-pub const RULES_TABLE: &str = "weft-ingress";
+pub const RULES_TABLE: &str = weft_lb::ingress::TABLE;
 /// Name of the table that selects the mesh of each port.
 const PATHS_TABLE: &str = "weft-mesh";
 

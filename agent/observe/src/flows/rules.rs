@@ -9,6 +9,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use weft_model::Protocol;
+use weft_netns::half_open::Signature;
 use weft_netns::nft::condition::{TCP, UDP, has_none, is_device, is_tcp, is_udp, status};
 use weft_netns::nft::{
     Chain, CompareOp, Counter, CtDirection, CtKey, Expr, Hook, KeyType, Map, MapData, MapTarget,
@@ -17,7 +18,7 @@ use weft_netns::nft::{
 use weft_netns::{Family, from_octets, octets};
 use weft_overlay::names::{DOCKER_GATEWAY, FLOWS_TABLE, HOST_END};
 
-use crate::headers::{ACK, FLAGS, RST, SEQUENCE, SYN};
+use crate::headers::{ACK, ACKNOWLEDGEMENT, FLAGS, RST, SEQUENCE, SYN};
 use crate::place::Place;
 
 const R: Register = Register::R1;
@@ -191,6 +192,7 @@ impl FlowRules<'_> {
         let (family, servers) = (self.family, self.name("servers"));
         let [orient, request, reply] = ["orient", "request", "reply"].map(|name| self.chain(name));
         self.dispatch("bridged", &[], &orient);
+        self.skip_probes(&orient);
         let syn = has_flags(SYN);
         self.rule(
             &orient,
@@ -249,6 +251,7 @@ impl FlowRules<'_> {
             ("entering", MetaKey::OUTPUT_NAME, false),
         ] {
             let chain = self.chain(hook);
+            self.skip_probes(&chain);
             for gateway in [HOST_END, DOCKER_GATEWAY] {
                 self.dispatch(hook, &is_device(device, gateway), &chain);
             }
@@ -333,6 +336,24 @@ impl FlowRules<'_> {
             timeout_ms: None,
         };
         self.rule("entering", &[&request, &[rest.constant([0; 8]), count]]);
+    }
+
+    /// Lets the packets of half-open probes pass uncounted. A segment with data never has their flags.
+    fn skip_probes(&mut self, chain: &str) {
+        let probes = self.chain(&format!("probes-{chain}"));
+        for offset in [SEQUENCE, ACKNOWLEDGEMENT] {
+            self.rule(
+                chain,
+                &[
+                    &Signature::ANY.compare(CompareOp::EQ, offset),
+                    &is_tcp(),
+                    &[Expr::jump(&probes)],
+                ],
+            );
+        }
+        for flags in [SYN, SYN | ACK, RST, RST | ACK] {
+            self.rule(&probes, &[&has_flags(flags), &[Expr::ACCEPT]]);
+        }
     }
 
     fn dispatch(&mut self, from: &str, condition: &[Expr], to: &str) {

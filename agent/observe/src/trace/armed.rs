@@ -24,7 +24,9 @@ use weft_overlay::names::trace_table;
 use super::probe;
 use super::rules::{PacketKind, ProbeSpec, Selector};
 use super::visit::{self, Visit};
-use crate::place::{Place, TemporaryTable};
+use crate::attempt::{Attempt, Fate};
+use crate::place::{Place, TemporaryTable, tcp_counter};
+use crate::prober::volley;
 use crate::{Observer, TRACES};
 
 /// Namespaces of one trace on one node. Each takes three descriptors.
@@ -43,6 +45,8 @@ pub(crate) enum TraceStep {
     Arm(ProbeSpec, Vec<Place>),
     /// Sends the probe, and waits this long for its answer.
     Send(Place, SocketAddr, Duration),
+    /// Like `Send`, for one probe of an attempt with this slot of sequence numbers.
+    Attempt(Box<Attempt>, u8, Duration),
     /// Waits briefly for a client's packet.
     Await,
     /// Ends the trace, and returns the passages of the packet with this sequence number.
@@ -84,6 +88,32 @@ pub(crate) struct ClientPacket {
 pub(crate) struct Collected {
     pub(super) visits: Vec<Visit>,
     pub(super) overflowed: bool,
+}
+
+impl SendResult {
+    /// Answers [`TraceStep::Attempt`].
+    pub(crate) fn of_attempt(
+        observer: &Observer,
+        attempt: Attempt,
+        slot: u8,
+        limit: Duration,
+    ) -> Result<Self> {
+        let start = Instant::now();
+        let losses = volley(
+            observer,
+            &[Attempt {
+                copies: 1,
+                ..attempt
+            }],
+            slot,
+            limit,
+        )?;
+        let is_answered = losses.iter().all(|it| it.fate <= Fate::Refused);
+        Ok(Self {
+            round_trip: is_answered.then(|| start.elapsed()),
+            error: None,
+        })
+    }
 }
 
 impl ArmedTrace {
@@ -330,12 +360,5 @@ fn position(socket: &mut NftSocket, rule: &DropRule) -> Option<usize> {
 
 /// The filter leaves no trace message, only this counter of the calling thread's namespace.
 fn reverse_path_drops() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/thread-self/net/netstat").ok()?;
-    let mut lines = text.lines().map(str::split_whitespace);
-    let mut counters = lines.next()?.zip(lines.next()?);
-    counters
-        .find(|(name, _)| *name == "IPReversePathFilter")?
-        .1
-        .parse()
-        .ok()
+    tcp_counter("IPReversePathFilter")
 }

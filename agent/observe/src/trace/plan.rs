@@ -18,6 +18,7 @@ use weft_model::{
 use super::origin::{Origin, permitted, source};
 use super::resolve::Destination;
 use super::rules::{ProbeSpec, Selector};
+use crate::attempt::{Attempt, Way};
 use crate::place::Place;
 use crate::{Scope, containers};
 
@@ -65,6 +66,8 @@ pub(super) struct TracePlan {
     pub(super) endpoints: Vec<Arc<Endpoint>>,
     /// The backends of all meanings of the destination's name.
     pub(super) backends: Vec<Arc<Endpoint>>,
+    /// The attempt that replaces the usual probe, with its slot of sequence numbers.
+    pub(super) attempt: Option<(Box<Attempt>, u8)>,
     /// Endpoints of the source.
     own: Vec<Arc<Endpoint>>,
     /// The possible servers or routers, each with its network unless a published port leads to it.
@@ -88,17 +91,10 @@ impl TracePlan {
         let mut plan = Self {
             source,
             destination: request.destination.clone(),
-            origin,
-            target: SocketAddr::from(([0; 4], to.port)),
             protocol: to.protocol,
-            explanation: Vec::new(),
-            places: BTreeMap::new(),
             endpoints: own.clone(),
-            backends: Vec::new(),
             own: own.clone(),
-            servers: Vec::new(),
-            encrypted: false,
-            published: None,
+            ..Self::empty(origin, SocketAddr::from(([0; 4], to.port)))
         };
         let (node, place) = match origin {
             Origin::Inside(node, place) => (node, place),
@@ -138,7 +134,45 @@ impl TracePlan {
         Ok(plan)
     }
 
-    /// `mark` is a random number.
+    /// Plans the path of a node's attempt.
+    pub(super) fn of_attempt(scope: &Scope, node: NodeId, attempt: &Attempt) -> Result<Self, Stop> {
+        match &attempt.way {
+            Way::Port(entry) => {
+                let mut plan = Self::empty(Origin::Client(entry.client), attempt.target);
+                plan.add_published(&scope.view, &[node], Some(attempt.target.ip()))?;
+                Ok(plan)
+            }
+            Way::Service(from) | Way::Egress(from) | Way::Name(from, _) => {
+                let request = TraceRequest {
+                    source: from.to_string(),
+                    destination: attempt.target.to_string(),
+                    ..TraceRequest::default()
+                };
+                Self::new(scope, &request, None)
+            }
+        }
+    }
+
+    fn empty(origin: Origin, target: SocketAddr) -> Self {
+        Self {
+            source: String::new(),
+            destination: String::new(),
+            origin,
+            target,
+            protocol: Protocol::Tcp,
+            explanation: Vec::new(),
+            places: BTreeMap::new(),
+            endpoints: Vec::new(),
+            backends: Vec::new(),
+            attempt: None,
+            own: Vec::new(),
+            servers: Vec::new(),
+            encrypted: false,
+            published: None,
+        }
+    }
+
+    /// `mark` identifies the probe.
     pub(super) fn spec(&self, view: &View, mark: u32) -> ProbeSpec {
         let (target, mode) = self
             .published

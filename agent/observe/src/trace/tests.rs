@@ -19,7 +19,7 @@ pub(super) fn host(number: u8) -> NodeId {
 /// |---|---|---|
 /// | n1 | e2 on h1, e3 on h3 | s1 with port 8080: e4 on h2 is ready, e5 on h3 unhealthy; s2 is empty |
 /// | n2 | e6 on h2 | |
-pub(super) fn scope() -> Scope {
+pub(crate) fn scope() -> Scope {
     let mut scope = Scope {
         this: host(1),
         view: view(),
@@ -43,7 +43,7 @@ pub(super) fn scope() -> Scope {
 }
 
 /// Changes a row of the view.
-pub(super) fn edit<T: Clone>(row: Option<&mut Arc<T>>) -> &mut T {
+pub(crate) fn edit<T: Clone>(row: Option<&mut Arc<T>>) -> &mut T {
     Arc::make_mut(row.unwrap())
 }
 

@@ -5,9 +5,11 @@
 mod causes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
 use weft_api::types::{Trace, TraceOutcome, TraceVerdict};
 use weft_model::{NodeId, Protocol};
+use weft_overlay::gateway::layout::RULES_OUTSIDE;
 use weft_overlay::names::VXLAN;
 
 use super::armed::SendResult;
@@ -20,6 +22,17 @@ use crate::place::Place;
 
 /// Outcome, cause and remedy.
 type Cause = (TraceOutcome, String, String);
+
+/// The last place of a probe or its answer.
+#[derive(Clone, Copy)]
+pub(crate) struct TraceEnd {
+    pub(crate) node: NodeId,
+    pub(crate) place: Place,
+    /// The node for which it has left.
+    pub(crate) next: Option<NodeId>,
+    /// The address at which a host has received the probe itself.
+    pub(crate) taken_at: Option<SocketAddr>,
+}
 
 /// The observations of all nodes.
 pub(super) struct Evidence<'a> {
@@ -50,6 +63,32 @@ impl<'a> Evidence<'a> {
             verdict,
             ..Trace::default()
         }
+    }
+
+    /// Returns where the probe, or else its answer, was last seen.
+    pub(super) fn end(&self) -> Option<TraceEnd> {
+        let [probe, answer] = [false, true].map(|answer| self.topology.path(&self.visits, answer));
+        let &(server, last) = probe.last()?;
+        let is_reset = answer.iter().any(|(_, visit)| visit.first.is_reset);
+        let is_at_host = last.place == Place::Host && last.kind.is_plain() && last.is_delivered();
+        let end @ (node, visit) = match answer.last() {
+            Some(step) if last.passed && !is_reset && !is_at_host => *step,
+            _ => (server, last),
+        };
+        let is_between_hosts = enters_tunnel(visit)
+            || (visit.place == Place::Host
+                && visit.has_left()
+                && !weft_overlay::host::is_own_link(&visit.output));
+        Some(TraceEnd {
+            node,
+            place: visit.place,
+            next: if is_between_hosts {
+                self.topology.next_node(end)
+            } else {
+                None
+            },
+            taken_at: is_at_host.then_some(last.last.destination),
+        })
     }
 
     fn verdict(&self, probe: &[PathStep<'_>], answer: &[PathStep<'_>]) -> TraceVerdict {
@@ -211,6 +250,14 @@ impl<'a> Evidence<'a> {
                 format!("run 'weft doctor' on {host}"),
             ),
             Some(next) if leaves_host => self.lost_between_hosts(path, next, packet),
+            _ if is_external && visit.kind.is_answer() => (
+                TraceOutcome::NoRoute,
+                format!(
+                    "{here} sends {packet} through {}, which is not the way back",
+                    visit.output
+                ),
+                misrouted(&host, to),
+            ),
             _ if is_external => {
                 let reply = self
                     .sent
@@ -229,6 +276,15 @@ impl<'a> Evidence<'a> {
         };
         self.failure_at(end, cause)
     }
+}
+
+/// Returns the remedy for answers that take a wrong route.
+pub(crate) fn misrouted(host: &str, client: IpAddr) -> String {
+    let ip = if client.is_ipv4() { "ip" } else { "ip -6" };
+    format!(
+        "look for a route or a routing rule, such as a VPN's, with '{ip} rule' and '{ip} route get {client}' on {host}; \
+         rules of other programs need a priority above {RULES_OUTSIDE}"
+    )
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use weft_netns::nft::Verdict;
 use weft_netns::nft::condition::TCP;
 use weft_netns::nft::trace::TraceMessage;
 use weft_netns::{Family, from_octets};
+use weft_overlay::names::{PROBES_TABLE, STATS_TABLE};
 
 use super::rules::{PacketKind, Stage};
 use crate::headers::{ACKNOWLEDGEMENT, FLAGS, IpLayout, RST, SEQUENCE};
@@ -118,8 +119,8 @@ pub(super) fn record(
         let visit = visits
             .iter_mut()
             .rfind(|it| it.id == message.id && !it.passed && it.rule.is_none())?;
-        // The list of sockets explains that refusal.
-        visit.passed = message.table == weft_overlay::names::STATS_TABLE;
+        // The list of sockets explains the first drop, and the second stands for the wire.
+        visit.passed = [STATS_TABLE, PROBES_TABLE].contains(&message.table.as_str());
         visit.rule = (!visit.passed).then(|| DropRule {
             family: message.family.to_owned(),
             table: message.table,

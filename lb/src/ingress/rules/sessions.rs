@@ -7,8 +7,8 @@ use super::R;
 use crate::spec::Family;
 
 /// Offset of the flags in a TCP header, and SYN among them (RFC 9293 section 3.1).
-const FLAGS_AT: u32 = 13;
-const SYN: u8 = 2;
+pub(super) const FLAGS_AT: u32 = 13;
+pub(super) const SYN: u8 = 2;
 
 /// `tcp flags & syn == 0 fib daddr type local socket transparent {0, 1} dnat ip to ip daddr`: preserves
 /// connections that have a socket of the host. If connection tracking was not active before, it takes their

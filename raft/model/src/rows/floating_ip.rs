@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::{Availability, Labels, MacAddr, Node, NodeId, Revision};
+use crate::codec::since;
 
 /// An address that one of several nodes holds. The nodes elect the holder on their segment, without the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +31,12 @@ pub struct NodeLinks {
     pub macs: BTreeSet<MacAddr>,
     /// The floating IPs that it holds. Those of a node that is down may have moved.
     pub floating: BTreeSet<IpAddr>,
+    /// Those of `addresses` whose links have a default route.
+    #[serde(
+        serialize_with = "since::write::<14, _, _>",
+        deserialize_with = "since::read::<14, _, _>"
+    )]
+    pub routed: BTreeSet<IpNet>,
 }
 
 impl FloatingIp {
@@ -56,8 +63,13 @@ impl NodeLinks {
         own.find(|own| own.contains(&address))
     }
 
+    /// Whether the host has a default route on the link of the subnet that contains `address`.
+    pub fn has_router_at(&self, address: IpAddr) -> bool {
+        self.routed.iter().any(|own| own.contains(&address))
+    }
+
     pub(crate) fn bytes(&self) -> usize {
-        self.addresses.len() * size_of::<IpNet>()
+        (self.addresses.len() + self.routed.len()) * size_of::<IpNet>()
             + self.macs.len() * size_of::<MacAddr>()
             + self.floating.len() * size_of::<IpAddr>()
     }

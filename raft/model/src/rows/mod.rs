@@ -22,6 +22,7 @@ mod retired;
 mod route;
 mod service;
 mod swarm;
+mod task_port;
 mod view;
 
 use std::collections::BTreeMap;
@@ -60,6 +61,7 @@ pub use service::{
     SourceMode, aliases_in, aliases_label,
 };
 pub use swarm::{SwarmNames, SwarmService};
+pub use task_port::{TaskPort, TaskPortState, TaskPorts};
 pub use view::{Change, View, WatchItem, has_address, is_of_a_node};
 
 /// Position in the Raft log. State at revision `r` includes every command up to index `r`.

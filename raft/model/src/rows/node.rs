@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use super::{
     CaDigest, Labels, NodeId, NodeLinks, PortEncryption, Protocol, PublishedPort, Revision,
-    ServiceId, SwarmNames,
+    ServiceId, SwarmNames, TaskPorts,
 };
 use crate::cause::{Advice, Cause, Explanation};
 use crate::codec::since;
@@ -118,6 +118,12 @@ pub struct Node {
         deserialize_with = "since::read::<14, _, _>"
     )]
     pub port_encryption: PortEncryption,
+    /// The ports that Docker publishes for its tasks.
+    #[serde(
+        serialize_with = "since::write::<14, _, _>",
+        deserialize_with = "since::read::<14, _, _>"
+    )]
+    pub task_ports: Arc<TaskPorts>,
 }
 
 /// Program that listens on a host port.

@@ -74,6 +74,19 @@ pub enum Change {
 }
 
 impl View {
+    /// Whether an endpoint is a backend that gets new connections, on a node that is up.
+    pub fn is_serving(&self, row: &Endpoint) -> bool {
+        // A task serves until the planner replaces it.
+        let is_active = self.nodes.get(&row.node).is_some_and(|node| {
+            node.availability != super::Availability::Drain || row.is_of_task()
+        });
+        row.service.is_some()
+            && row.backend == super::BackendState::Ready
+            && row.weight > 0
+            && is_active
+            && !self.is_down(row.node)
+    }
+
     /// Applies the changes that lead to `revision`. Older revisions are ignored, so changes may be sent
     /// twice.
     pub fn apply(&mut self, revision: Revision, changes: &[Change]) {

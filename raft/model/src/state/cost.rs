@@ -83,6 +83,7 @@ pub(super) fn of_node(node: &Node) -> usize {
         + node.paths.len() * size_of::<(NodeId, u32)>()
         + node.swarm.bytes()
         + node.links.bytes()
+        + node.task_ports.len() * size_of::<((crate::Protocol, u16), crate::TaskPort)>()
         + of_labels(&node.labels)
 }
 

@@ -10,7 +10,8 @@ use super::refuse::{conflict, exhausted, in_use, invalid, name_taken, not_found,
 use super::{Change, CommandDecision, Object, Revision, State, check, subnet};
 use crate::command::Refusal;
 use crate::limits::{FLOATING_IPS, NODE_ADDRESSES};
-use crate::rows::{FloatingIp, NodeLinks, View, has_address};
+use crate::protocol::REQUESTS;
+use crate::rows::{FloatingIp, Node, NodeLinks, View, has_address};
 
 /// Subnets that a refusal names.
 const EXAMPLES: usize = 4;
@@ -85,6 +86,14 @@ pub fn check_floating_ip(view: &View, wanted: &FloatingIp) -> Result<(), Refusal
     check_selection(view, wanted)
 }
 
+/// Returns the node on which another program has put an address. A node may still report a floating IP that was just removed.
+pub fn address_owner(view: &View, address: IpAddr) -> Option<&Node> {
+    view.nodes
+        .values()
+        .map(AsRef::as_ref)
+        .find(|it| has_address(it, address) && !it.links.floating.contains(&address))
+}
+
 fn removed(address: IpAddr) -> Refusal {
     not_found(format_args!("floating IP {address} has been removed"))
 }
@@ -95,10 +104,9 @@ fn check_unused(view: &View, address: IpAddr) -> Result<(), Refusal> {
             "address {address} lies in {range}, which is reserved ({purpose}); use a free address of the hosts' subnet"
         )));
     }
-    // A node may still report a floating IP that has just been removed.
-    let mut nodes = view.nodes.values();
-    if let Some(node) =
-        nodes.find(|it| has_address(it, address) && !it.links.floating.contains(&address))
+    // From this protocol on, the proposer decides about a node's other addresses.
+    if let Some(node) = address_owner(view, address)
+        && (!view.is_at(REQUESTS) || [node.addr.ip(), node.data_path_addr].contains(&address))
     {
         return Err(conflict(format_args!(
             "address {address} belongs to node {}; use a free address of the hosts' subnet",
@@ -180,6 +188,7 @@ fn check_selection(view: &View, wanted: &FloatingIp) -> Result<(), Refusal> {
 pub(super) fn check_links(links: &NodeLinks) -> Result<(), Refusal> {
     let lists = [
         ("subnets", links.addresses.len(), NODE_ADDRESSES),
+        ("routed subnets", links.routed.len(), NODE_ADDRESSES),
         ("MAC addresses", links.macs.len(), NODE_ADDRESSES),
         ("floating IPs", links.floating.len(), FLOATING_IPS),
     ];

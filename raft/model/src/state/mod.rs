@@ -65,7 +65,7 @@ use pool::AddressPool;
 use removed::RemovedNodes;
 use requests::Requests;
 
-pub use floating_ip::check_floating_ip;
+pub use floating_ip::{address_owner, check_floating_ip};
 pub use host_ports::check_host_ports;
 pub use ports::reserved_port;
 pub use subnet::{AddressUsage, overlap, reserved as reserved_range};

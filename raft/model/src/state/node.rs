@@ -101,6 +101,7 @@ impl State {
             swarm: Arc::default(),
             links: Arc::default(),
             port_encryption: Default::default(),
+            task_ports: Default::default(),
         };
         check_facts(&node)?;
         self.check_room(cost::of_node(&node))?;
@@ -188,6 +189,16 @@ impl State {
         if let Some(swarm) = &change.swarm {
             check_swarm(swarm)?;
             node.swarm = swarm.clone();
+        }
+        if let Some(ports) = &change.task_ports {
+            if ports.len() > limits::TASK_PORTS {
+                return Err(check::too_many(
+                    "ports of tasks",
+                    ports.len(),
+                    limits::TASK_PORTS,
+                ));
+            }
+            node.task_ports = ports.clone();
         }
         if let Some(links) = &change.links {
             floating_ip::check_links(links)?;

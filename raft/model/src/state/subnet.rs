@@ -448,7 +448,14 @@ pub(super) fn further(
     let free = |pool: Ipv4Net, length: u8, nearby: bool| {
         let from = |first| lowest_free(index, pool, length, first, nearby);
         let after = |last: &Ipv4Net| from(last.broadcast().to_bits().checked_add(1)?);
-        std::iter::successors(from(0), after).find(|cidr| !is_routed(pool, *cidr))
+        let start = if cluster.protocol >= crate::protocol::REMOTE_GROWTH {
+            rarely_used(pool)
+        } else {
+            0
+        };
+        [start, 0].into_iter().find_map(|first| {
+            std::iter::successors(from(first), after).find(|cidr| !is_routed(pool, *cidr))
+        })
     };
     let found = [false, true].into_iter().find_map(|nearby| {
         (shortest..=cluster.pool_mask_length).find_map(|length| {
@@ -457,6 +464,12 @@ pub(super) fn further(
         })
     });
     Some(assigned(found?.into()))
+}
+
+/// Returns where networks begin to grow: 10.167.0.0 in the default pool. People number their sites from either end of a
+/// range or with round numbers, and hosts cannot see the sites behind their default route.
+fn rarely_used(pool: Ipv4Net) -> u32 {
+    pool.network().to_bits() + (167_u32 << 24).unbounded_shr(pool.prefix_len().into())
 }
 
 /// Returns the lowest free /64 of the cluster's IPv6 prefix, and the start position of the next search.

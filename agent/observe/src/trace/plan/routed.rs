@@ -141,6 +141,14 @@ impl TracePlan {
             .values()
             .filter(|row| entries.contains(&row.node))
         {
+            let of_task = view
+                .nodes
+                .get(&row.node)
+                .and_then(|node| node.task_ports.get(&(self.protocol, self.target.port())));
+            if let Some(port) = of_task.filter(|port| row.service == Some(port.service)) {
+                self.published = Some((port.target, SourceMode::Preserve));
+                self.add_server(view, row, None);
+            }
             let mut ports = row.host_ports().flat_map(|range| range.each());
             if let Some(port) = ports.find(|port| (port.published, port.protocol) == wanted) {
                 self.published = Some((port.target, port.source));

@@ -228,6 +228,9 @@ impl Backends {
             return;
         };
         let name = (protocol(port.protocol), published);
+        if name.0 == lb::Protocol::Tcp {
+            rules.counted_ports.insert(port.published);
+        }
         let is_snat = port.source == SourceMode::Snat;
         let is_restricted = !port.allow_from.is_empty();
         let allowed = || port.allow_from.iter().copied();

@@ -50,6 +50,17 @@ fn assigned_network_doubles_before_it_is_full() {
 }
 
 #[test]
+fn growth_avoids_the_low_part_of_the_pool() {
+    let mut pair = ReplicatedState::cluster();
+    pair.upgrade(crate::protocol::REMOTE_GROWTH);
+    pair.network(network_spec(1, "app"));
+    assert_eq!(
+        fill(&mut pair, 1, 400),
+        ["10.0.1.0/24", "10.167.0.0/24", "10.167.2.0/23"]
+    );
+}
+
+#[test]
 fn given_subnet_grows_only_on_request() {
     let mut pair = ReplicatedState::cluster();
     pair.upgrade(GROWING_NETWORKS);

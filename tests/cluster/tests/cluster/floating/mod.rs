@@ -2,6 +2,7 @@
 
 mod commands;
 mod failures;
+mod fitness;
 mod ports;
 
 use anyhow::{Result, ensure};
@@ -10,7 +11,12 @@ use weft_cluster_tests::eventually;
 use weft_cluster_tests::floating::FLOATING;
 
 /// Test cases of this folder.
-pub(crate) const CASES: &[&[crate::Case]] = &[commands::CASES, failures::CASES, ports::CASES];
+pub(crate) const CASES: &[&[crate::Case]] = &[
+    commands::CASES,
+    failures::CASES,
+    fitness::CASES,
+    ports::CASES,
+];
 
 const FLOATING6: &str = "fd00:18::100";
 const BOTH: [&str; 2] = [FLOATING, FLOATING6];

@@ -5,6 +5,7 @@ mod flows;
 mod history;
 pub(crate) mod mesh;
 mod outages;
+mod requests;
 mod scripts;
 mod trace;
 
@@ -16,4 +17,5 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     capture::CASES,
     history::CASES,
     outages::CASES,
+    requests::CASES,
 ];

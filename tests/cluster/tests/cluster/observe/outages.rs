@@ -16,7 +16,7 @@ cases![
 const FAR: &str = "weft exec far.web --";
 
 /// Makes the provider's network drop these packets on their way to a host.
-fn provider(mesh: &Mesh, host: usize, packets: &[&str]) -> Result<()> {
+pub(super) fn provider(mesh: &Mesh, host: usize, packets: &[&str]) -> Result<()> {
     let rules: String = packets.iter().map(|it| format!("{it} drop; ")).collect();
     let chain = "chain in { type filter hook ingress device eth0 priority 0;";
     let replace = "add table netdev wire; delete table netdev wire";
@@ -29,7 +29,7 @@ fn status(mesh: &Mesh, host: usize) -> Result<Status> {
 }
 
 /// Waits until the manager's status has exactly these causes, each with its nodes.
-fn until_listed(mesh: &Mesh, expected: &[(Cause, &str)]) -> Result<Vec<Finding>> {
+pub(super) fn until_listed(mesh: &Mesh, expected: &[(Cause, &str)]) -> Result<Vec<Finding>> {
     eventually(&format!("the manager lists {expected:?}"), || {
         let Status {
             findings,

@@ -12,6 +12,7 @@ use super::doctor::{Expected, filter, findings, is_healthy, shell};
 use crate::encryption::secret::{PORT, encrypted, options_with, protected};
 
 cases![
+    damaged_store_is_one_finding,
     path_faults_are_told_apart,
     blocked_esp_is_found_with_ports,
     older_peer_gives_no_finding,
@@ -232,4 +233,22 @@ fn closed_ports_of_ufw_are_found() -> Result<()> {
         "iptables-legacy -A INPUT -p udp --dport 5353 -j ACCEPT; iptables-legacy -P INPUT DROP";
     shell(&cluster, 1, legacy)?;
     finds_only(&cluster, 1, &[("firewall", "h1", both)]).map(drop)
+}
+
+fn damaged_store_is_one_finding() -> Result<()> {
+    let cluster = Cluster::up(3)?;
+    cluster.host(3)?.stop_agent()?;
+    shell(&cluster, 3, "truncate -s 1000 /var/lib/weft/raft.redb")?;
+    cluster.start_agent(3)?;
+    for (host, node) in [(1, "h3"), (2, "h3"), (3, "-")] {
+        let found = finds_only(&cluster, host, &[("store", node, "raft.redb is damaged")])?;
+        ensure!(
+            found[0]["remedy"].to_string().contains("weft rejoin"),
+            "{found:#?}"
+        );
+    }
+    let status = cluster.weft(3, "status")?;
+    ensure!(status.matches("is damaged").count() == 1, "{status}");
+    cluster.weft(3, "rejoin")?;
+    is_healthy(&cluster, 1)
 }

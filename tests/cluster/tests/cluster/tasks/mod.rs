@@ -5,6 +5,7 @@ mod chaos;
 mod clients;
 mod commands;
 mod copies;
+mod damage;
 mod data;
 mod differential;
 mod endings;
@@ -31,6 +32,7 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     traffic::CASES,
     placement::CASES,
     policy::CASES,
+    damage::CASES,
     data::CASES,
     storage::CASES,
     commands::CASES,
