@@ -131,10 +131,13 @@ impl Observer {
         }
     }
 
-    /// A worker observes only itself. Follows its failures onto the nodes that no other trace has explained.
+    /// A worker observes only itself. Follows its failures onto the nodes that have found no such fault themselves.
     async fn complete_traces(&self, scope: &Scope, reports: &mut [(NodeId, NodeRequests)]) {
-        let all = reports.iter().flat_map(|(_, report)| &report.failures);
-        let mut explained = BTreeSet::from_iter(all.filter_map(|it| it.place(false)));
+        let own = reports.iter().flat_map(|(node, report)| {
+            let places = report.failures.iter().filter_map(|it| it.place(false));
+            places.filter(move |(_, end)| end == node)
+        });
+        let mut explained = BTreeSet::from_iter(own);
         let mut traces = Vec::new();
         for (node, report) in reports.iter_mut() {
             for failure in &mut report.failures {

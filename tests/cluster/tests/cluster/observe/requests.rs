@@ -76,7 +76,7 @@ fn probes_leave_no_trace() -> Result<()> {
 
 fn failures_are_located() -> Result<()> {
     let mesh = routed()?;
-    mesh.on(2, "ip link add vpn0 up arp off type veth peer name vpn1; ip link set vpn1 up; ip route add default dev vpn0 table 77; ip rule add priority 90 table main suppress_prefixlength 0")?;
+    mesh.on(2, "ip link add vpn0 up arp off type veth peer name vpn1; ip link set vpn1 up; ip route add 200.0.0.0/5 dev vpn0 table 77")?;
     for (host, fault, verbs, finding) in [
         (
             3,
