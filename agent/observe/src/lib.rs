@@ -31,7 +31,7 @@ use weft_model::{NetworkId, NodeId, Role, View};
 use weft_overlay::fast::{FastPath, FastPathPause};
 
 pub use self::policies::{PolicyEffects, PolicyQuery};
-pub use self::requests::PortResult;
+pub use self::requests::{PortLoss, PortResult};
 pub use self::session::Session;
 
 /// Concurrent traces on one node.

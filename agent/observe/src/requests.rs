@@ -6,6 +6,7 @@
 
 mod cluster;
 mod explain;
+mod far;
 mod plan;
 mod round;
 mod routers;
@@ -15,6 +16,7 @@ mod watch;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 
 use weft_api::types::Finding;
 use weft_base::mutex::lock;
@@ -34,11 +36,12 @@ pub(crate) struct RequestState {
     /// Held during a round.
     turn: tokio::sync::Mutex<()>,
     results: Mutex<Results>,
+    filters_bogons: AtomicBool,
     routers: Mutex<Routers>,
     queues: Mutex<signs::AcceptQueues>,
 }
 
-/// The results of a round. It has repeated all earlier failures.
+/// The results of a round. It has repeated all earlier failures that have no excuse.
 #[derive(Clone, Default)]
 struct Results {
     passed: Vec<Attempt>,
@@ -50,12 +53,24 @@ struct Results {
 pub struct PortResult {
     /// Some have succeeded.
     pub works: bool,
-    /// Some were lost.
-    pub fails: bool,
-    /// Some were lost in this host, outside the backends.
-    pub fails_here: bool,
+    /// The losses.
+    pub lost: PortLoss,
+    /// The losses in this host, outside the backends.
+    pub lost_here: PortLoss,
     /// A backend has no server.
     pub is_refused: bool,
+}
+
+/// Which probes of a port were lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PortLoss {
+    /// None.
+    #[default]
+    None,
+    /// Some, as with one failing backend.
+    Some,
+    /// All of one client.
+    Client,
 }
 
 impl Observer {
@@ -130,8 +145,15 @@ impl Results {
             port.works |= !failure.is_total();
             port.is_refused |= failure.losses.fate == Fate::Refused;
             if let Blame::Fault(fault) = &failure.blame {
-                port.fails = true;
-                port.fails_here |= fault.is_of_entry;
+                let loss = if failure.is_total() {
+                    PortLoss::Client
+                } else {
+                    PortLoss::Some
+                };
+                port.lost = port.lost.max(loss);
+                if fault.is_of_entry {
+                    port.lost_here = port.lost_here.max(loss);
+                }
             }
         }
         ports

@@ -480,6 +480,12 @@ impl ControlPlane {
         Box::pin(async move { self.inner.member()?.rotate_ca().await })
     }
 
+    /// Waits until the store of the present membership may have failed or recovered. Only one task may call it.
+    pub async fn store_changed(&self) {
+        let changed = self.inner.running().map(|it| it.part_changed.clone());
+        changed.unwrap_or_default().notified().await;
+    }
+
     /// Records the revision that this node's kernel reflects, and reports it to the leader.
     pub fn report_applied(&self, revision: Revision) {
         if let Some(running) = self.inner.running() {

@@ -77,6 +77,8 @@ pub(crate) struct ActiveMembership {
     pub(super) handler: HandlerSlot,
     /// Why the renewal of the certificate keeps failing, if it does.
     pub(super) renewal_error: Mutex<Option<String>>,
+    /// Notified when the node begins or ends to take part in Raft.
+    pub(super) part_changed: Arc<Notify>,
     /// Accepts peering connections from other nodes.
     pub(super) door: PeeringAcceptor,
     /// Error for the first message from a version that is too new for this agent.
@@ -143,6 +145,7 @@ impl ActiveMembership {
             forwards: Semaphore::new(FORWARDS),
             handler: parts.handler,
             renewal_error: Mutex::default(),
+            part_changed: Arc::default(),
             door,
             outdated: OnceLock::new(),
             admitted: AtomicBool::new(false),
@@ -234,6 +237,7 @@ impl ActiveMembership {
             let mut slot = self.part.write().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *slot, part)
         };
+        self.part_changed.notify_one();
         self.take_up_duties();
         before
     }

@@ -310,7 +310,7 @@ fn template(path: &str) -> String {
     match words.as_slice() {
         ["", "v1", "tokens", _] => "/v1/tokens/{role}".into(),
         ["", "v1", "tokens", _, "rotate"] => "/v1/tokens/{role}/rotate".into(),
-        ["", "v1", "ca" | "unlock-key", _] => path.into(),
+        ["", "v1", "ca" | "diagnosis" | "unlock-key", _] => path.into(),
         ["", "v1", "volumes", "accept"] => path.into(),
         ["", "v1", "floating-ips", _] => "/v1/floating-ips/{address}".into(),
         ["", "v1", "policies", _] => "/v1/policies/{policy}".into(),

@@ -169,7 +169,7 @@ fn status_has_documented_fields() {
         "managers": {"total": 3, "reachable": 2, "needed": 2},
         "peers": [{
             "node": "eeeeeeeeeeeeeeee", "name": "h2", "addr": "192.0.2.2:2377",
-            "role": "manager", "reachable": true, "rtt_us": 1234, "applied": null,
+            "role": "manager", "reachable": true, "abstains": false, "rtt_us": 1234, "applied": null,
         }],
         "features": [{
             "name": "vxlan", "present": false, "hint": "load the module: modprobe vxlan",

@@ -171,6 +171,7 @@ impl Daemon {
                 () = tick::sleep(INTERVAL) => {}
                 () = sleep(CLOSE), if !is_quiet => {}
                 () = self.tunnels.verdict_changed() => {}
+                () = self.control.store_changed() => {}
             }
         }
     }

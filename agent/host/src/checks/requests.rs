@@ -7,9 +7,20 @@ use super::is_of_path;
 
 /// A fault of one node makes the requests of all others fail there too.
 pub(super) fn remove_symptoms(findings: &mut Vec<Finding>) {
-    if findings.iter().any(Finding::is_of_requests) {
-        let all = findings.clone();
-        findings.retain(|it| !it.is_of_requests() || !all.iter().any(|other| explains(other, it)));
+    if !findings.iter().any(Finding::is_of_requests) {
+        return;
+    }
+    let all = findings.clone();
+    findings.retain(|it| !it.is_of_requests() || !all.iter().any(|other| explains(other, it)));
+    for root in findings.iter_mut().filter(|it| it.is_of_requests()) {
+        if all
+            .iter()
+            .any(|other| other.cause == root.cause && explains(root, other))
+        {
+            root.message += "; connections through other hosts to its backends fail too";
+            root.remedy +=
+                "; until then, 'weft node update --availability drain' moves its backends";
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use weft_netns::half_open::{FIRST_PORT, Signature};
 use weft_netns::nft::condition::{has_any, is_device, is_family, is_tcp, status};
 use weft_netns::nft::{
     Chain, CompareOp, CtKey, Expr, Hook, KeyType, Map, MapTarget, MetaKey, PayloadBase, Register,
-    Rule, TableContent, device_name,
+    Rule, TableContent,
 };
 use weft_netns::{Family, Netns, from_octets};
 use weft_overlay::names::{HOST_END, PREFIX, PROBES_TABLE};
@@ -36,9 +36,9 @@ pub(super) struct Caught {
     /// Source port of its probe.
     pub(super) probe: u16,
     pub(super) flags: u8,
-    /// Empty if the host has sent it.
-    pub(super) input: String,
-    pub(super) output: String,
+    /// Indexes of its links. The first is 0 if the host has sent it.
+    pub(super) input: u32,
+    pub(super) output: u32,
     pub(super) source: IpAddr,
 }
 
@@ -70,13 +70,13 @@ impl Trap {
 impl Caught {
     fn decode(key: &[u8]) -> Option<Self> {
         let (&[high, low, _, _, flags, ..], rest) = key.split_first_chunk::<8>()?;
-        let (input, rest) = rest.split_first_chunk::<16>()?;
-        let (output, source) = rest.split_first_chunk::<16>()?;
+        let (input, rest) = rest.split_first_chunk()?;
+        let (output, source) = rest.split_first_chunk()?;
         Some(Self {
             probe: u16::from_be_bytes([high, low]),
             flags,
-            input: device_name(input),
-            output: device_name(output),
+            input: u32::from_ne_bytes(*input),
+            output: u32::from_ne_bytes(*output),
             source: from_octets(source)?,
         })
     }
@@ -171,11 +171,12 @@ fn content() -> TableContent {
                 &[Expr::DROP],
             ],
         );
+        // With an empty name of a device in a key, nft 1.0.6 and firewalld would abort when they list any table.
         let key = [
             KeyType::PORT,
             KeyType::TCP_FLAGS,
-            KeyType::DEVICE,
-            KeyType::DEVICE,
+            KeyType::DEVICE_INDEX,
+            KeyType::DEVICE_INDEX,
             KeyType::address(family),
         ];
         content.maps.push(Map::new(
@@ -196,9 +197,9 @@ fn record(family: Family, probe: u32) -> [Expr; 6] {
     [
         R.payload(PayloadBase::TRANSPORT, probe, 2),
         Register::slot(1).payload(PayloadBase::TRANSPORT, FLAGS, 1),
-        Register::slot(2).meta(MetaKey::INPUT_NAME),
-        Register::slot(6).meta(MetaKey::OUTPUT_NAME),
-        Register::slot(10).source_address(family),
+        Register::slot(2).meta(MetaKey::INPUT_INDEX),
+        Register::slot(3).meta(MetaKey::OUTPUT_INDEX),
+        Register::slot(4).source_address(family),
         Expr::Insert {
             set: set(family).to_owned(),
             register: R,

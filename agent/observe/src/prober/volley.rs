@@ -242,18 +242,20 @@ impl Volley<'_> {
             }
             _ => return None,
         };
+        let [input, output] = [caught.input, caught.output]
+            .map(|index| self.host.link(index).map_or("", |link| &link.name));
         let is_of_backend = match entry.responder {
-            Responder::Relay | Responder::Docker if caught.input.is_empty() => !is_reset,
+            Responder::Relay | Responder::Docker if caught.input == 0 => !is_reset,
             Responder::Docker => true,
-            Responder::Relay | Responder::Backend => is_own_link(&caught.input),
+            Responder::Relay | Responder::Backend => is_own_link(input),
         };
         Some(if !is_answer || !is_of_backend {
             Fate::Diverted
-        } else if !entry.exits.contains(&caught.output) {
-            Fate::Astray(caught.output.clone())
+        } else if !entry.exits.iter().any(|it| it == output) {
+            Fate::Astray(output.to_owned())
         } else if !is_reset {
             Fate::Answered
-        } else if caught.input == HOST_END || entry.responder == Responder::Docker {
+        } else if input == HOST_END || entry.responder == Responder::Docker {
             Fate::Refused
         } else {
             Fate::Reset

@@ -6,7 +6,7 @@ mod ports;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use weft_lb::dns::OWN_ADDRESS;
 use weft_model::{
@@ -15,6 +15,7 @@ use weft_model::{
 use weft_netns::Family;
 use weft_overlay::host::HostFacts;
 
+use super::far;
 use crate::attempt::{Attempt, Way};
 use crate::{Scope, containers};
 
@@ -24,13 +25,6 @@ pub(super) const COPIES_MAX: usize = 8;
 pub(super) const DISCARD_PORT: u16 = 9;
 const HTTPS_PORT: u16 = 443;
 const DNS_PORT: u16 = 53;
-/// Addresses for documentation (RFC 5737, RFC 3849), which stand for machines behind the router.
-const FAR: [IpAddr; 4] = [
-    IpAddr::V4(Ipv4Addr::new(203, 0, 113, 213)),
-    IpAddr::V4(Ipv4Addr::new(198, 51, 100, 213)),
-    IpAddr::V4(Ipv4Addr::new(192, 0, 2, 213)),
-    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0x7765, 0, 0, 0, 0, 0x213)),
-];
 
 /// Untested requests, by reason.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
@@ -53,6 +47,8 @@ pub(super) struct LocalHost {
     pub(super) beside_floating: BTreeMap<IpAddr, IpAddr>,
     /// Inode of its namespace, which may have endpoints too.
     pub(super) inode: u64,
+    /// Whether a filter on the way drops the addresses for documentation.
+    pub(super) filters_bogons: bool,
 }
 
 pub(super) struct RequestPlan<'a> {
@@ -222,7 +218,9 @@ impl<'a> RequestPlan<'a> {
                     .values()
                     .any(|row| row.subnet_of(address).is_some())
         };
-        FAR.into_iter()
+        far::addresses(self.host.filters_bogons)
+            .iter()
+            .copied()
             .find(|it| Family::of(*it) == family && !is_near(*it))
     }
 }

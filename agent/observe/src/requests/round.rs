@@ -1,8 +1,9 @@
-//! One round of probes on this node. A failure counts if it repeats, and if a trace or a third volley confirms it.
+//! One round of probes on this node. A failure counts if it repeats, and if a trace or a single attempt confirms it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -16,6 +17,7 @@ use weft_overlay::{floating, host};
 use weft_policy::PolicySet;
 
 use super::explain::{Blame, Failure};
+use super::far::BogonTest;
 use super::plan::{LocalHost, RequestPlan, Untested};
 use super::{Results, stands_for};
 use crate::attempt::{Attempt, Fate, Way};
@@ -25,6 +27,8 @@ use crate::{Observer, Scope};
 
 /// Probes of one volley.
 const PROBES_MAX: usize = 1024;
+/// Attempts at ports for a mere suspicion. They share a firewall's rate limit with real clients.
+const SUSPECTS_MAX: usize = 4;
 /// Time for an answer. The path through a second node may cross an ocean.
 const ANSWER: Duration = Duration::from_millis(500);
 /// Concurrent traces, and the time in which one is repeated until the balancer chooses the failing backend.
@@ -36,6 +40,8 @@ const TRACING: Duration = Duration::from_secs(2);
 pub(super) struct Focus {
     /// Selects all, and traces known failures again.
     pub(super) is_complete: bool,
+    /// Until a failure is known, a few attempts at ports stand for all.
+    pub(super) is_suspicion: bool,
     pub(super) ports: BTreeSet<u16>,
     /// Floating IPs.
     pub(super) addresses: Vec<IpAddr>,
@@ -75,7 +81,13 @@ impl Observer {
         let _turn = state.turn.lock().await;
         let mut known = lock(&state.results).failures.clone();
         let mut focus = focus.clone();
-        known.iter().for_each(|failure| focus.add(&failure.attempt));
+        for failure in known
+            .iter()
+            .filter(|it| !matches!(it.blame, Blame::Excused(_)))
+        {
+            focus.add(&failure.attempt);
+        }
+        focus.is_suspicion &= !self.has_failures();
         if focus.is_complete {
             known.clear();
         }
@@ -88,13 +100,19 @@ impl Observer {
                 format!("requests of {}", scope.name(scope.this)),
             );
         }
+        // Excused failures are not repeated, but a later round need not trace them again.
+        known.retain(|it| !focus.includes(&it.attempt));
+        round
+            .results
+            .failures
+            .extend(known.into_iter().take(PROBES_MAX));
         *lock(&state.results) = round.results.clone();
         round
     }
 
     async fn run_round(&self, focus: &Focus, known: &[Failure], round: &mut Round) -> Result<()> {
         let scope = Arc::new(self.own_scope().context("this host is in no cluster")?);
-        let host = local_host(&scope).await?;
+        let host = local_host(self, &scope).await?;
         let select = {
             let (scope, focus) = (scope.clone(), focus.clone());
             move || select(&scope, &host, &focus)
@@ -113,27 +131,41 @@ impl Observer {
                 self.probe(attempts, round).await?
             }
         };
+        if self.meets_bogon_filter(&scope, &failures, known).await? {
+            self.state
+                .requests
+                .filters_bogons
+                .store(true, Ordering::Relaxed);
+            *round = Round::default();
+            return Box::pin(self.run_round(focus, known, round)).await;
+        }
         failures = self.probe_again(failures, round).await?;
         if failures.is_empty() {
             return Ok(());
         }
         self.assign_blame(&scope, &mut failures, known).await;
-        let mut unexplained =
-            Vec::from_iter(failures.extract_if(.., |it| it.blame == Blame::Unknown));
-        for failure in unexplained.extract_if(.., |it| !it.is_total()) {
-            round.untested.add(
-                "some probes were lost, but no traced one",
-                failure.attempt.destination,
-            );
-        }
-        for mut failure in self.probe_again(unexplained, round).await? {
-            if failure.is_total() {
+        let unexplained = Vec::from_iter(failures.extract_if(.., |it| it.blame == Blame::Unknown));
+        // A single attempt passes a firewall's rate limit, which the volleys may have exceeded.
+        let single = Vec::from_iter(unexplained.iter().find(|it| it.is_total()).cloned());
+        let is_lasting = self
+            .probe_again(single, round)
+            .await?
+            .iter()
+            .any(Failure::is_total);
+        for mut failure in unexplained {
+            if is_lasting && failure.is_total() {
                 failure.blame = failure.without_place(&scope);
                 failures.push(failure);
+            } else {
+                round.untested.add(
+                    "single probes pass, but a burst does not",
+                    failure.attempt.destination,
+                );
             }
         }
         let now = self.own_scope().context("this host has left its cluster")?;
-        let current = RequestPlan::new(&now, &local_host(&now).await?, &focus.containers).attempts;
+        let current =
+            RequestPlan::new(&now, &local_host(self, &now).await?, &focus.containers).attempts;
         for failure in failures {
             if current.contains(&failure.attempt) {
                 round.results.failures.push(failure);
@@ -144,6 +176,36 @@ impl Observer {
             }
         }
         Ok(())
+    }
+
+    /// Whether a new failure concerns only the addresses for documentation.
+    async fn meets_bogon_filter(
+        &self,
+        scope: &Scope,
+        failures: &[Failure],
+        known: &[Failure],
+    ) -> Result<bool> {
+        let new = failures.iter().filter(|it| {
+            it.losses.fate == Fate::Silent && known.iter().all(|old| old.attempt != it.attempt)
+        });
+        let test = new
+            .filter_map(|it| BogonTest::of(&it.attempt))
+            .find(|it| is_permitted(scope, &it.bogon) && is_permitted(scope, &it.public));
+        let Some(test) = test else {
+            return Ok(false);
+        };
+        if self.state.requests.filters_bogons.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        // One after the other, so that each meets all backends.
+        let is_lost = async |attempt| -> Result<bool> {
+            Ok(self
+                .probe(vec![attempt], &mut Round::default())
+                .await?
+                .iter()
+                .any(|it| it.losses.fate == Fate::Silent))
+        };
+        Ok(!is_lost(test.public).await? && is_lost(test.bogon).await?)
     }
 
     async fn probe_again(&self, failures: Vec<Failure>, round: &mut Round) -> Result<Vec<Failure>> {
@@ -225,7 +287,7 @@ impl Observer {
     }
 }
 
-async fn local_host(scope: &Scope) -> Result<LocalHost> {
+async fn local_host(observer: &Observer, scope: &Scope) -> Result<LocalHost> {
     let facts = host::facts().await?;
     let node = scope
         .view
@@ -241,6 +303,11 @@ async fn local_host(scope: &Scope) -> Result<LocalHost> {
         beside_floating: rows
             .filter_map(|row| Some((row.address, floating::own_address(&facts, row.address)?)))
             .collect(),
+        filters_bogons: observer
+            .state
+            .requests
+            .filters_bogons
+            .load(Ordering::Relaxed),
         inode: Netns::current()?.identity().inode,
         facts,
     })
@@ -254,6 +321,12 @@ fn select(scope: &Scope, host: &LocalHost, focus: &Focus) -> (Vec<Attempt>, Unte
         ..
     } = RequestPlan::new(scope, host, &focus.containers);
     attempts.retain(|it| focus.includes(it));
+    if focus.is_suspicion {
+        let mut of_ports =
+            Vec::from_iter(attempts.extract_if(.., |it| matches!(it.way, Way::Port(_))));
+        fastrand::shuffle(&mut of_ports);
+        attempts.extend(of_ports.into_iter().take(SUSPECTS_MAX));
+    }
     let probes: usize = attempts.iter().map(|it| it.copies).sum();
     if probes > PROBES_MAX {
         fastrand::shuffle(&mut attempts);

@@ -107,12 +107,16 @@ impl Observer {
                 focus.containers.append(&mut suspects.containers);
             }
             if failures.is_due(self.has_failures(), PORT_PAUSE, now) || focus != Focus::default() {
-                self.round(&focus).await;
+                self.round(&Focus {
+                    is_suspicion: true,
+                    ..focus
+                })
+                .await;
             }
         }
     }
 
-    fn has_failures(&self) -> bool {
+    pub(super) fn has_failures(&self) -> bool {
         lock(&self.state.requests.results)
             .failures
             .iter()

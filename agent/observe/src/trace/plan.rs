@@ -18,7 +18,7 @@ use weft_model::{
 use super::origin::{Origin, permitted, source};
 use super::resolve::Destination;
 use super::rules::{ProbeSpec, Selector};
-use crate::attempt::{Attempt, Way};
+use crate::attempt::{Attempt, Responder, Way};
 use crate::place::Place;
 use crate::{Scope, containers};
 
@@ -151,6 +151,15 @@ impl TracePlan {
                 Self::new(scope, &request, None)
             }
         }
+    }
+
+    /// Whether it is an attempt at a port whose backends are behind weft's links.
+    pub(super) fn leads_to_own_links(&self) -> bool {
+        matches!(self.way(), Some(Way::Port(entry)) if entry.responder != Responder::Docker)
+    }
+
+    pub(super) fn way(&self) -> Option<&Way> {
+        self.attempt.as_ref().map(|(attempt, _)| &attempt.way)
     }
 
     fn empty(origin: Origin, target: SocketAddr) -> Self {

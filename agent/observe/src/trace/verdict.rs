@@ -250,13 +250,24 @@ impl<'a> Evidence<'a> {
                 format!("run 'weft doctor' on {host}"),
             ),
             Some(next) if leaves_host => self.lost_between_hosts(path, next, packet),
-            _ if is_external && visit.kind.is_answer() => (
+            _ if is_external && visit.kind.is_answer() && self.topology.plan.attempt.is_some() => (
                 TraceOutcome::NoRoute,
                 format!(
                     "{here} sends {packet} through {}, which is not the way back",
                     visit.output
                 ),
                 misrouted(&host, to),
+            ),
+            _ if is_external && self.topology.plan.leads_to_own_links() => (
+                TraceOutcome::NoRoute,
+                format!(
+                    "{here} sends {packet} to {} on {} instead of to a backend",
+                    visit.last.destination, visit.output
+                ),
+                format!(
+                    "look for another program's NAT rule with 'iptables -t nat -S' and 'nft list ruleset' on {host}, and for \
+                     a wrong route with 'ip route get {to}'"
+                ),
             ),
             _ if is_external => {
                 let reply = self
@@ -283,7 +294,7 @@ pub(crate) fn misrouted(host: &str, client: IpAddr) -> String {
     let ip = if client.is_ipv4() { "ip" } else { "ip -6" };
     format!(
         "look for a route or a routing rule, such as a VPN's, with '{ip} rule' and '{ip} route get {client}' on {host}; \
-         rules of other programs need a priority above {RULES_OUTSIDE}"
+         it must spare the answers of published ports, and follow weft's rules, whose numbers end at {RULES_OUTSIDE}"
     )
 }
 

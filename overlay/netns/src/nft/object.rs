@@ -112,6 +112,8 @@ impl KeyType {
     pub const TCP_FLAGS: Self = Self(15);
     /// `mark`: a number in host byte order.
     pub const MARK: Self = Self(19);
+    /// `iface_index`.
+    pub const DEVICE_INDEX: Self = Self(20);
     /// `classid`: the display format of a packet's priority.
     pub const CLASS_ID: Self = Self(23);
     /// `ifname`: a device name, padded with zero bytes to 16 bytes.

@@ -34,8 +34,8 @@ impl Sightings {
             let key = (finding.cause, finding.node.clone());
             let since = before.get(&key).copied().unwrap_or(now);
             self.0.insert(key, since);
-            // The monitors have confirmed these.
-            is_of_path(finding.cause) || now >= since + LASTING
+            // The monitors have confirmed the faults of paths, and even a brief one of the store matters.
+            is_of_path(finding.cause) || finding.cause == Cause::Store || now >= since + LASTING
         });
         findings.len() < count
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_model::{NodeId, Protocol, PublishMode, ServiceId};
-use weft_observe::PortResult;
+use weft_observe::{PortLoss, PortResult};
 use weft_translate::floating::ports::{AddressPort, AddressPorts};
 use weft_translate::services::Avoided;
 
@@ -15,8 +15,8 @@ const FAILING: Duration = Duration::from_secs(5);
 /// The same for a missing task, and for one that is being replaced.
 const MISSING: Duration = Duration::from_secs(10);
 const CHANGING: Duration = Duration::from_secs(60);
-/// Penalty for a port that serves nobody. One that fails for some clients has 1.
-pub(super) const TOTAL_FAILURE: usize = 2;
+/// Penalty for a port that serves nobody. Partial losses have 1 or 2.
+pub(super) const TOTAL_FAILURE: usize = 3;
 
 /// The findings of this node that concern an address.
 #[derive(Default)]
@@ -36,9 +36,11 @@ pub(super) struct Observations {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Grade {
     Serves,
-    /// Some connections fail on other nodes or in backends, which a move would not change.
-    PartlyElsewhere,
-    Partly,
+    /// Some connections fail: in this host, and on their whole way.
+    Partly {
+        here: PortLoss,
+        anywhere: PortLoss,
+    },
     Fails,
     CutOff,
     /// A port in host mode has no working task here, or one that is being replaced.
@@ -85,12 +87,18 @@ impl Standing {
                 }
             } else if is_behind(port, unreachable) {
                 Grade::CutOff
-            } else if seen.lacks_rules || (probed.fails && !probed.works) {
+            } else if seen.lacks_rules || (probed.lost > PortLoss::None && !probed.works) {
                 Grade::Fails
-            } else if seen.lacks_router || probed.fails_here {
-                Grade::Partly
-            } else if probed.fails {
-                Grade::PartlyElsewhere
+            } else if seen.lacks_router {
+                Grade::Partly {
+                    here: PortLoss::Client,
+                    anywhere: PortLoss::Client,
+                }
+            } else if probed.lost > PortLoss::None {
+                Grade::Partly {
+                    here: probed.lost_here,
+                    anywhere: probed.lost,
+                }
             } else {
                 Grade::Serves
             }
@@ -112,12 +120,14 @@ impl Standing {
     pub(super) fn is_unfit(&self, has_leader: bool) -> bool {
         let serves_nobody =
             !self.0.is_empty() && self.penalty(true) == self.0.len() * TOTAL_FAILURE;
-        serves_nobody || (!has_leader && self.has(Grade::CutOff))
+        serves_nobody || (!has_leader && self.0.values().any(|grade| *grade == Grade::CutOff))
     }
 
     /// Whether probes could change the grades for the better.
     pub(super) fn has_failures(&self) -> bool {
-        self.has(Grade::Partly) || self.has(Grade::Fails) || self.has(Grade::CutOff)
+        self.0
+            .values()
+            .any(|grade| matches!(grade, Grade::Partly { .. } | Grade::Fails | Grade::CutOff))
     }
 
     /// Returns the ports that a holder does not serve completely, such as `80/tcp`.
@@ -125,18 +135,14 @@ impl Standing {
         let failing = self.0.iter().filter(|(_, grade)| grade.penalty(true) > 0);
         failing.map(|((protocol, number), _)| format!("{number}/{protocol}"))
     }
-
-    fn has(&self, grade: Grade) -> bool {
-        self.0.values().any(|it| *it == grade)
-    }
 }
 
 impl Grade {
     fn penalty(self, is_holder: bool) -> usize {
         match self {
             Self::Serves => 0,
-            Self::PartlyElsewhere => usize::from(!is_holder),
-            Self::Partly => 1,
+            Self::Partly { here, .. } if is_holder => here as usize,
+            Self::Partly { anywhere, .. } => anywhere as usize,
             Self::Fails | Self::CutOff | Self::Missing | Self::Changing => TOTAL_FAILURE,
         }
     }
@@ -222,7 +228,7 @@ mod tests {
     fn failing_backend_does_not_count_against_the_holder() {
         let probed = PortResult {
             works: true,
-            fails: true,
+            lost: PortLoss::Some,
             ..PortResult::default()
         };
         let found = grade(PublishMode::Ingress, |seen, _| {

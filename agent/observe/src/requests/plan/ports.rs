@@ -125,6 +125,20 @@ impl<'a> RequestPlan<'a> {
         for Entrance { target, own } in &entrances {
             let subnet = self.host.facts.subnet_of(own);
             let target = SocketAddr::new(*target, port.published);
+            let family = Family::of(target.ip());
+            if !self.host.facts.has_default(family, own.ifindex)
+                && self
+                    .host
+                    .facts
+                    .defaults
+                    .iter()
+                    .any(|it| it.family == family)
+            {
+                self.untested.add(
+                    "the default route uses another link",
+                    format!("clients of {} behind a router", target.ip()),
+                );
+            }
             for client in self.clients(own, &port.allow_from) {
                 let entry = Entry {
                     client,
@@ -242,7 +256,8 @@ impl<'a> RequestPlan<'a> {
         }
         // The range of a VPN may be routed in another table.
         let is_far = |client: &IpAddr| {
-            !facts.routes.iter().any(|route| route.contains(client))
+            !subnet.contains(client)
+                && !facts.routes.iter().any(|route| route.contains(client))
                 && !allowed.iter().any(|it| {
                     it.contains(client)
                         && facts

@@ -8,7 +8,9 @@ use weft_model::limits::ESP_PORT;
 use weft_model::{NodeId, Protocol};
 
 use super::{Cause, Evidence};
+use crate::attempt::Way;
 use crate::containers;
+use crate::place::Place;
 use crate::trace::path::PathStep;
 use crate::trace::rules::{PacketKind, Stage};
 
@@ -126,8 +128,16 @@ impl Evidence<'_> {
                 ("the tunnel's packets", Protocol::Udp)
             }
         };
-        let allow = match visit.kind {
-            PacketKind::Answer => format!("allow replies from {}", visit.last.source),
+        // The far end of an attempt is fictitious, and its backend is one of many.
+        let allow = match (visit.kind, self.topology.plan.way()) {
+            (kind, Some(Way::Port(_))) if kind.is_plain() && visit.place == Place::Host => format!(
+                "allow the connections to this port, which '-p tcp -m conntrack --ctorigdstport {}' selects after NAT",
+                self.topology.plan.target.port()
+            ),
+            (PacketKind::Probe, Some(Way::Egress(_))) => {
+                "allow the outgoing connections of containers".to_owned()
+            }
+            (PacketKind::Answer, _) => format!("allow replies from {}", visit.last.source),
             _ => format!("allow {}/{protocol} from {from} to {}", to.port(), to.ip()),
         };
         let Some(rule) = &visit.rule else {

@@ -182,7 +182,7 @@ fn later_subnet_survives_a_restore() -> Result<()> {
         cluster.weft(1, &format!("service create s{number} --network web"))?;
     }
     let far = Witness::run(&cluster, 3, "web", "b", "")?;
-    ensure!(far.address.to_string() == "10.0.0.18", "{}", far.address);
+    ensure!(far.address.to_string() == "10.167.0.2", "{}", far.address);
     cluster.settle(1)?;
 
     lose_manager(&cluster)?;

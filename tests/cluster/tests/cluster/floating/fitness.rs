@@ -8,6 +8,7 @@ use weft_cluster_tests::floating::FLOATING;
 use super::{FLOATING6, answers, served, shows, site};
 
 cases![
+    address_leaves_a_host_that_shuts_clients_out,
     address_goes_only_to_a_better_host,
     address_leaves_a_host_without_cluster_or_agent,
     links_follow_the_routes,
@@ -73,6 +74,26 @@ fn address_leaves_a_host_without_cluster_or_agent() -> Result<()> {
     cluster.weft(1, "node rm --force h3")?;
     until_held_by(&cluster, &[2])?;
     served(&cluster).map(drop)
+}
+
+/// The other hosts lose these clients too, but only at the holder's backend.
+fn address_leaves_a_host_that_shuts_clients_out() -> Result<()> {
+    let cluster = site(&[1, 2, 3])?;
+    for host in [3, 2, 1] {
+        on(&cluster, host, "ip route add default via 198.18.0.254")?;
+    }
+    on(
+        &cluster,
+        1,
+        "iptables -I FORWARD -p tcp --syn ! -s 198.18.0.0/24 -j DROP",
+    )?;
+    shows(
+        &cluster,
+        1,
+        "doctor",
+        "connections through other hosts to its backends fail too",
+    )?;
+    until_held_by(&cluster, &[2, 3]).map(drop)
 }
 
 fn links_follow_the_routes() -> Result<()> {

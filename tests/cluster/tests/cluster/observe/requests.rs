@@ -9,6 +9,7 @@ use super::mesh::{API, Mesh, PEER, says};
 use super::outages::{provider, until_listed};
 
 cases![
+    hardened_hosts_raise_no_alarm,
     probes_leave_no_trace,
     failures_are_located,
     agents_notice_failing_traffic,
@@ -48,6 +49,12 @@ fn probes_leave_no_trace() -> Result<()> {
     says(
         &mesh.weft(1, "doctor")?,
         &["No problems found", "Not tested: port 8082/udp"],
+    )?;
+    // nft reads all tables for any command, and so does firewalld.
+    mesh.until_says(
+        3,
+        "weft doctor >/dev/null; nft list table inet weft-probes",
+        "expires",
     )?;
     let arrived = mesh.on(2, "weft exec db1.web -- nft list table inet seen")?;
     ensure!(
@@ -103,6 +110,12 @@ fn failures_are_located() -> Result<()> {
             "host h2 drops the probe",
         ),
         (
+            3,
+            "iptables -t nat % PREROUTING -p tcp --dport 8080 -j DNAT --to 198.18.0.77",
+            ["-I", "-D"],
+            "to 198.18.0.77:8080 on eth0 instead of to a backend",
+        ),
+        (
             2,
             "ip rule % priority 100 table 77",
             ["add", "del"],
@@ -143,6 +156,28 @@ fn failures_are_located() -> Result<()> {
             mesh.on(host, &fault.replace('%', verb))?;
             mesh.until_says(1, "weft doctor", expected)?;
         }
+    }
+    Ok(())
+}
+
+fn hardened_hosts_raise_no_alarm() -> Result<()> {
+    let mesh = routed()?;
+    let ports = (9000..9008).map(|port| format!(" --publish-add {port}:80"));
+    mesh.weft(1, &format!("service update db{}", String::from_iter(ports)))?;
+    mesh.settle(1)?;
+    for (host, rule) in [
+        (
+            2,
+            "ip saddr { 192.0.2.0/24, 198.51.100.0/24, 203.0.113.0/24 }",
+        ),
+        (
+            3,
+            "iif eth0 tcp flags == syn limit rate over 10/second burst 10 packets",
+        ),
+    ] {
+        mesh.on(host, &format!("nft 'table inet hard {{ chain in {{ type filter hook prerouting priority raw; {rule} counter drop; }}; }}'"))?;
+        says(&mesh.weft(1, "doctor")?, &["No problems found"])?;
+        mesh.on(host, "! nft list table inet hard | grep 'packets 0 '")?;
     }
     Ok(())
 }
