@@ -171,10 +171,10 @@ fn content() -> TableContent {
                 &[Expr::DROP],
             ],
         );
-        // With an empty name of a device in a key, nft 1.0.6 and firewalld would abort when they list any table.
+        // The flags pass as a mark: with `tcp_flag` in a key, nft 1.0.6 and firewalld abort as they read the tables.
         let key = [
             KeyType::PORT,
-            KeyType::TCP_FLAGS,
+            KeyType::MARK,
             KeyType::DEVICE_INDEX,
             KeyType::DEVICE_INDEX,
             KeyType::address(family),

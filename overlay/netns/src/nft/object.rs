@@ -108,8 +108,6 @@ impl KeyType {
     pub const PROTOCOL: Self = Self(12);
     /// `inet_service`.
     pub const PORT: Self = Self(13);
-    /// `tcp_flag`.
-    pub const TCP_FLAGS: Self = Self(15);
     /// `mark`: a number in host byte order.
     pub const MARK: Self = Self(19);
     /// `iface_index`.
@@ -150,7 +148,7 @@ impl KeyType {
     /// Returns the length in bytes of a single value. Types without a constant here have four bytes.
     const fn len(self) -> u32 {
         match self {
-            Self::PROTOCOL | Self::TCP_FLAGS => 1,
+            Self::PROTOCOL => 1,
             Self::PORT => 2,
             Self::ETHER_ADDR => 6,
             Self::IPV6_ADDR | Self::DEVICE => 16,
