@@ -12,6 +12,7 @@ import fast
 import firewall
 import floating
 import guides
+import hidden_faults
 import https
 import migration
 import package
@@ -193,6 +194,7 @@ OWN_HOSTS = {
     **unusual.ALL,
     "fast_path": fast.run,
     "floating_ip": floating.run,
+    "hidden_faults": hidden_faults.run,
 }
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
 

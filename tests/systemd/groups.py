@@ -4,7 +4,7 @@ import cases
 
 ALL = {
     "hosts": ["docker", "tutorial"],
-    "previous": ["running_tasks", "earlier"],
+    "previous": ["running_tasks", "earlier", "hidden_faults"],
     "guides": ["firewall", "backups", "https"],
     "swarm": ["migration", "data"],
     "lifecycle": ["floating_ip", *cases.IN_CLUSTER, "fast_path"],
