@@ -158,7 +158,7 @@ impl Observer {
                 failures.push(failure);
             } else {
                 round.untested.add(
-                    "single probes pass, but a burst does not",
+                    "probes were lost, but not the one that should confirm it",
                     failure.attempt.destination,
                 );
             }
