@@ -101,7 +101,14 @@ impl ActiveMembership {
                 crate::store::SAME_VERSION,
             )
         });
-        let certificate = lock(&self.renewal_error).as_ref().map(|why| Subject::Certificate.fault(Cause::Certificate, format!("cannot renew it, retrying: {why}"), "make a manager reachable from this host, and correct the clocks of both if they differ"));
+        let certificate = lock(&self.renewal_error).as_ref().map(|why| {
+            Subject::Certificate.fault(
+                Cause::Certificate,
+                format!("cannot renew it, retrying: {why}"),
+                "make a manager reachable from this host, \
+                 and correct the clocks of both if they differ",
+            )
+        });
         let identity = self.copies.conflict(|addr| self.is_other_node(addr));
         let clock = self
             .transport

@@ -95,7 +95,8 @@ impl Failure {
             (_, Fate::Unmasked(source)) => (
                 format!("its packets leave host {host} without masquerading, from {source}"),
                 format!(
-                    "restore the NAT rules on {host}: 'iptables -t nat -S POSTROUTING' shows them, and Docker adds its own when it restarts"
+                    "restore the NAT rules on {host}: 'iptables -t nat -S POSTROUTING' shows them, \
+                     and Docker adds its own when it restarts"
                 ),
             ),
             (_, Fate::Unrouted) => (

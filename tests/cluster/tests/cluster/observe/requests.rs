@@ -20,7 +20,13 @@ fn routed() -> Result<Mesh> {
     let mesh = Mesh::up()?;
     mesh.on(OUTSIDE, "ip address add fd00:18::fe/64 dev eth0 nodad")?;
     for host in 1..=3 {
-        mesh.on(host, &format!("ip address add fd00:18::{host}/64 dev eth0 nodad; ip route add default via 198.18.0.254; ip route add default via fd00:18::fe"))?;
+        mesh.on(
+            host,
+            &format!(
+                "ip address add fd00:18::{host}/64 dev eth0 nodad; \
+                 ip route add default via 198.18.0.254; ip route add default via fd00:18::fe"
+            ),
+        )?;
     }
     mesh.until_says(1, "weft doctor", "No problems found")?;
     Ok(mesh)
@@ -28,7 +34,11 @@ fn routed() -> Result<Mesh> {
 
 fn probes_leave_no_trace() -> Result<()> {
     let mesh = routed()?;
-    mesh.weft(1, "service update db --publish-add published=8083,target=80,allow-from=198.51.100.0/24 --publish-add published=8084,target=80,source=proxy-v2")?;
+    mesh.weft(
+        1,
+        "service update db --publish-add published=8083,target=80,allow-from=198.51.100.0/24 \
+         --publish-add published=8084,target=80,source=proxy-v2",
+    )?;
     mesh.weft(1, "network update web --flows")?;
     mesh.settle(1)?;
     for host in 1..=3 {
@@ -83,7 +93,11 @@ fn probes_leave_no_trace() -> Result<()> {
 
 fn failures_are_located() -> Result<()> {
     let mesh = routed()?;
-    mesh.on(2, "ip link add vpn0 up arp off type veth peer name vpn1; ip link set vpn1 up; ip route add 200.0.0.0/5 dev vpn0 table 77")?;
+    mesh.on(
+        2,
+        "ip link add vpn0 up arp off type veth peer name vpn1; ip link set vpn1 up; \
+         ip route add 200.0.0.0/5 dev vpn0 table 77",
+    )?;
     for (host, fault, verbs, finding) in [
         (
             3,
@@ -175,7 +189,13 @@ fn hardened_hosts_raise_no_alarm() -> Result<()> {
             "iif eth0 tcp flags == syn limit rate over 10/second burst 10 packets",
         ),
     ] {
-        mesh.on(host, &format!("nft 'table inet hard {{ chain in {{ type filter hook prerouting priority raw; {rule} counter drop; }}; }}'"))?;
+        mesh.on(
+            host,
+            &format!(
+                "nft 'table inet hard {{ chain in {{ \
+                 type filter hook prerouting priority raw; {rule} counter drop; }}; }}'"
+            ),
+        )?;
         says(&mesh.weft(1, "doctor")?, &["No problems found"])?;
         mesh.on(host, "! nft list table inet hard | grep 'packets 0 '")?;
     }

@@ -114,7 +114,13 @@ fn findings(swarm: &Swarm) -> Result<Vec<Finding>> {
 /// Waits until everything works, and the worker holds the address.
 fn recover(swarm: &Swarm) -> Result<()> {
     let attempt = || {
-        swarm.on(WORKER, &format!("ip route replace default via {ROUTER}; {ENGINE} inspect -f '{{{{.NetworkSettings.SandboxKey}}}}' $({ENGINE} ps -q) >tasks"))?;
+        swarm.on(
+            WORKER,
+            &format!(
+                "ip route replace default via {ROUTER}; \
+                 {ENGINE} inspect -f '{{{{.NetworkSettings.SandboxKey}}}}' $({ENGINE} ps -q) >tasks"
+            ),
+        )?;
         let failing = failures(swarm)?;
         let found = findings(swarm)?;
         ensure!(
@@ -218,7 +224,14 @@ fn update_and_scan(swarm: &Swarm) -> Result<()> {
         OUTSIDE,
         "ip address add 203.0.113.66/32 dev lo; iptables -A INPUT -d 203.0.113.66 -j DROP",
     )?;
-    let _scan = swarm.begin(OUTSIDE, &format!("touch scanning; while [ -e scanning ]; do {CLIENT} $(seq -f '203.0.113.66>{FLOATING}:%g' 79 82) '203.0.113.66>{FLOATING}:8080' >/dev/null; done"))?;
+    let _scan = swarm.begin(
+        OUTSIDE,
+        &format!(
+            "touch scanning; while [ -e scanning ]; do \
+             {CLIENT} $(seq -f '203.0.113.66>{FLOATING}:%g' 79 82) \
+             '203.0.113.66>{FLOATING}:8080' >/dev/null; done"
+        ),
+    )?;
     for service in ["web", "proxy"] {
         swarm.update(service, "--env-add WARM_UP=2")?;
     }
