@@ -56,30 +56,31 @@ impl Tunnels {
         }
         let sockets = tunnel.device.sockets()?;
         let monitored = self.monitored(encrypted);
-        let mut paths = BTreeMap::new();
-        for (peer, node) in wanted.peers {
-            let can_pass = !encrypted || (monitored.contains_key(&node) && self.has_keys(node));
-            if can_pass && tunnel.device.answers_since(peer).is_some() {
-                paths.insert(
-                    peer,
-                    ProbedPath {
-                        node,
-                        health: PathHealth::default(),
-                        clock_ahead_ms: None,
-                    },
-                );
-            }
-        }
+        let peers = wanted.peers.into_iter().filter(|(peer, node)| {
+            let can_pass = !encrypted || (monitored.contains_key(node) && self.has_keys(*node));
+            can_pass && tunnel.device.answers_since(*peer).is_some()
+        });
+        let peers = peers.collect();
         let started = Instant::now();
-        probe(&*sockets.bursts.lock().await, &mut paths).await;
-        let reports = paths.into_iter().map(async |(peer, path)| {
-            let (mut fault, round_trips) = path.health.conclude();
+        let mut reports = probe(&*sockets.bursts.lock().await, peers).await;
+        // A burst can overflow the queue of a busy host, so partial loss counts only if it repeats.
+        let lossy: BTreeMap<_, _> = reports
+            .extract_if(.., |_, it| matches!(it.fault, Some(PathFault::Lossy(_))))
+            .map(|(peer, it)| (peer, it.node))
+            .collect();
+        let repeated = async {
+            if lossy.is_empty() {
+                return BTreeMap::new();
+            }
+            probe(&*sockets.bursts.lock().await, lossy).await
+        };
+        let reports = reports.into_iter().map(async |(peer, mut report)| {
             if let Some(PathFault::Blocked {
                 arrives: there,
                 returns: back,
-            }) = &mut fault
+            }) = &mut report.fault
             {
-                match tunnel.ask_any(control, path.node, peer).await {
+                match tunnel.ask_any(control, report.node, peer).await {
                     PeerAnswer::Testing {
                         arrives,
                         returns,
@@ -93,18 +94,42 @@ impl Tunnels {
                     PeerAnswer::Silent => {}
                 }
             }
-            Some(BurstReport {
-                node: path.node,
-                fault,
-                round_trips,
-                clock_ahead_ms: path.clock_ahead_ms,
-            })
+            Some(report)
         });
-        Some(join_all(reports).await.into_iter().flatten().collect())
+        let (reports, repeated) = tokio::join!(join_all(reports), repeated);
+        let reports = reports.into_iter().flatten();
+        Some(reports.chain(repeated.into_values()).collect())
     }
 }
 
-async fn probe(socket: &ProbeSocket, paths: &mut BTreeMap<IpAddr, ProbedPath>) {
+impl ProbedPath {
+    fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            health: PathHealth::default(),
+            clock_ahead_ms: None,
+        }
+    }
+
+    fn conclude(self) -> BurstReport {
+        let (fault, round_trips) = self.health.conclude();
+        BurstReport {
+            node: self.node,
+            fault,
+            round_trips,
+            clock_ahead_ms: self.clock_ahead_ms,
+        }
+    }
+}
+
+async fn probe(
+    socket: &ProbeSocket,
+    nodes: BTreeMap<IpAddr, NodeId>,
+) -> BTreeMap<IpAddr, BurstReport> {
+    let mut paths: BTreeMap<_, _> = nodes
+        .into_iter()
+        .map(|(peer, node)| (peer, ProbedPath::new(node)))
+        .collect();
     // Discards the late replies of an earlier burst.
     socket.replies();
     let peers = Vec::from_iter(paths.keys().copied());
@@ -120,15 +145,19 @@ async fn probe(socket: &ProbeSocket, paths: &mut BTreeMap<IpAddr, ProbedPath>) {
             }
         }
         if last_read.elapsed() >= POLL {
-            receive(socket, paths);
+            receive(socket, &mut paths);
             last_read = Instant::now();
         }
     }
     let deadline = Instant::now() + ProbeSocket::CONNECT_TIMEOUT;
     while Instant::now() < deadline && !paths.values().all(|path| path.health.is_answered()) {
         sleep(POLL).await;
-        receive(socket, paths);
+        receive(socket, &mut paths);
     }
+    paths
+        .into_iter()
+        .map(|(peer, path)| (peer, path.conclude()))
+        .collect()
 }
 
 fn receive(socket: &ProbeSocket, paths: &mut BTreeMap<IpAddr, ProbedPath>) {

@@ -71,6 +71,11 @@ pub(super) fn manager_and_worker() -> Result<LabOptions> {
 fn path_faults_are_told_apart() -> Result<()> {
     let cluster = encrypted(&manager_and_worker()?)?;
     is_healthy(&cluster, 1)?;
+    // Drops probes of the first burst only.
+    let brief = "udp dport 4789 numgen inc mod 100000 60-200 numgen inc mod 3 0";
+    drop_on_path(&cluster, 1, brief)?;
+    let said = cluster.weft(1, "doctor")?;
+    ensure!(!said.contains("of 168 test packets"), "{said}");
     finds_blocked_esp(&cluster)?;
 
     let some = "udp dport { 4500, 4789 } numgen random mod 10 < 3";
