@@ -29,8 +29,12 @@ pub(crate) fn replaced_under_load_with(agent_args: &[&str]) -> Result<()> {
     let b = address(&cluster, "b")?;
     let _server = server(&cluster, 2, "b")?;
     let watch = cluster.host(1)?.start_watch()?;
-    let before = [epoch(&cluster, 1, 2)?, epoch(&cluster, 2, 1)?];
     let ping = cluster.host(1)?.start_ping(Some("a.web"), &endless(b))?;
+    let initial = [
+        drops_before_first_key(&cluster, 1)?,
+        drops_before_first_key(&cluster, 2)?,
+    ];
+    let before = [epoch(&cluster, 1, 2)?, epoch(&cluster, 2, 1)?];
     eventually("three keys were replaced in each direction", || {
         // TCP adapts to the path, so a transfer never overloads this machine.
         let spec = PullSpec {
@@ -49,7 +53,7 @@ pub(crate) fn replaced_under_load_with(agent_args: &[&str]) -> Result<()> {
     })?;
     let report = ping.finish()?;
     for (host, other) in [(1, 2), (2, 1)] {
-        let faults = key_faults(&cluster, host, other)?;
+        let faults = key_faults(&cluster, host, other)? - initial[host - 1];
         ensure!(
             faults == 0,
             "h{host}: {faults} packets lacked a key: {:?}",
@@ -59,6 +63,20 @@ pub(crate) fn replaced_under_load_with(agent_args: &[&str]) -> Result<()> {
     // Full queues may drop packets, as on any link; key changes must not.
     steady(&report, report.sent / 50)?;
     sealed(watch)
+}
+
+/// Counts the packets that a host dropped before it had a key for its only peer.
+///
+/// The peer may get its key first and probe the tunnel. The replies then cannot leave.
+fn drops_before_first_key(cluster: &Cluster, host: usize) -> Result<u64> {
+    // The counters may be older than the peer's state.
+    eventually("the counters include a sent packet", || {
+        let encryption = &cluster.json(host, "status")?["encryption"];
+        let peer = &encryption["peers"][0];
+        ensure!(peer["packets_out"].as_u64() > Some(0), "{peer}");
+        let counters = [&peer["drops"], &encryption["strays"]];
+        Ok(counters.iter().filter_map(|of| of["no_key"].as_u64()).sum())
+    })
 }
 
 fn upgrade_keeps_keys() -> Result<()> {
