@@ -109,7 +109,9 @@ impl ActiveMembership {
         let is_apart = match answer {
             Response::Probe(state) => state.leader.is_some_and(|leader| {
                 let is_manager = self.managers().iter().any(|(id, _)| *id == leader.node);
-                self.is_other_history(state) || !is_manager && self.is_leader()
+                // A demoted leader is no manager either. Nodes name it until they know its successor, but stay up.
+                let follows_another = !is_manager && leader.node != self.node && self.is_down(node);
+                self.is_other_history(state) || follows_another && self.is_leader()
             }),
             Response::Failed(Failure::Removed) => self.is_led(),
             _ => false,

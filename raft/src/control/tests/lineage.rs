@@ -267,6 +267,27 @@ async fn continued_majority_reports_the_split() {
     shut([first, second, third, worker]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn demoted_leader_is_no_split() {
+    let first = TestAgent::first().await;
+    let witness = TestAgent::joined(&first, Role::Worker).await;
+    let demoted = TestAgent::joined(&first, Role::Worker).await;
+    let running = first.plane.inner.running().unwrap();
+    let mut state = running.probe_answer();
+    state.leader.as_mut().unwrap().node = demoted.id();
+    let answer = Response::Probe(state);
+    assert!(!running.notice_split(witness.id(), &answer).await);
+    assert!(!first.has_problem("split"));
+
+    // A node that reports to no leader of this side does follow another one.
+    let apart = witness.id();
+    witness.plane.shutdown().await;
+    until("down", || running.is_down(apart)).await;
+    assert!(running.notice_split(apart, &answer).await);
+    drop(running);
+    shut([first, demoted]).await;
+}
+
 /// Three managers whose first two have disks from before the last endpoints. All are stopped.
 async fn with_older_disks() -> ([TestAgent; 3], [Arc<Endpoint>; 2]) {
     let [first, second, third] = three_managers().await;
