@@ -132,7 +132,7 @@ def clone(cluster):
 def address(cluster):
     """Changes addresses of hosts: of a worker, of the manager, and of a worker that is off."""
     h1, h2, h3 = cluster.hosts
-    faulty = {"a tunnel is faulty": "the tunnels use the former address for five seconds"}
+    faulty = {"VXLAN packets .* are lost": "the tunnels use the former address for five seconds"}
     lost = {"Network is unreachable": "the interface has no address for a moment", **faulty}
     cluster.move(h3, "192.168.77.33")
     h3.sh("networkctl reload")
