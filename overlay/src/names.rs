@@ -30,6 +30,13 @@ pub const HOST_END: &str = "weft-gw";
 pub const ENCRYPTED_MESH: &str = "wfh-ingress";
 /// Docker's bridge for the external traffic of its containers on overlay networks.
 pub const DOCKER_GATEWAY: &str = "docker_gwbridge";
+
+/// Whether Docker gives one of its bridges this name, unless the user chooses another.
+pub fn is_docker_bridge(name: &str) -> bool {
+    const ID_DIGITS: usize = 12;
+    let is_id = |id: &str| id.len() == ID_DIGITS && id.bytes().all(|b| b.is_ascii_hexdigit());
+    [DOCKER_GATEWAY, "docker0"].contains(&name) || name.strip_prefix("br-").is_some_and(is_id)
+}
 /// Prefix of the temporary tables of `weft trace`.
 const TRACE_PREFIX: &str = "weft-trace-";
 /// A container's table with its counters. It drops only datagrams that no socket accepts.

@@ -3,6 +3,7 @@
 //! Level-triggered: a [`runner`] for each task compares it with its container, so a restarted agent adopts what runs.
 //! Nothing is stopped without a current assignment from a manager.
 
+mod bridge;
 mod departure;
 mod docker;
 mod endpoints;

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 use weft_api::lookup;
-use weft_api::plugin::{PluginBackend, is_refusal};
+use weft_api::plugin::{ContainerNames, PluginBackend, is_refusal};
 use weft_api::types::{ApiError, AttachRequest, ErrorCode, NetworkCreateRequest};
 use weft_base::mutex::lock;
 use weft_engine::{DURING_CALL, Engine};
@@ -27,6 +27,7 @@ use weft_model::{Endpoint, EndpointKind, Network, View};
 
 use self::joining::{Joining, PREFIX, prefix};
 use crate::call::{Call, CreateEndpoint, CreateNetwork, Interface, NETWORK};
+use crate::identity::Identity;
 use crate::known::KnownNetworks;
 use crate::server::Handler;
 use crate::task::TaskOption;
@@ -117,6 +118,19 @@ impl Driver {
         };
         self.daemon
             .with_index(|_, index| index.endpoints_on(this).find(is_wanted).cloned())
+    }
+
+    /// Returns the names of a container for one of its endpoints.
+    pub(super) fn names(
+        &self,
+        row: &Endpoint,
+        identity: &Identity,
+        aliases: &[String],
+    ) -> ContainerNames {
+        let owns_name = self
+            .daemon
+            .with_index(|_, index| identity.owns_service_name(index.endpoints(row.network)));
+        identity.names(aliases, owns_name)
     }
 
     async fn create_network(&self, request: CreateNetwork) -> Result<Value, ApiError> {

@@ -1,9 +1,10 @@
-//! Keeps the endpoints of each container as the container's settings and state require.
+//! Keeps the endpoints of each container as the container's settings and state require, and reports it to the inventory.
 //!
 //! Level-triggered: one task per container compares it with its endpoints, after Docker's events about it, after
 //! changes of its rows, and again while something is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ use weft_tasks::container::is_task;
 
 use crate::driver::Driver;
 use crate::identity::{Identity, Settings, identity};
+use crate::inventory;
 use crate::membership::Applicant;
-use crate::networks::DRIVER;
 use crate::service_plan::{Choice, Planner};
 use crate::state::{check_addresses, hold};
 
@@ -45,6 +46,7 @@ pub(super) struct Followers(Arc<Shared>);
 
 struct Shared {
     driver: Arc<Driver>,
+    run_dir: PathBuf,
     report: watch::Sender<Arc<DockerReport>>,
     /// By container id.
     tasks: Mutex<BTreeMap<String, (watch::Sender<Signals>, AbortHandle)>>,
@@ -57,10 +59,15 @@ struct Shared {
 type Signals = BTreeMap<i32, Instant>;
 
 impl Followers {
-    pub(super) fn new(driver: Arc<Driver>, report: watch::Sender<Arc<DockerReport>>) -> Self {
+    pub(super) fn new(
+        driver: Arc<Driver>,
+        run_dir: PathBuf,
+        report: watch::Sender<Arc<DockerReport>>,
+    ) -> Self {
         Self(Arc::new(Shared {
             driver,
             report,
+            run_dir,
             tasks: Mutex::default(),
             cluster: watch::Sender::new(()),
             requests: Turns::new(REQUESTS),
@@ -95,8 +102,8 @@ impl Followers {
             ("network", Some(id)) => id,
             _ => &event.actor.id,
         };
-        let is_ours =
-            event.action == "connect" && attribute("type").is_some_and(|kind| kind == DRIVER);
+        // Policies also concern the containers on other networks.
+        let is_new = matches!(event.action.as_str(), "connect" | "start");
         if let Some((signals, _)) = lock(&self.0.tasks).get(id) {
             signals.send_modify(|signals| match event.action.as_str() {
                 "kill" => {
@@ -107,7 +114,7 @@ impl Followers {
                 _ => {}
             });
         }
-        if is_ours {
+        if is_new {
             self.add(id);
         }
     }
@@ -142,7 +149,7 @@ struct Follower {
 
 /// Result of comparing a container with its endpoints.
 enum Round {
-    /// It is on no weft network.
+    /// It has stopped.
     Gone,
     /// It lacks what these findings list.
     Done(Findings),
@@ -214,9 +221,27 @@ impl Follower {
     async fn round(&mut self) -> Round {
         let is_first = self.known.is_none();
         let inspected = match self.inspect().await {
-            Err(EngineError::NotFound(_)) => return Round::Gone,
+            Err(EngineError::NotFound(_)) => {
+                self.shared
+                    .driver
+                    .daemon
+                    .update_container(&self.id, |_| None);
+                return Round::Gone;
+            }
             inspected => inspected,
         };
+        if inspected.is_ok() && self.connections().is_empty() {
+            let runs = self
+                .known
+                .as_ref()
+                .is_some_and(|(container, _)| container.is_started());
+            self.seen = self.revisions();
+            return if runs {
+                Round::Done(Findings::default())
+            } else {
+                Round::Gone
+            };
+        }
         if is_first {
             self.inherit_signal();
         }
@@ -239,7 +264,6 @@ impl Follower {
             None => Ok(()),
         };
         let failure = match (inspected, compared) {
-            (Ok(()), _) if self.connections().is_empty() => return Round::Gone,
             (Ok(()), Ok(())) => return Round::Done(findings),
             (Err(error), _) => error.to_string(),
             (_, Err(error)) => error.message,
@@ -286,7 +310,31 @@ impl Follower {
             image_labels: &image_labels,
         });
         self.known = Some((container, identity));
+        self.report_inventory();
         Ok(())
+    }
+
+    fn report_inventory(&self) {
+        let Some((container, identity)) = &self.known else {
+            return;
+        };
+        // The executor reports a task before it starts.
+        if container.state.status != "created" {
+            let endpoints = self
+                .connections()
+                .into_iter()
+                .map(|(_, it, _)| it.endpoint.clone());
+            let described = inventory::describe(
+                &self.shared.run_dir,
+                container,
+                identity,
+                endpoints.collect(),
+            );
+            self.shared
+                .driver
+                .daemon
+                .update_container(&self.id, |_| described);
+        }
     }
 
     /// Returns the container's connections to weft's networks: Docker's name of the network, and the endpoint.
@@ -388,7 +436,7 @@ impl Follower {
         let refused = note(
             driver
                 .daemon
-                .name(row.id, &identity.names(&connection.aliases))
+                .name(row.id, &driver.names(row, identity, &connection.aliases))
                 .await,
             &mut lacks,
         )?;

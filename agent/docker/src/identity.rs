@@ -4,8 +4,8 @@
 use weft_api::plugin::ContainerNames;
 use weft_api::{name, publish};
 use weft_model::name::SHORT_ID;
-use weft_model::{COMPOSE_PROJECT, LABEL_PORTS, Labels};
-use weft_policy::labels::{digest, is_policy_key};
+use weft_model::{COMPOSE_PROJECT, Endpoint, LABEL_PORTS, Labels};
+use weft_policy::labels::{Claim, container_digest, is_policy_key, with_claims};
 
 /// Label of a container: the service to join.
 const SERVICE: &str = "weft.service";
@@ -36,21 +36,67 @@ pub(super) struct Identity {
     pub(super) replica_set: Option<String>,
     /// The service that its labels request, or why they are invalid.
     pub(super) service: Option<Result<ServiceWish, String>>,
-    /// Digest of its own labels. An image must not gain rights by its labels.
+    /// Set for `docker compose run`. It is no replica, but has the policies of its service.
+    pub(super) one_off: Option<OneOff>,
+    /// Digest of its labels. An image must not gain rights by its labels.
     pub(super) digest: String,
     /// Labels that have no effect, with the reason.
     pub(super) ignored: Vec<String>,
 }
 
+/// The Compose service of a one-off container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct OneOff {
+    name: String,
+    replica_set: String,
+    /// The service that its replicas join, under each name that it may have.
+    services: Vec<String>,
+}
+
 impl Identity {
-    /// Returns its names on a network, where it has further `aliases`.
-    pub(super) fn names(&self, aliases: &[String]) -> ContainerNames {
+    /// Returns its names on a network, where it has further `aliases`. See [`Self::owns_service_name`].
+    pub(super) fn names(&self, aliases: &[String], owns_service_name: bool) -> ContainerNames {
+        let aliases = [&self.aliases, aliases].concat();
+        let mut claims = Vec::from_iter(
+            aliases
+                .iter()
+                .chain([&self.name])
+                .map(|it| Claim::RequestedName(it)),
+        );
+        if let Some(OneOff { name, services, .. }) = &self.one_off {
+            claims.extend(owns_service_name.then_some(Claim::OneOffName(name)));
+            let services = services
+                .iter()
+                .filter(|it| owns_service_name || *it != name);
+            claims.extend(services.map(|it| Claim::OneOffService(it)));
+        }
         ContainerNames {
             name: self.name.clone(),
-            aliases: [&self.aliases, aliases].concat(),
-            replica_set: self.replica_set.clone(),
-            digest: Some(self.digest.clone()),
+            digest: Some(with_claims(&self.digest, claims)),
+            aliases,
+            replica_set: self
+                .one_off
+                .as_ref()
+                .map(|it| it.replica_set.clone())
+                .or_else(|| self.replica_set.clone()),
         }
+    }
+
+    /// Whether a one-off container's project has the name of its service among these endpoints, or could have it.
+    pub(super) fn owns_service_name<'a>(
+        &self,
+        network: impl Iterator<Item = &'a Endpoint>,
+    ) -> bool {
+        self.one_off.as_ref().is_some_and(
+            |OneOff {
+                 name, replica_set, ..
+             }| {
+                let mut holders = network
+                    .filter(|row| row.names().any(|it| it.eq_ignore_ascii_case(name)))
+                    .peekable();
+                holders.peek().is_none() || holders.any(|row| row.is_replica_of(replica_set))
+            },
+        )
     }
 }
 
@@ -85,7 +131,6 @@ pub(super) fn identity(container: Settings<'_>) -> Identity {
         Some(_) => labels.get(COMPOSE_SERVICE),
         None => own(COMPOSE_SERVICE),
     };
-    let of_compose = of_compose.filter(|_| !is_one_off);
     let replicas = labels.get(COMPOSE_PROJECT).zip(of_compose);
     let replica_set = replicas.map(|(project, service)| format!("{project}/{service}"));
 
@@ -100,21 +145,38 @@ pub(super) fn identity(container: Settings<'_>) -> Identity {
         ports: ports.map(str::to_owned).collect(),
         replica_set: replica_set.clone(),
     };
-    let has_wish = !is_one_off && (own(SERVICE).is_some() || !wish.ports.is_empty());
-    let is_own =
-        |key: &str| !is_inherited(key) || key == COMPOSE_PROJECT && own(COMPOSE_ONE_OFF).is_some();
+    let has_wish = own(SERVICE).is_some() || !wish.ports.is_empty();
+    let one_off = of_compose
+        .zip(replica_set.clone())
+        .filter(|_| is_one_off)
+        .map(|(name, replica_set)| OneOff {
+            name: name.clone(),
+            replica_set,
+            services: wish
+                .in_project
+                .iter()
+                .chain([&wish.name])
+                .filter(|_| has_wish)
+                .cloned()
+                .collect(),
+        });
+    let is_own = |key: &str| {
+        !is_inherited(key)
+            || [COMPOSE_PROJECT, COMPOSE_SERVICE].contains(&key) && own(COMPOSE_ONE_OFF).is_some()
+    };
     let short_id = container.id.get(..SHORT_ID);
     let aliases = [
-        of_compose.map(String::as_str),
+        of_compose.filter(|_| !is_one_off).map(String::as_str),
         short_id,
         Some(container.hostname),
     ];
     Identity {
         name,
         aliases: aliases.into_iter().flatten().map(str::to_owned).collect(),
-        replica_set,
-        service: has_wish.then(|| check(wish, own(SERVICE))),
-        digest: digest(labels.iter().filter(|(key, _)| is_own(key))),
+        replica_set: replica_set.filter(|_| !is_one_off),
+        one_off,
+        service: (has_wish && !is_one_off).then(|| check(wish, own(SERVICE))),
+        digest: container_digest(labels, is_own),
         ignored: labels
             .keys()
             .filter_map(|key| ignored(key, is_inherited(key)))
@@ -149,6 +211,8 @@ fn check(wish: ServiceWish, named: Option<&String>) -> Result<ServiceWish, Strin
 
 #[cfg(test)]
 pub(super) mod tests {
+    use weft_policy::labels::digest;
+
     use super::*;
 
     pub(crate) fn labels(pairs: &[(&str, &str)]) -> Labels {
@@ -224,9 +288,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn selectors_see_only_the_containers_own_labels() {
+    fn digest_tells_own_labels_from_those_of_the_image() {
         let (own, image) = ([("app", "pay")], [("role", "admin")]);
-        assert_eq!(of(&own, &image).digest, digest(&labels(&own)));
+        let all = labels(&[own, image].concat());
+        assert_eq!(
+            of(&own, &image).digest,
+            container_digest(&all, |key| key == "app")
+        );
         let built = [(COMPOSE_PROJECT, "shop")];
         assert_eq!(
             of(&compose("False"), &built).digest,

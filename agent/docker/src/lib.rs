@@ -13,6 +13,7 @@ mod containers;
 mod driver;
 mod follow;
 mod identity;
+mod inventory;
 mod known;
 mod membership;
 mod networks;
@@ -46,6 +47,7 @@ use self::known::KnownNetworks;
 use self::sync::Synchroniser;
 
 pub use self::call::{OPTION_IP, OPTION_IP6};
+pub use self::inventory::{TASK_DIGEST, starting_task};
 pub use self::networks::{DRIVER, copy_of};
 pub use self::swarm::Swarm;
 pub use self::task::{TaskOption, task_network, task_network_id, task_network_name, task_of};

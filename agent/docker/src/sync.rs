@@ -22,6 +22,7 @@ use weft_tasks::container::is_task;
 use crate::containers::Containers;
 use crate::driver::Driver;
 use crate::follow::Followers;
+use crate::inventory::named_bridges;
 use crate::networks::{DRIVER, Offer, offers, plan, weft_network};
 use crate::reservations::Reservations;
 
@@ -54,6 +55,8 @@ pub(super) struct Synchroniser {
     kept: bool,
     /// Whether containers may have failed to start because weft was away.
     restarts: bool,
+    /// Whether the containers that ran before this session have followers. Events announce the later ones.
+    is_listed: bool,
     next: Instant,
 }
 
@@ -65,7 +68,7 @@ impl Synchroniser {
     ) -> Self {
         Self {
             containers: Containers::new(driver.clone(), config.served_sockets()),
-            followers: Followers::new(driver.clone(), report.clone()),
+            followers: Followers::new(driver.clone(), config.run_dir.clone(), report.clone()),
             driver,
             wanted: config.docker.networks.clone(),
             report,
@@ -73,6 +76,7 @@ impl Synchroniser {
             reservations: Reservations::default(),
             kept: false,
             restarts: false,
+            is_listed: false,
             next: Instant::now(),
         }
     }
@@ -135,6 +139,7 @@ impl Synchroniser {
 
     /// Runs passes for ever: at intervals, and after changes of `networks` or the `removal` of a container.
     async fn passes(&mut self, networks: &Notify, removal: &Notify) {
+        self.is_listed = false;
         self.restarts = true;
         self.next = Instant::now();
         loop {
@@ -168,6 +173,7 @@ impl Synchroniser {
             return Ok(());
         }
         let networks = self.driver.engine.networks().await?;
+        self.report_bridges(named_bridges(&networks));
         self.offer(&networks).await?;
         let ours = networks.into_iter().filter(|one| one.driver == DRIVER);
         let ours: Vec<Network> = ours.collect();
@@ -175,6 +181,7 @@ impl Synchroniser {
             { ours.iter() }.filter_map(|one| Some((one.id.clone(), weft_network(one)?.to_owned())));
         self.driver.known.replace(names.collect());
         self.compare_endpoints(&ours).await?;
+        self.follow_others().await?;
         if self.driver.containers_dir().is_none() && !ours.is_empty() {
             let dir = self.driver.engine.containers_dir().await?;
             self.driver.set_containers_dir(Some(dir));
@@ -187,6 +194,28 @@ impl Synchroniser {
                 self.again_in(RETRY);
             }
         }
+        Ok(())
+    }
+
+    fn report_bridges(&self, bridges: BTreeSet<String>) {
+        let inventory = self.driver.daemon.inventory();
+        if inventory.borrow().bridges != bridges {
+            inventory.send_modify(|it| Arc::make_mut(it).bridges = bridges);
+        }
+    }
+
+    /// Follows the containers on no weft network, and those of the inventory that may have ended unnoticed.
+    async fn follow_others(&mut self) -> Result<(), EngineError> {
+        if !self.is_listed {
+            let running: Vec<Listed> = self.driver.engine.get("/containers/json", TIMEOUT).await?;
+            running.iter().for_each(|it| self.followers.add(&it.id));
+            self.is_listed = true;
+        }
+        let inventory = self.driver.daemon.inventory().borrow().clone();
+        inventory
+            .containers
+            .keys()
+            .for_each(|id| self.followers.add(id));
         Ok(())
     }
 

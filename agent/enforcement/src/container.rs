@@ -30,11 +30,13 @@ pub(crate) fn open(row: &Endpoint) -> Option<Netns> {
 
 /// A connection as it appears outside its container.
 #[derive(Debug)]
-pub(crate) struct Connection {
-    pub(crate) client: SocketAddr,
-    pub(crate) server: SocketAddr,
+pub struct Connection {
+    /// The side that has connected.
+    pub client: SocketAddr,
+    /// The other side; for a virtual IP, its backend.
+    pub server: SocketAddr,
     /// Whether the container is the server.
-    pub(crate) is_inbound: bool,
+    pub is_inbound: bool,
     socket: TcpConnection,
 }
 
@@ -47,12 +49,12 @@ impl Connection {
     }
 
     /// Returns the container's end.
-    pub(crate) fn local(&self) -> SocketAddr {
+    pub fn local(&self) -> SocketAddr {
         self.socket.local
     }
 
     /// Whether neither side has closed it.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.socket.is_established
     }
 
@@ -67,8 +69,11 @@ impl Connection {
     }
 }
 
-/// Lists the connections of a container. The side with a listener on its port is the server.
-pub(crate) fn connections(netns: &Netns) -> Result<Vec<Connection>> {
+/// Lists the connections of a container. The side with a listener on its port is the server. Blocks.
+///
+/// # Errors
+/// If the kernel does not list its sockets.
+pub fn connections(netns: &Netns) -> Result<Vec<Connection>> {
     let mut sockets = netns.visit(connections::list)??;
     sockets.retain(|socket| !socket.local.ip().is_loopback());
     if sockets.is_empty() {
@@ -104,9 +109,9 @@ pub(crate) fn connections(netns: &Netns) -> Result<Vec<Connection>> {
     Ok(sockets.into_iter().map(describe).collect())
 }
 
-/// Aborts the connections of an endpoint's container that have these clients and servers.
-pub(crate) fn abort(row: &Endpoint, forbidden: &BTreeSet<(SocketAddr, SocketAddr)>) {
-    let Some(netns) = open(row) else {
+/// Aborts the connections of a namespace that have these clients and servers.
+pub(crate) fn abort(netns: Option<Netns>, forbidden: &BTreeSet<(SocketAddr, SocketAddr)>) {
+    let Some(netns) = netns.filter(|_| !forbidden.is_empty()) else {
         return;
     };
     match connections(&netns) {
@@ -120,7 +125,7 @@ pub(crate) fn abort(row: &Endpoint, forbidden: &BTreeSet<(SocketAddr, SocketAddr
                 .filter(is_forbidden)
                 .for_each(|it| it.abort(&netns));
         }
-        Err(error) => debug!(endpoint = row.name, %error, "cannot read the sockets of a container"),
+        Err(error) => debug!(%error, "cannot read the sockets of forbidden connections"),
     }
 }
 

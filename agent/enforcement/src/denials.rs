@@ -1,16 +1,23 @@
 //! Names the kernel's records of denied and audited packets, and keeps them for an hour.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use weft_api::types::{Denial, FlowPeer, FlowsRequest, PeerKind};
 use weft_model::{Network, NetworkId};
-use weft_netns::nft::{MapData, OwnedTable};
+use weft_netns::conntrack::Flow;
+use weft_netns::nft::condition::UDP;
+use weft_netns::nft::{Counter, MapData, OwnedTable};
+use weft_policy::gateway::Crossing;
+use weft_policy::sandbox::SandboxPolicy;
 use weft_policy::table::{RECORDS_MAX, Record, TABLE, record_sets};
-use weft_policy::{End, Guard, Outcome, Party, Port, Verdict};
+use weft_policy::{End, Outcome, Party, Peer, Port, Verdict, verdict};
 
 /// Time after its last packet for which a denial remains.
 const RETENTION: Duration = Duration::from_secs(3600);
+/// The entry of a mere attempt to connect expires within this time.
+const ESTABLISHED_MIN_S: u32 = 120;
 const ROWS_MAX: usize = 10_000;
 
 /// The last counts of one table's records.
@@ -18,51 +25,105 @@ const ROWS_MAX: usize = 10_000;
 pub(crate) struct RecordReader(BTreeMap<Vec<u8>, u64>);
 
 impl RecordReader {
-    /// Returns the packets since the last call. Blocks.
-    pub(crate) fn read(
+    /// Adds the packets since the last call to the ledger. Blocks.
+    pub(crate) fn read<'a>(
         &mut self,
         table: &mut OwnedTable,
         ledger: &mut DenialLedger,
-    ) -> Vec<(Record, u64)> {
-        let (mut counts, mut news) = (BTreeMap::new(), Vec::new());
-        for set in record_sets() {
-            // The next comparison repairs a missing table.
-            let Ok(elements) = table.socket().map_elements(TABLE, &set) else {
-                return Vec::new();
-            };
-            if elements.len() >= RECORDS_MAX as usize {
-                ledger.overflowed = Some(Instant::now());
-            }
-            for element in elements {
-                let MapData::Counter(counter) = element.data else {
-                    continue;
-                };
-                // A record that has expired starts anew.
-                let last = self
-                    .0
-                    .get(&element.key)
-                    .filter(|last| **last <= counter.packets);
-                let count = counter.packets - last.unwrap_or(&0);
-                news.extend(
-                    Record::decode(&element.key)
-                        .filter(|_| count > 0)
-                        .map(|it| (it, count)),
-                );
-                counts.insert(element.key, counter.packets);
-            }
+        explain: impl Fn(&Record) -> Option<Sighting<'a>>,
+    ) {
+        let sets: Result<Vec<_>, _> = record_sets()
+            .map(|set| table.socket().map_elements(TABLE, &set))
+            .collect();
+        // The next comparison repairs a missing table.
+        let Ok(sets) = sets else {
+            return;
+        };
+        if sets
+            .iter()
+            .any(|elements| elements.len() >= RECORDS_MAX as usize)
+        {
+            ledger.overflowed = Some(Instant::now());
         }
-        self.0 = counts;
-        news
+        let former = std::mem::take(&mut self.0);
+        for element in sets.into_iter().flatten() {
+            let MapData::Counter(Counter { mut packets, .. }) = element.data else {
+                continue;
+            };
+            // A record that has expired starts anew.
+            let last = former
+                .get(&element.key)
+                .copied()
+                .filter(|last| *last <= packets)
+                .unwrap_or(0);
+            if let Some(record) = Record::decode(&element.key).filter(|_| packets > last)
+                && let Some(sighting) = explain(&record)
+            {
+                let expected = if record.is_audited {
+                    Outcome::Audited
+                } else {
+                    Outcome::Denied
+                };
+                if sighting.verdict.outcome == expected {
+                    ledger.add(&sighting, packets - last);
+                } else if sighting.is_provisional() {
+                    // An audited packet is not repeated, so it must wait for its container's identity.
+                    packets = last;
+                }
+            }
+            self.0.insert(element.key, packets);
+        }
     }
 }
 
-/// The meaning of a record.
+/// The meaning of a record or an open connection.
 pub(crate) struct Sighting<'a> {
     /// Client and server.
     pub(crate) ends: [End<'a>; 2],
     /// `None` on a gateway interface.
     pub(crate) network: Option<&'a Network>,
+    pub(crate) port: Port,
+    /// The final verdict.
     pub(crate) verdict: Verdict<'a>,
+}
+
+impl<'a> Sighting<'a> {
+    pub(crate) fn at_gateway(crossing: Crossing<'a>) -> Self {
+        let mut ends = crossing.ends;
+        // As in flows, all outside clients of published ports have one name.
+        ends[0].peer.address = None;
+        Self {
+            ends,
+            network: None,
+            port: crossing.port,
+            verdict: crossing.verdict(),
+        }
+    }
+
+    pub(crate) fn in_sandbox(
+        policy: &'a SandboxPolicy,
+        [client, server]: [IpAddr; 2],
+        port: Port,
+    ) -> Self {
+        Self {
+            ends: [policy.end(client), policy.end(server)],
+            network: Some(&policy.network),
+            port,
+            verdict: policy.verdict(client, server, port),
+        }
+    }
+
+    /// Whether the rules refuse or audit it only until a container is identified.
+    pub(crate) fn is_provisional(&self) -> bool {
+        verdict(self.ends[0], self.ends[1], self.port).outcome != self.verdict.outcome
+    }
+
+    /// Whether an address has no endpoint, as after the end of its container.
+    pub(crate) fn has_unknown_end(&self) -> bool {
+        self.ends
+            .iter()
+            .any(|end| matches!(end.peer.party, Party::Unknown(_)))
+    }
 }
 
 /// Counter of the packets that a policy has denied or audited.
@@ -80,8 +141,8 @@ pub struct DenialTotal {
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct DenialKey {
-    /// Client and server, each by service and by container.
-    ends: [[FlowPeer; 2]; 2],
+    /// Client and server, each by service, by container and by selector.
+    ends: [[FlowPeer; 3]; 2],
     /// Name of the network, unless the packets have used a gateway interface.
     network: Option<String>,
     /// The network, or one of the container's.
@@ -99,35 +160,49 @@ pub(crate) struct DenialLedger {
     totals: BTreeMap<DenialTotal, (u64, Instant)>,
     /// When a record last found no room.
     overflowed: Option<Instant>,
+    /// When this agent took over a running audit.
+    pub(crate) restarted: Option<Instant>,
 }
 
 impl DenialLedger {
-    pub(crate) fn add(&mut self, record: &Record, sighting: &Sighting<'_>, count: u64) {
+    /// Keeps an audited connection listed while it is open. The kernel records only first packets.
+    pub(crate) fn add_open(&mut self, flow: &Flow, sighting: &Sighting<'_>) {
+        // Entries of other protocols outlast their use, and may be those of an address's former owner.
+        let is_open =
+            flow.original.protocol == UDP || flow.is_open_tcp() && flow.left_s > ESTABLISHED_MIN_S;
+        if is_open && sighting.verdict.outcome == Outcome::Audited && !sighting.has_unknown_end() {
+            self.add(sighting, 0);
+        }
+    }
+
+    fn add(&mut self, sighting: &Sighting<'_>, count: u64) {
         let Sighting {
             ends,
             network,
+            port,
             verdict,
         } = sighting;
-        let expected = if record.is_audited {
-            Outcome::Audited
-        } else {
-            Outcome::Denied
-        };
-        // A packet that has only met an endpoint before its identification is repeated, and then passes.
-        let is_final = verdict.outcome == expected
-            && !ends
-                .iter()
-                .any(|end| end.guard.is_some_and(Guard::is_provisional));
-        let Some(policy) = verdict.policy_name().filter(|_| is_final) else {
+        let Some(policy) = verdict.policy_name() else {
             return;
         };
-        let names =
-            ends.map(|End { peer, .. }| [false, true].map(|it| peer.party.shown(peer.address, it)));
+        let is_audited = verdict.outcome == Outcome::Audited;
+        let names = ends.map(
+            |End {
+                 peer: Peer { party, address },
+                 ..
+             }| {
+                [
+                    party.shown(address, false),
+                    party.shown(address, true),
+                    party.by_selector(address),
+                ]
+            },
+        );
         let total = DenialTotal {
             policy: policy.clone(),
-            is_audited: record.is_audited,
+            is_audited,
             // Addresses would make too many series.
-            ends: names.clone().map(|[it, _]| {
+            ends: names.clone().map(|[it, ..]| {
                 if it.kind == PeerKind::Address {
                     "outside".to_owned()
                 } else {
@@ -140,12 +215,12 @@ impl DenialLedger {
             ends: names,
             network: network.map(|it| it.name.clone()),
             network_id: ends.iter().find_map(|end| match end.peer.party {
-                Party::Container(identity) => Some(identity.network.id),
+                Party::Container(identity) => Some(identity.endpoint.network),
                 _ => None,
             }),
-            port: record.port,
+            port: *port,
             policy,
-            is_audited: record.is_audited,
+            is_audited,
         };
         let now = Instant::now();
         if !(count_in(&mut self.rows, key, count, now)
@@ -159,6 +234,7 @@ impl DenialLedger {
         self.rows.retain(|_, (_, last)| now - *last < RETENTION);
         self.totals.retain(|_, (_, last)| now - *last < RETENTION);
         self.overflowed.take_if(|at| now - *at >= RETENTION);
+        self.restarted.take_if(|at| now - *at >= RETENTION);
     }
 
     pub(crate) fn select(
@@ -168,7 +244,7 @@ impl DenialLedger {
         now: Instant,
     ) -> Vec<Denial> {
         let since = request.since_s.map_or(RETENTION, Duration::from_secs);
-        let is = |names: &[FlowPeer; 2], wanted: &Option<String>| {
+        let is = |names: &[FlowPeer; 3], wanted: &Option<String>| {
             wanted
                 .as_ref()
                 .is_none_or(|wanted| names.iter().any(|it| it.name.eq_ignore_ascii_case(wanted)))
@@ -179,11 +255,13 @@ impl DenialLedger {
                 && is(&key.ends[0], &request.from)
                 && is(&key.ends[1], &request.to)
         });
+        let naming = if request.by_selector {
+            2
+        } else {
+            usize::from(request.by_endpoint)
+        };
         let denial = |(key, &(packets, last)): (&DenialKey, &(u64, Instant))| {
-            let [from, to] = key
-                .ends
-                .each_ref()
-                .map(|names| names[usize::from(request.by_endpoint)].clone());
+            let [from, to] = key.ends.each_ref().map(|names| names[naming].clone());
             Denial {
                 from,
                 to,
@@ -192,7 +270,8 @@ impl DenialLedger {
                 port: key.port.number,
                 policy: key.policy.clone(),
                 audited: key.is_audited,
-                packets,
+                // A connection that is older than its policy has had a first packet too.
+                packets: packets.max(1),
                 idle_s: (now - last).as_secs(),
             }
         };
@@ -207,13 +286,17 @@ impl DenialLedger {
         self.totals.iter().map(total).collect()
     }
 
-    pub(crate) fn warning(&self) -> Option<String> {
-        let text = || {
-            format!(
-                "some denied connections are missing: more than {RECORDS_MAX} different ones have occurred"
-            )
-        };
-        self.overflowed.map(|_| text())
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let overflow = format!(
+            "some denied connections are missing: more than {RECORDS_MAX} different ones have occurred"
+        );
+        let restart =
+            "its agent has started within the last hour; earlier audited connections are missing";
+        let all = [
+            self.overflowed.map(|_| overflow),
+            self.restarted.map(|_| restart.to_owned()),
+        ];
+        all.into_iter().flatten().collect()
     }
 }
 

@@ -5,9 +5,10 @@
 
 mod container;
 mod denials;
-mod docker;
 mod examine;
 mod gateway;
+mod inventory;
+mod links;
 mod plane;
 mod report;
 mod sandbox;
@@ -19,18 +20,21 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use tracing::debug;
 use weft_api::types::{Advice, Denial, FlowsRequest};
 use weft_base::mutex::lock;
 use weft_host::config::Config;
-use weft_host::files::GATEWAY_HUB;
+use weft_host::files::{GATEWAY_HUB, INVENTORY};
 use weft_lb::dns::ResolvConf;
 use weft_model::NetworkId;
 use weft_overlay::fast::FastPath;
 
+pub use self::container::{Connection, connections};
 use self::denials::DenialLedger;
 pub use self::denials::DenialTotal;
-pub use self::examine::{closed_connections, gaps_of};
 use self::gateway::GatewayEnforcer;
+use self::inventory::SharedInventory;
+pub use self::links::HostLinks;
 pub use self::plane::PolicyPlane;
 pub use self::report::PolicyReport;
 use self::sandbox::SandboxEnforcer;
@@ -38,6 +42,8 @@ use self::tracking::Tracking;
 
 /// Interval between readings of the kernel's records while nothing asks for them.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Samples after which an audit lists the open connections again.
+const SAMPLES_PER_AUDIT: u32 = 5;
 
 /// Files from which Docker takes the name servers of containers.
 const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
@@ -49,6 +55,9 @@ pub struct Enforcer(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     netns_dir: PathBuf,
+    /// The namespace of weft's gateway.
+    hub: PathBuf,
+    inventory: SharedInventory,
     fast_path: FastPath,
     kernel: Mutex<Enforced>,
     /// Readers get these without waiting for the kernel.
@@ -67,12 +76,15 @@ struct Enforced {
 impl Enforcer {
     /// Changes nothing in the kernel.
     pub fn new(config: &Config, fast_path: FastPath) -> Self {
+        let hub = config.run_dir.join(GATEWAY_HUB);
         Self(Arc::new(Shared {
             netns_dir: config.netns_dir(),
+            hub: hub.clone(),
+            inventory: SharedInventory::load(config.run_dir.join(INVENTORY)),
             fast_path,
             kernel: Mutex::new(Enforced {
                 sandboxes: BTreeMap::new(),
-                gateway: GatewayEnforcer::new(config.run_dir.join(GATEWAY_HUB)),
+                gateway: GatewayEnforcer::new(hub),
                 tracking: Tracking::default(),
                 ledger: DenialLedger::default(),
             }),
@@ -96,17 +108,17 @@ impl Enforcer {
         [gaps, lock(&self.0.full_tables).clone()].concat()
     }
 
-    /// Returns the matching denials of the last hour, and a warning if some are missing. Blocks.
+    /// Returns the matching denials of the last hour, and warnings if some are missing. Blocks.
     pub fn denials(
         &self,
         network: Option<NetworkId>,
         request: &FlowsRequest,
-    ) -> (Vec<Denial>, Option<String>) {
+    ) -> (Vec<Denial>, Vec<String>) {
         self.sample();
         let ledger = &lock(&self.0.kernel).ledger;
         (
             ledger.select(network, request, Instant::now()),
-            ledger.warning(),
+            ledger.warnings(),
         )
     }
 
@@ -118,10 +130,33 @@ impl Enforcer {
 
     /// Reads the kernel's records before they expire. Never returns.
     pub async fn keep_sampling(self) {
-        loop {
+        for turn in (1..=SAMPLES_PER_AUDIT).cycle() {
             weft_base::tick::sleep(SAMPLE_INTERVAL).await;
             let this = self.clone();
-            let _ = tokio::task::spawn_blocking(move || this.sample()).await;
+            let _ = tokio::task::spawn_blocking(move || {
+                this.sample();
+                if turn == SAMPLES_PER_AUDIT {
+                    this.audit();
+                }
+            })
+            .await;
+        }
+    }
+
+    fn audit(&self) {
+        let Enforced {
+            sandboxes,
+            gateway,
+            ledger,
+            ..
+        } = &mut *lock(&self.0.kernel);
+        let of_gateway = gateway.audit(ledger);
+        let results = sandboxes
+            .values()
+            .map(|it| it.audit(ledger))
+            .chain([of_gateway]);
+        for error in results.filter_map(Result::err) {
+            debug!(%error, "cannot list the open connections for an audit");
         }
     }
 

@@ -1,24 +1,23 @@
 //! Follows the cluster's changes, and orders the steps of the enforcement.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::warn;
+use weft_api::plugin::Inventory;
 use weft_base::mutex::lock;
-use weft_model::{Change, EndpointId, EndpointIndex, NetworkId, NodeId, View};
+use weft_model::{Change, EndpointId, EndpointIndex, NetworkId, NodeId, Service, View};
 use weft_overlay::names;
-use weft_policy::PolicySet;
-use weft_policy::gateway::GatewayPolicy;
+use weft_policy::gateway::{GatewayPolicy, LocalFacts};
 use weft_policy::sandbox::SandboxPolicy;
+use weft_policy::{PolicySet, gaps};
 
 use crate::report::PolicyReport;
 use crate::sandbox::{SandboxEnforcer, Stage, WantedSandbox};
-use crate::{Enforced, Enforcer, examine, name_servers};
-
-/// Interval of looking for the gateway interface of a Docker container that starts.
-const GATEWAY_POLL: Duration = Duration::from_millis(10);
+use crate::{Enforced, Enforcer, name_servers};
 
 /// The reconciler's side of the enforcement.
 #[derive(Debug)]
@@ -26,6 +25,11 @@ pub struct PolicyPlane {
     enforcer: Enforcer,
     boot_id: String,
     policies: PolicySet,
+    reports: watch::Receiver<Arc<Inventory>>,
+    /// Docker's containers in the current pass.
+    inventory: Arc<Inventory>,
+    /// Removed services whose tasks still run here. The cluster keeps only those with endpoints.
+    removed: Vec<Arc<Service>>,
     dirty: PolicyDirty,
     /// Whether the kernel may have rules. A former agent may have left some.
     is_present: bool,
@@ -51,6 +55,9 @@ impl PolicyPlane {
     /// Starts without knowledge of the kernel.
     pub fn new(enforcer: Enforcer, boot_id: String) -> Self {
         Self {
+            reports: enforcer.inventory().subscribe(),
+            inventory: Arc::default(),
+            removed: Vec::new(),
             enforcer,
             boot_id,
             policies: PolicySet::default(),
@@ -81,9 +88,25 @@ impl PolicyPlane {
         self.dirty.containers.insert(endpoint);
     }
 
+    /// Marks the rules that depend on the host's addresses and bridges.
+    pub fn host_changed(&mut self) {
+        self.dirty.gateway = true;
+    }
+
+    /// Waits for a change of Docker's containers that needs a pass. Cancel safe.
+    pub async fn containers_changed(&mut self) {
+        if self.policies.all().is_empty() || self.reports.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+
     /// Marks the rules that changes of the view `before` may affect.
     pub fn changes(&mut self, before: &View, local: Option<NodeId>, changes: &[Change]) {
         for change in changes {
+            if let Change::ServiceGone(id) = change {
+                self.removed.extend(before.services.get(id).cloned());
+            }
+
             let row = match change {
                 Change::Endpoint(row) => Some(row),
                 Change::EndpointGone(id) => before.endpoints.get(id),
@@ -115,6 +138,7 @@ impl PolicyPlane {
         node: NodeId,
         full: bool,
     ) {
+        let view = &*self.take_inventory(view);
         let mut dirty = std::mem::take(&mut self.dirty);
         if dirty.all {
             self.policies = PolicySet::of(view);
@@ -136,12 +160,16 @@ impl PolicyPlane {
             .map(|id| (*id, self.sandbox((view, index), *id, node)));
         let sandboxes: BTreeMap<_, _> = sandboxes.collect();
         let gateway = (dirty.all || dirty.gateway || !dirty.containers.is_empty()).then(|| {
-            let rows = index.endpoints_on(node).map(AsRef::as_ref);
-            let rows = rows.filter(|row| {
+            let rows = index.endpoints_on(node).filter(|row| {
                 row.attachment.is_reserved() || row.attachment.boot_id == self.boot_id
             });
-            let policy = GatewayPolicy::new(view, &self.policies, (node, rows), &name_servers());
-            let gaps = examine::known_gaps(view, &policy);
+            let local = LocalFacts {
+                node,
+                inventory: &self.inventory,
+                resolvers: &name_servers(),
+            };
+            let policy = GatewayPolicy::new(view, &self.policies, rows, local);
+            let gaps = gaps::of_rows(view, &policy);
             (Arc::new(policy), gaps)
         });
         let is_first = std::mem::take(&mut self.is_first);
@@ -149,9 +177,18 @@ impl PolicyPlane {
         self.in_kernel(move |enforcer, kernel| {
             kernel.want_sandboxes(enforcer, sandboxes, dirty.all, is_first);
             for sandbox in kernel.sandboxes.values_mut() {
-                sandbox.apply(Stage::BeforePorts, &mut kernel.tracking, false);
+                sandbox.apply(
+                    Stage::BeforePorts,
+                    &mut kernel.tracking,
+                    &mut kernel.ledger,
+                    false,
+                );
             }
             if let Some((policy, gaps)) = gateway {
+                if is_first && policy.restricted().any(|it| it.guard.audits()) {
+                    kernel.ledger.restarted = Some(Instant::now().into_std());
+                }
+
                 kernel.gateway.want(policy, gaps, &dirty.containers);
             }
             // `close_new_legs` extends the rules, so it must know them.
@@ -160,6 +197,32 @@ impl PolicyPlane {
             }
         })
         .await;
+    }
+
+    /// Takes Docker's current containers. Returns the view with the removed services of their tasks.
+    fn take_inventory<'a>(&mut self, view: &'a View) -> Cow<'a, View> {
+        let inventory = self.reports.borrow_and_update().clone();
+        self.dirty.gateway |= !Arc::ptr_eq(&inventory, &self.inventory);
+        let has_task = |service: &Service| {
+            let alone = inventory
+                .containers
+                .values()
+                .filter(|it| it.endpoints.is_empty());
+            alone
+                .filter_map(|it| it.task)
+                .any(|task| task.service == service.id)
+        };
+        self.dirty.all |= self
+            .removed
+            .extract_if(.., |service| !has_task(service))
+            .count()
+            > 0;
+        self.inventory = inventory;
+        let mut view = Cow::Borrowed(view);
+        for service in &self.removed {
+            view.to_mut().services.insert(service.id, service.clone());
+        }
+        view
     }
 
     fn sandbox(
@@ -181,26 +244,36 @@ impl PolicyPlane {
     /// Restricts running containers, and ends forbidden connections. Returns `None` if nothing has changed.
     pub async fn complete(&mut self) -> Option<PolicyReport> {
         let verify = self.unfinished.take()?;
+        let has_policies = !self.policies.all().is_empty();
+        let inventory = has_policies.then(|| self.inventory.clone());
         let done = self.in_kernel(move |enforcer, kernel| {
             let mut report = PolicyReport::default();
             for sandbox in kernel.sandboxes.values_mut() {
-                sandbox.apply(Stage::AfterPorts, &mut kernel.tracking, verify);
+                sandbox.apply(
+                    Stage::AfterPorts,
+                    &mut kernel.tracking,
+                    &mut kernel.ledger,
+                    verify,
+                );
                 sandbox.report(&mut report);
             }
             kernel.sandboxes.retain(|_, sandbox| sandbox.is_present());
             let gateway = &mut kernel.gateway;
             gateway.apply(&mut kernel.ledger, verify);
             gateway.report(&mut report);
+            if gateway.is_current() {
+                enforcer.0.inventory.set_enforced(inventory);
+            }
             *lock(&enforcer.0.gaps) = gateway.warnings();
             (
                 report,
                 !kernel.sandboxes.is_empty() || gateway.is_present(),
-                gateway.is_polling(),
+                gateway.poll(),
             )
         });
-        let (report, is_present, is_polling) = done.await?;
-        self.is_present = is_present;
-        self.next_poll = is_polling.then(|| Instant::now() + GATEWAY_POLL);
+        let (report, is_present, poll) = done.await?;
+        self.is_present = is_present || has_policies;
+        self.next_poll = poll.map(|pause| Instant::now() + pause);
         Some(report)
     }
 
@@ -215,6 +288,7 @@ impl PolicyPlane {
         self.in_kernel(|enforcer, kernel| {
             kernel.sandboxes.clear();
             kernel.gateway.clear();
+            enforcer.0.inventory.set_enforced(None);
             lock(&enforcer.0.gaps).clear();
         })
         .await;

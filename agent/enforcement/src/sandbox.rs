@@ -1,7 +1,8 @@
 //! Keeps the rules of one sandbox. Every function blocks.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+mod connections;
+
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,17 +11,15 @@ use tracing::warn;
 use weft_api::types::{Advice, Cause};
 use weft_host::conntrack::ConntrackUsage;
 use weft_model::NetworkId;
-use weft_netns::conntrack::{Conntrack, Flow};
+use weft_netns::conntrack::Conntrack;
 use weft_netns::nft::{OwnedFamily, OwnedTable, TableContent};
 use weft_netns::rtnl::Rtnl;
 use weft_netns::{EntryState, NamespaceIdentity, Netns};
 use weft_overlay::fast::FastPath;
-use weft_policy::sandbox::{RestrictedEndpoint, SandboxPolicy};
-use weft_policy::table::Record;
+use weft_policy::sandbox::SandboxPolicy;
 use weft_policy::table::sandbox::{PortSelection, bridge_table, ports_in};
-use weft_policy::{End, Guard, Outcome, Party};
 
-use crate::container;
+use self::connections::{adopt, revise};
 use crate::denials::{DenialLedger, RecordReader, Sighting};
 use crate::report::PolicyReport;
 use crate::tracking::{Tracking, open_table, stop_netfilter};
@@ -84,12 +83,18 @@ impl SandboxEnforcer {
     }
 
     /// With `verify`, it also compares rules that should be unchanged.
-    pub(crate) fn apply(&mut self, stage: Stage, tracking: &mut Tracking, verify: bool) {
+    pub(crate) fn apply(
+        &mut self,
+        stage: Stage,
+        tracking: &mut Tracking,
+        ledger: &mut DenialLedger,
+        verify: bool,
+    ) {
         if !self.is_outdated {
             return;
         }
         let error = self
-            .change(stage, tracking, verify)
+            .change(stage, tracking, ledger, verify)
             .err()
             .map(|error| format!("{error:#}"));
         if stage == Stage::AfterPorts {
@@ -118,7 +123,13 @@ impl SandboxEnforcer {
         Ok(exists.then(|| Netns::open(&self.path)).transpose()?)
     }
 
-    fn change(&mut self, stage: Stage, tracking: &mut Tracking, verify: bool) -> Result<()> {
+    fn change(
+        &mut self,
+        stage: Stage,
+        tracking: &mut Tracking,
+        ledger: &mut DenialLedger,
+        verify: bool,
+    ) -> Result<()> {
         let policy = self.wanted.policy.clone();
         let restricted = policy.iter().flat_map(|it| it.restricted.keys().cloned());
         let restricted: BTreeSet<String> = restricted.collect();
@@ -177,8 +188,7 @@ impl SandboxEnforcer {
         }
         tracking.check(&netns)?;
         if self.is_unrevised {
-            revoke(&policy, &netns)?;
-            self.is_unrevised = false;
+            self.is_unrevised = !revise(&policy, &netns, ledger)?;
         }
         Ok(())
     }
@@ -240,18 +250,26 @@ impl SandboxEnforcer {
         let Some(Ok::<OwnedTable, _>(mut table)) = table else {
             return;
         };
-        for (record, count) in self.records.read(&mut table, ledger) {
-            let Record { client, server, .. } = record;
-            let policy = next
-                .filter(|_| !is_settled(&policy, client, server))
-                .unwrap_or(&policy);
-            let sighting = Sighting {
-                ends: [policy.end(client), policy.end(server)],
-                network: Some(&policy.network),
-                verdict: policy.verdict(client, server, record.port),
-            };
-            ledger.add(&record, &sighting, count);
+        self.records.read(&mut table, ledger, |record| {
+            let within =
+                |policy| Sighting::in_sandbox(policy, [record.client, record.server], record.port);
+            let sighting = within(&policy);
+            Some(
+                next.filter(|_| sighting.has_unknown_end())
+                    .map_or(sighting, within),
+            )
+        });
+    }
+
+    /// Adds the open connections that are audited to the ledger.
+    pub(crate) fn audit(&self, ledger: &mut DenialLedger) -> Result<()> {
+        if let Some(policy) = self.wanted.policy.as_ref().filter(|_| !self.is_outdated)
+            && policy.restricted.values().any(|it| it.guard.audits())
+            && let Some(netns) = self.open()?
+        {
+            revise(policy, &netns, ledger)?;
         }
+        Ok(())
     }
 
     /// Reports a connection tracking table that is almost full.
@@ -280,73 +298,4 @@ fn existing<'a>(
         found.extend(rtnl.link(port)?.map(|_| port.clone()));
     }
     Ok(found)
-}
-
-/// Whether both ends are identified, so that a denial is final.
-fn is_settled(policy: &SandboxPolicy, client: IpAddr, server: IpAddr) -> bool {
-    let is_known = |end: End<'_>| {
-        !matches!(end.peer.party, Party::Unknown(_))
-            && !end.guard.is_some_and(Guard::is_provisional)
-    };
-    is_known(policy.end(client)) && is_known(policy.end(server))
-}
-
-/// Tracks the permitted connections that a container has opened before, and aborts the forbidden ones.
-fn adopt(
-    policy: &SandboxPolicy,
-    local: &RestrictedEndpoint,
-    conntrack: &mut Conntrack,
-) -> Result<()> {
-    let row = &local.identity.endpoint;
-    let Some(netns) = container::open(row) else {
-        return Ok(());
-    };
-    for connection in container::connections(&netns)? {
-        let (client, server) = (connection.client, connection.server);
-        if !row.addresses().any(|own| own == connection.local().ip()) || client.ip() == server.ip()
-        {
-            continue;
-        }
-        if policy
-            .verdict(client.ip(), server.ip(), connection.port())
-            .outcome
-            != Outcome::Denied
-        {
-            conntrack.adopt(client, server)?;
-        } else if is_settled(policy, client.ip(), server.ip()) {
-            connection.abort(&netns);
-        }
-    }
-    Ok(())
-}
-
-/// Ends the tracked connections that the policies forbid.
-fn revoke(policy: &SandboxPolicy, netns: &Netns) -> Result<()> {
-    let mut conntrack = Conntrack::open_in(netns)?;
-    let mut forbidden: Vec<Flow> = Vec::new();
-    conntrack.flows(|flow| {
-        let (client, server) = container::ends(&flow.original);
-        let verdict = policy.verdict(client.ip(), server.ip(), container::port_of(&flow.original));
-        forbidden.extend((verdict.outcome == Outcome::Denied).then_some(flow));
-    })?;
-    let mut by_endpoint = BTreeMap::<_, (_, BTreeSet<_>)>::new();
-    for flow in forbidden.iter().filter(|flow| flow.is_open_tcp()) {
-        let (client, server) = container::ends(&flow.original);
-        // A peer that has ended may have left data to read.
-        if !is_settled(policy, client.ip(), server.ip()) {
-            continue;
-        }
-        for end in [policy.end(client.ip()), policy.end(server.ip())] {
-            if let (Party::Container(identity), Some(_)) = (end.peer.party, end.guard) {
-                let row = &identity.endpoint;
-                let (_, connections) = by_endpoint.entry(row.id).or_insert((row, BTreeSet::new()));
-                connections.insert((client, server));
-            }
-        }
-    }
-    // The resets pass while their connections are tracked.
-    for (row, connections) in by_endpoint.values() {
-        container::abort(row, connections);
-    }
-    Ok(conntrack.forget_flows(&forbidden)?)
 }

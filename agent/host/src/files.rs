@@ -32,3 +32,6 @@ pub const PARTIAL_IMAGE: &str = ".weft-partial-";
 
 /// Files in the data directory with the history of events, the older one first.
 pub const EVENT_HISTORY: [&str; 2] = ["events.1", "events"];
+
+/// In the run directory: Docker's containers, so that a new agent keeps their policies until Docker answers.
+pub const INVENTORY: &str = "docker-containers";

@@ -181,9 +181,14 @@ fn difference(
     if are_known && interfaces != row.interfaces {
         change.interfaces = Some(interfaces);
     }
-    let mut links = links::of(facts, own);
+    let mut links = links::of(
+        facts,
+        own,
+        change.addresses.as_ref().unwrap_or(&row.addresses),
+    );
     if !view.is_at(REQUESTS) {
         links.routed.clear();
+        links.of_containers.clear();
     }
     if view.is_at(FLOATING_IPS) && links != *row.links {
         change.links = Some(Arc::new(links));

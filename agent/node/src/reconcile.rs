@@ -110,6 +110,7 @@ impl Reconciler {
                 heard = host_event(&mut self.host) => match heard {
                     Ok(()) => {
                         self.facts.host_changed();
+                        self.policies.host_changed();
                         self.networks.host_changed().await;
                     }
                     Err(error) => {
@@ -123,6 +124,7 @@ impl Reconciler {
                 () = self.monitors.drift.next(&self.desired.view) => {}
                 () = loads.notified() => self.services.loads_changed(),
                 () = self.names.changed() => {}
+                () = self.policies.containers_changed() => {}
                 Ok(()) = self.avoided.changed() => self.follow_avoided(),
                 Ok(()) = keys.changed() => {
                     let keyless = keys.borrow().keyless(&self.desired.view);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use weft_api::lookup;
 use weft_api::types::{ApiError, ErrorCode};
 use weft_model::{Endpoint, EndpointKind, NodeId, View};
+use weft_policy::survey::NO_NETWORK;
 
 /// Identifies a container; its endpoints share the value.
 pub(crate) fn key(row: &Endpoint) -> (NodeId, u64) {
@@ -24,10 +25,22 @@ pub(crate) fn names(row: &Endpoint) -> impl Iterator<Item = &str> {
 }
 
 /// Returns endpoints of the containers with a name, an alias, a task's `SERVICE.SLOT`, or an endpoint's ID.
-/// Otherwise returns those of a service.
+/// Otherwise returns those of a service. Containers on no weft network come last.
 pub(crate) fn find<'a>(view: &'a View, wanted: &str) -> Result<Vec<&'a Arc<Endpoint>>, ApiError> {
+    find_among(view, wanted, false)
+        .or_else(|error| find_among(view, wanted, true).map_err(|_| error))
+}
+
+fn find_among<'a>(
+    view: &'a View,
+    wanted: &str,
+    stand_ins: bool,
+) -> Result<Vec<&'a Arc<Endpoint>>, ApiError> {
     let matching = |test: &dyn Fn(&Endpoint) -> bool| {
-        let rows = view.endpoints.values();
+        let rows = view
+            .endpoints
+            .values()
+            .filter(|row| (row.network == NO_NETWORK) == stand_ins);
         let found: Vec<_> = rows.filter(|row| is_container(row) && test(row)).collect();
         (!found.is_empty()).then_some(found)
     };

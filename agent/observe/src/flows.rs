@@ -5,9 +5,12 @@
 
 mod counters;
 mod directory;
+mod gateways;
 mod ledger;
+mod locating;
 mod recorder;
 mod rules;
+mod standing;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +22,7 @@ use tokio::time::sleep;
 use weft_api::lookup;
 use weft_api::types::{ApiError, Denial, FlowReport, FlowsRequest, Warning};
 use weft_model::{NetworkId, NodeId, View};
+use weft_policy::survey::NO_NETWORK;
 
 use self::recorder::NodeFlows;
 pub(crate) use self::recorder::{Recording, Watcher};
@@ -35,6 +39,17 @@ const FLOWS_MAX: usize = 5000;
 pub(crate) struct FlowQuery {
     pub(crate) network: Option<NetworkId>,
     request: FlowsRequest,
+    /// That field of the request, which release 0.4.0 would refuse there.
+    #[serde(default)]
+    by_selector: bool,
+}
+
+impl FlowQuery {
+    /// A stack may have services without a network, so suggestions always get those.
+    fn includes(&self, network: NetworkId) -> bool {
+        self.network.is_none_or(|wanted| wanted == network)
+            || self.by_selector && network == NO_NETWORK
+    }
 }
 
 impl Observer {
@@ -44,12 +59,12 @@ impl Observer {
     /// If the request is invalid.
     pub async fn flows(
         &self,
-        request: FlowsRequest,
+        mut request: FlowsRequest,
     ) -> Result<BoxStream<'static, FlowReport>, ApiError> {
         if let Some(seconds) = request.since_s {
             crate::duration("since", seconds.saturating_mul(1000))?;
         }
-        let Scope { this, view } = self.scope().await?;
+        let Scope { this, view, .. } = self.scope().await?;
         let network = request
             .network
             .as_ref()
@@ -57,6 +72,7 @@ impl Observer {
             .transpose()?;
         let query = FlowQuery {
             network: network.map(|row| row.id),
+            by_selector: std::mem::take(&mut request.by_selector),
             request,
         };
         let gathering = Gathering {
@@ -113,10 +129,7 @@ impl Gathering {
             networks: view.networks.clone(),
             ..View::default()
         });
-        let scope = Scope {
-            this: view.nodes.get(&self.this)?.id,
-            view,
-        };
+        let scope = Scope::new(view.nodes.get(&self.this)?.id, view);
         let mut report = FlowReport {
             warnings: self.limits(&scope),
             ..FlowReport::default()

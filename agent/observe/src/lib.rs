@@ -15,6 +15,7 @@ mod policies;
 mod prober;
 mod requests;
 mod session;
+mod survey;
 mod trace;
 
 use std::sync::Arc;
@@ -29,6 +30,8 @@ use weft_enforcement::Enforcer;
 use weft_host::config::Config;
 use weft_model::{NetworkId, NodeId, Role, View};
 use weft_overlay::fast::{FastPath, FastPathPause};
+use weft_policy::has_policies;
+use weft_policy::survey::Surveys;
 
 pub use self::policies::{PolicyEffects, PolicyQuery};
 pub use self::requests::{PortLoss, PortResult};
@@ -61,6 +64,7 @@ pub struct ObserverState {
     fast_path: FastPath,
     enforcer: Enforcer,
     recording: flows::Recording,
+    survey: survey::SurveyCache,
     prober: prober::Prober,
     requests: requests::RequestState,
     traces: Arc<Semaphore>,
@@ -77,6 +81,7 @@ impl ObserverState {
             fast_path,
             enforcer,
             recording: flows::Recording::default(),
+            survey: survey::SurveyCache::default(),
             prober: prober::Prober::default(),
             requests: requests::RequestState::default(),
             traces: Arc::new(Semaphore::new(TRACES)),
@@ -114,25 +119,42 @@ impl Observer {
 
     /// Like [`Self::scope`], with the view that this node has without a manager. `None` outside a cluster.
     fn own_scope(&self) -> Option<Scope> {
-        Some(Scope {
-            this: self.plugin().local_node()?,
-            view: self.plugin().with_view(View::clone),
-        })
+        let mut scope = Scope::new(
+            self.plugin().local_node()?,
+            self.plugin().with_view(View::clone),
+        );
+        if has_policies(&scope.view) {
+            let outline = self.state.enforcer.outline(&scope.view, scope.this);
+            scope
+                .surveys
+                .add(&mut scope.view, scope.this, Arc::new(outline));
+        }
+        Some(scope)
     }
 
     async fn scope(&self) -> Result<Scope, ApiError> {
         let (this, view) = self.backend.full_view().await?;
-        Ok(Scope { this, view })
+        Ok(Scope::new(this, view))
     }
 }
 
 /// The cluster as the requesting node sees it.
 struct Scope {
     this: NodeId,
+    /// With the stand-ins of `surveys`.
     view: View,
+    surveys: Surveys,
 }
 
 impl Scope {
+    fn new(this: NodeId, view: View) -> Self {
+        Self {
+            this,
+            view,
+            surveys: Surveys::default(),
+        }
+    }
+
     /// Whether this node may observe another. The control plane enforces the same rule on that node.
     fn includes(&self, node: NodeId) -> bool {
         let own = self.view.nodes.get(&self.this);

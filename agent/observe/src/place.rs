@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -9,10 +10,11 @@ use tracing::debug;
 use weft_api::plugin::PluginBackend;
 use weft_host::config::Config;
 use weft_host::files::GATEWAY_HUB;
-use weft_model::{Attachment, EndpointId, NetworkId};
+use weft_model::{Attachment, Endpoint, EndpointId, NetworkId};
 use weft_netns::nft::{Expr, NftSocket, OwnedFamily, OwnedTable, TableContent, condition};
 use weft_netns::{EntryState, Family, Netns};
 use weft_overlay::names::is_observing_table;
+use weft_policy::survey;
 
 /// A network namespace of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -118,13 +120,26 @@ pub(crate) fn attachment(
     backend: &(dyn PluginBackend + 'static),
     id: EndpointId,
 ) -> Result<Attachment> {
-    let row = backend.row(id)?;
+    let row = backend.row(id).or_else(|error| {
+        stand_ins(backend)
+            .into_iter()
+            .find(|row| row.id == id)
+            .ok_or(error)
+    })?;
     ensure!(
         Some(row.node) == backend.local_node(),
         "endpoint {} is on another node",
         row.name
     );
     Ok(row.attachment.clone())
+}
+
+/// Returns the stand-ins for this node's containers without an endpoint.
+pub(crate) fn stand_ins(backend: &(dyn PluginBackend + 'static)) -> Vec<Arc<Endpoint>> {
+    let (this, inventory) = (backend.local_node(), backend.inventory().borrow().clone());
+    this.into_iter()
+        .flat_map(|this| survey::stand_ins(this, &inventory))
+        .collect()
 }
 
 pub(crate) fn open_container(attachment: &Attachment) -> Result<Netns> {

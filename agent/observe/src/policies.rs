@@ -85,9 +85,9 @@ impl Observer {
         let mut connections = BTreeSet::new();
         if let Some(change) = &query.proposal {
             view.apply(view.revision + 1, std::slice::from_ref(change));
-            connections = weft_enforcement::closed_connections(&view, this)?;
+            connections = self.state.enforcer.closed_connections(&view, this)?;
         }
-        let gaps = weft_enforcement::gaps_of(&view, this, query.policy)?;
+        let gaps = self.state.enforcer.gaps_of(&view, this, query.policy)?;
         let warning = |gap: &Advice| Warning::advised(name.clone(), gap);
         let mut warnings = Vec::from_iter(gaps.iter().map(warning));
         if connections.len() > CONNECTIONS_MAX {

@@ -8,6 +8,7 @@ use tokio::runtime::Handle;
 use crate::capture::{CaptureProcess, CaptureStep};
 use crate::flows::{FlowQuery, Watcher};
 use crate::requests::RequestStep;
+use crate::survey::SurveyStep;
 use crate::trace::{ArmedTrace, SendResult, TraceStep};
 use crate::{Channel, Observer, PolicyQuery};
 
@@ -19,6 +20,7 @@ enum SessionRequest {
     Capture(CaptureStep),
     Policy(PolicyQuery),
     Requests(RequestStep),
+    Survey(SurveyStep),
     /// Records flows until the session ends, and returns their totals.
     Flows(FlowQuery),
 }
@@ -98,6 +100,7 @@ impl Resources {
             SessionRequest::Requests(RequestStep::TestRequests) => {
                 success(Handle::current().block_on(observer.test_own_requests()))
             }
+            SessionRequest::Survey(SurveyStep::Survey) => success(observer.own_survey()?),
             SessionRequest::Policy(query) => success(observer.own_policy_effects(&query)?),
             SessionRequest::Flows(query) => {
                 let watcher = self

@@ -6,6 +6,7 @@
 
 mod armed;
 mod attempts;
+mod check;
 mod origin;
 mod pairs;
 mod path;
@@ -25,18 +26,18 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 use weft_api::types::{
-    ApiError, ErrorCode, PolicyCheck, PolicyCheckRequest, ProbedPair, Trace, TraceOutcome,
-    TraceRequest, TraceVerdict, Warning,
+    ApiError, ErrorCode, PolicyOutcome, ProbedPair, Trace, TraceOutcome, TraceRequest,
+    TraceVerdict, Warning,
 };
 use weft_enforcement::name_servers;
-use weft_model::Role;
+use weft_policy::has_policies;
 
 pub(crate) use self::armed::{ArmedTrace, SendResult, TraceStep};
 use self::armed::{ClientPacket, Collected};
 pub(crate) use self::attempts::is_permitted;
 use self::origin::Origin;
 use self::pairs::HostPair;
-use self::plan::{Stop, TracePlan, policy};
+use self::plan::{Stop, TracePlan};
 use self::verdict::Evidence;
 pub(crate) use self::verdict::{TraceEnd, misrouted};
 use crate::peer::Peer;
@@ -65,15 +66,7 @@ impl Observer {
             .map(|ms| crate::duration("wait", ms))
             .transpose()?;
         let mut scope = self.scope().await?;
-        let mut planned = TracePlan::new(&scope, &request, None);
-        // Another node may have created the destination just before.
-        if matches!(planned, Err(Stop::Verdict(_)))
-            && timeout(ANSWER_TIMEOUT, self.backend.catch_up()).await == Ok(true)
-        {
-            scope = self.scope().await?;
-            planned = TracePlan::new(&scope, &request, None);
-        }
-        let plan = match resolved(&scope, &request, planned).await {
+        let plan = match self.plan(&mut scope, &request).await {
             Ok(plan) => plan,
             Err(stop) => return stop.into_result(),
         };
@@ -91,12 +84,21 @@ impl Observer {
             self.follow(&scope, &plan, wait.unwrap_or_default()).await?
         };
         trace.explanation.clone_from(&plan.explanation);
-        let check = plan.check(&scope.view, &name_servers());
+        let check = plan.check(&scope, &name_servers());
         let verdict = check
             .policy
             .as_ref()
             .map(|_| format!("The {}.", check.reason));
         trace.explanation.extend(verdict);
+        if check.outcome == PolicyOutcome::Denied
+            && let Some(other) = check::through_bridge(&scope, &request)
+        {
+            let text = format!(
+                "It is not enforced towards {}, on a bridge of Docker that both share.",
+                other.destination
+            );
+            trace.explanation.push(text);
+        }
         if trace.verdict.outcome == TraceOutcome::Reached {
             self.follow_pairs(&scope, &request, &plan, &mut trace).await;
         }
@@ -104,29 +106,26 @@ impl Observer {
         Ok(trace)
     }
 
-    /// Compares a connection with the policies.
-    ///
-    /// # Errors
-    /// If the request is invalid, or its destination has no container.
-    pub async fn check(&self, request: PolicyCheckRequest) -> Result<PolicyCheck, ApiError> {
-        let mut scope = self.scope().await?;
-        // Nothing is observed, so a worker may ask about all nodes.
-        let manager = scope
-            .view
-            .nodes
-            .values()
-            .find(|row| row.role == Role::Manager);
-        if let Some(manager) = manager.filter(|row| !scope.includes(row.id)) {
-            scope.this = manager.id;
+    /// Plans a trace, and adds the facts that it needs to `scope`.
+    async fn plan(&self, scope: &mut Scope, request: &TraceRequest) -> Result<TracePlan, Stop> {
+        let mut planned = TracePlan::new(scope, request, None);
+        // Another node may have created the destination just before.
+        if matches!(planned, Err(Stop::Verdict(_)))
+            && timeout(ANSWER_TIMEOUT, self.backend.catch_up()).await == Ok(true)
+        {
+            *scope = self.scope().await?;
         }
-        let path = policy::path_of(&scope.view, &request);
-        if let Some(check) = policy::check_client(&scope, &path) {
-            return Ok(check);
+        if planned.is_err() || has_policies(&scope.view) {
+            self.survey_path(scope, request).await;
+            planned = TracePlan::new(scope, request, None).or_else(|stop| {
+                TracePlan::new(
+                    scope,
+                    &check::through_bridge(scope, request).ok_or(stop)?,
+                    None,
+                )
+            });
         }
-        match resolved(&scope, &path, TracePlan::new(&scope, &path, None)).await {
-            Ok(plan) => Ok(plan.check(&scope.view, &name_servers())),
-            Err(stop) => stop.into_check(),
-        }
+        resolved(scope, request, planned).await
     }
 
     /// Probes the pairs of hosts. The first that fails replaces the path and the verdict of `trace`.

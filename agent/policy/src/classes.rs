@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_netns::fnv1a;
 
 use crate::permits::Permits;
-use crate::{Direction, Directory, Guard};
+use crate::{Direction, Directory, Guard, Port};
 
 /// The class without any peer.
 pub(crate) const CLOSED: u32 = 0;
@@ -51,6 +51,20 @@ impl Classes {
             .entry(class)
             .or_insert_with(|| Permits::new(guard, direction, directory));
         class
+    }
+
+    /// Returns a class whose ports all have the verdicts that `class` has for one. Ports with equal verdicts share it.
+    pub(crate) fn add_for_port(&mut self, class: u32, port: Port) -> u32 {
+        let permits = self.permits(class).as_for(port);
+        let outcomes = permits
+            .0
+            .values()
+            .map(|ports| ports.first().map_or(2, |it| u8::from(it.is_audited)));
+        let number = self
+            .numbers
+            .of(class.to_ne_bytes().into_iter().chain(outcomes).collect());
+        self.permits.entry(number).or_insert(permits);
+        number
     }
 
     pub(crate) fn permits(&self, class: u32) -> &Permits {

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use weft_model::{Endpoint, Network, View};
 use weft_overlay::Mac;
 
+use crate::peer::lasting_addresses;
 use crate::{Identity, Party, Peer};
 
 /// Maps every address to its owner.
@@ -35,6 +36,37 @@ impl Directory {
             exact: nodes(view).collect(),
             ..Self::all(Party::Outside)
         }
+    }
+
+    /// Describes the clients of published ports that keep their addresses.
+    pub fn of_clients(view: &View) -> Self {
+        let mut directory = Self::all(Party::Outside);
+        for node in view.nodes.values() {
+            let floating = node
+                .links
+                .floating
+                .iter()
+                .copied()
+                .filter(|_| !view.is_down(node.id));
+            directory.assign(
+                lasting_addresses(view, node).chain(floating),
+                &Party::client(view, node),
+            );
+        }
+        directory
+    }
+
+    pub(crate) fn assign(&mut self, addresses: impl IntoIterator<Item = IpAddr>, owner: &Party) {
+        self.exact.extend(
+            addresses
+                .into_iter()
+                .map(|address| (address, owner.clone())),
+        );
+    }
+
+    /// Whether it describes only machines, and no network of containers.
+    pub(crate) fn is_external(&self) -> bool {
+        matches!(self.rest, Party::Outside)
     }
 
     /// Describes a network with these endpoints.

@@ -1,52 +1,34 @@
 //! Policy of gateway interfaces: egress, published ports and the host's programs.
+//!
+//! A gateway interface is one whose other end is on the host: on weft's gateway, on Docker's, or on another of its bridges.
+
+mod passage;
+mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use weft_api::plugin::{DockerContainer, DockerPort, Inventory};
 use weft_model::{CONTAINER_NAME, Endpoint, EndpointKind, LABEL_TASK, NodeId, SourceMode, View};
 
-use crate::classes::Classes;
+pub use self::passage::{Directories, Passage};
+pub use self::rules::{Crossing, DockerLink, GatewayRules, Interface, Owner, TrackedFlow};
 use crate::labels::ports_of_docker;
-use crate::{
-    Direction, Directory, End, Guard, Identity, Party, Peer, PolicySet, Port, Verdict, verdict,
-};
-
-/// The way of a connection through a gateway interface.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Passage {
-    /// From the container to any other machine.
-    Egress,
-    /// From the container to its host, or to a published port there.
-    ToHost,
-    /// From the client of a published port.
-    Published,
-    /// From a program of the host.
-    FromHost,
-}
-
-impl Passage {
-    pub(crate) const ALL: [Self; 4] = [Self::Egress, Self::ToHost, Self::Published, Self::FromHost];
-
-    /// Returns the direction of the lists that apply.
-    pub fn direction(self) -> Direction {
-        match self {
-            Self::Egress | Self::ToHost => Direction::To,
-            Self::Published | Self::FromHost => Direction::From,
-        }
-    }
-}
+use crate::survey::stand_ins;
+use crate::{Direction, End, Guard, Identity, Party, Peer, PolicySet, Port};
 
 /// A container with the policies of all its endpoints.
 #[derive(Clone, Debug)]
 pub struct GuardedContainer {
-    /// Its endpoints; at least one.
+    /// Its endpoints, or its stand-in; at least one.
     pub identities: Vec<Identity>,
     /// Its policies.
     pub guard: Guard,
-    /// Its ports to which a program of the host passes on the clients of published ports.
-    pub(crate) relayed: BTreeSet<Port>,
-    party: Party,
+    /// Docker's description, once its node has one.
+    pub docker: Option<Arc<DockerContainer>>,
+    bridge_guard: Guard,
+    pub(crate) party: Party,
 }
 
 impl GuardedContainer {
@@ -59,31 +41,39 @@ impl GuardedContainer {
         let named = identities
             .iter()
             .min_by_key(|it| it.service_name().is_none())?;
-        let services = identities.iter().filter_map(|it| it.service.as_ref());
-        let ports = services.flat_map(|service| &service.ports);
-        let proxied = ports.filter(|port| port.source == SourceMode::ProxyV2);
-        let proxied = proxied.map(|port| Port::new(port.protocol, port.target));
-        let of_docker = identities
+        let mut guard = policies.guard(&identities);
+        // weft forwards DNS queries from the host, but Docker from inside the container.
+        if identities
             .iter()
-            .flat_map(|it| ports_of_docker(&it.endpoint.labels));
-        let of_docker = of_docker.map(|(protocol, number)| Port::new(protocol, number));
-        let mut container = Self {
-            guard: policies.guard(&identities),
-            relayed: proxied.chain(of_docker).collect(),
+            .any(|it| docker_id(&it.endpoint).is_some())
+        {
+            guard.resolvers = resolvers.to_vec();
+        }
+        Some(Self {
+            bridge_guard: Guard {
+                is_on_bridge: true,
+                ..guard.clone()
+            },
+            guard,
+            docker: None,
             party: Party::Container(named.clone()),
             identities,
-        };
-        // weft forwards DNS queries from the host, but Docker from inside the container.
-        if container.is_of_docker() {
-            container.guard.resolvers = resolvers.to_vec();
-        }
-        Some(container)
+        })
+    }
+
+    /// Returns its endpoints, or its stand-in.
+    pub fn rows(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
+        self.identities.iter().map(|it| &it.endpoint)
     }
 
     /// Whether Docker gives it its gateway interface.
     pub fn is_of_docker(&self) -> bool {
-        let mut rows = self.identities.iter().map(|it| &it.endpoint);
-        rows.any(|row| matches!(row.kind, EndpointKind::Docker { .. }))
+        self.rows().any(|row| docker_id(row).is_some())
+    }
+
+    /// Whether it has a policy, and weft filters its gateway interfaces.
+    pub fn is_restricted(&self) -> bool {
+        !self.guard.is_open() && self.exemption().is_none()
     }
 
     /// Returns its name for people.
@@ -91,42 +81,72 @@ impl GuardedContainer {
         self.party.shown(None, true).name
     }
 
-    /// Returns the container as one end of a connection.
-    pub fn end(&self) -> End<'_> {
-        End {
-            guard: Some(&self.guard),
+    /// Returns the policies of one of its interfaces.
+    pub fn guard_of(&self, interface: Interface) -> &Guard {
+        if interface == Interface::DockerBridge {
+            &self.bridge_guard
+        } else {
+            &self.guard
+        }
+    }
+
+    /// Returns client and server of a connection with a peer beyond one of its interfaces.
+    pub fn ends<'a>(
+        &'a self,
+        interface: Interface,
+        direction: Direction,
+        peer: Peer<'a>,
+    ) -> [End<'a>; 2] {
+        let own = End {
+            guard: Some(self.guard_of(interface)),
             peer: Peer {
                 party: &self.party,
                 address: None,
             },
-        }
-    }
-
-    /// Decides about a connection with a peer beyond the gateway.
-    pub fn verdict<'a>(&'a self, direction: Direction, peer: Peer<'a>, port: Port) -> Verdict<'a> {
+        };
         let other = End { guard: None, peer };
         match direction {
-            Direction::From => verdict(other, self.end(), port),
-            Direction::To => verdict(self.end(), other, port),
+            Direction::From => [other, own],
+            Direction::To => [own, other],
         }
     }
 
-    /// Returns the way of a connection that a program of the host opens.
-    pub fn passage_from_host(&self, port: Port) -> Passage {
-        if self.relayed.contains(&port) {
-            Passage::Published
-        } else {
-            Passage::FromHost
+    /// Returns the ports that Docker publishes for it.
+    pub fn docker_ports(&self) -> &[DockerPort] {
+        self.docker.as_ref().map_or(&[], |it| &it.ports)
+    }
+
+    /// Returns its ports on an interface that may not see the addresses of their clients.
+    pub fn masked_ports(&self, interface: Interface) -> BTreeSet<Port> {
+        if interface == Interface::Leg {
+            let ports = self.identities.iter().flat_map(Identity::ports);
+            let masked = ports.filter(|port| port.source != SourceMode::Preserve);
+            return masked
+                .map(|port| Port::new(port.protocol, port.target))
+                .collect();
         }
+        // The clients of Docker's proxy are judged at the host's ports, as soon as those are known.
+        let rows = self.rows().filter(|_| self.docker.is_none());
+        let ports = rows.flat_map(|row| ports_of_docker(&row.labels));
+        ports
+            .map(|(protocol, number)| Port::new(protocol, number))
+            .collect()
+    }
+}
+
+/// Returns Docker's ID of an endpoint, or of a stand-in's container.
+fn docker_id(row: &Endpoint) -> Option<&String> {
+    match &row.kind {
+        EndpointKind::Docker { endpoint } => Some(endpoint),
+        _ => None,
     }
 }
 
 /// Groups endpoints by container. Docker names a container before its namespace exists, so that its first packet already
 /// meets the policies of all its networks.
-pub fn containers<'a>(view: &View, rows: impl Iterator<Item = &'a Endpoint>) -> Vec<Vec<Identity>> {
-    let (reserved, attached): (Vec<_>, Vec<_>) = rows
-        .filter_map(|row| Identity::of(view, row))
-        .partition(|it| it.endpoint.attachment.is_reserved());
+pub fn containers(identities: impl Iterator<Item = Identity>) -> Vec<Vec<Identity>> {
+    let (reserved, attached): (Vec<_>, Vec<_>) =
+        identities.partition(|it| it.endpoint.attachment.is_reserved());
     let name = |it: &Identity| {
         let labels = &it.endpoint.labels;
         let name = labels.get(LABEL_TASK).or(labels.get(CONTAINER_NAME))?;
@@ -145,52 +165,72 @@ pub fn containers<'a>(view: &View, rows: impl Iterator<Item = &'a Endpoint>) -> 
     groups.into_values().collect()
 }
 
+/// What a node knows about itself.
+#[derive(Clone, Copy, Debug)]
+pub struct LocalFacts<'a> {
+    /// Its ID.
+    pub node: NodeId,
+    /// Docker's containers.
+    pub inventory: &'a Inventory,
+    /// Its name servers.
+    pub resolvers: &'a [IpAddr],
+}
+
 /// The containers of one node with their policies.
 #[derive(Debug)]
 pub struct GatewayPolicy {
     /// Includes containers without a policy.
     pub containers: Vec<Arc<GuardedContainer>>,
-    /// By [`Passage`].
-    directories: [Directory; 4],
+    /// Without the addresses that only the kernel knows.
+    pub directories: Directories,
+    /// See [`Inventory::bridges`].
+    pub named_bridges: BTreeSet<String>,
 }
 
 impl GatewayPolicy {
-    /// `rows` are the endpoints of `node`, and `resolvers` its name servers.
+    /// `rows` are the endpoints of the node.
     pub fn new<'a>(
         view: &View,
         policies: &PolicySet,
-        (node, rows): (NodeId, impl Iterator<Item = &'a Endpoint>),
-        resolvers: &[IpAddr],
+        rows: impl Iterator<Item = &'a Arc<Endpoint>>,
+        local: LocalFacts<'_>,
     ) -> Self {
-        let name = view.nodes.get(&node).map(|row| row.name.clone());
-        let host = Directory::all(Party::Host(name.unwrap_or_default()));
-        let guarded = |group| GuardedContainer::new(policies, group, resolvers).map(Arc::new);
+        let mut identities = Vec::from_iter(rows.filter_map(|row| Identity::new(view, row)));
+        let mut described = BTreeMap::new();
+        for (id, container) in &local.inventory.containers {
+            described.extend(
+                container
+                    .endpoints
+                    .iter()
+                    .chain([id])
+                    .map(|id| (id, container)),
+            );
+        }
+        identities.extend(
+            stand_ins(local.node, local.inventory).filter_map(|row| Identity::new(view, &row)),
+        );
+        let guarded = containers(identities.into_iter())
+            .into_iter()
+            .filter_map(|group| {
+                let container = GuardedContainer::new(policies, group, local.resolvers)?;
+                let docker = container
+                    .rows()
+                    .find_map(|row| described.get(docker_id(row)?).copied())
+                    .cloned();
+                Some(Arc::new(GuardedContainer {
+                    docker,
+                    ..container
+                }))
+            });
         Self {
-            containers: containers(view, rows)
-                .into_iter()
-                .filter_map(guarded)
-                .collect(),
-            directories: [
-                Directory::beyond_host(view),
-                host.clone(),
-                Directory::all(Party::Outside),
-                host,
-            ],
+            containers: guarded.collect(),
+            directories: Directories::new(view, local.node),
+            named_bridges: local.inventory.bridges.clone(),
         }
     }
 
-    /// Returns the containers with a policy.
+    /// Returns the containers whose gateway interfaces need rules.
     pub fn restricted(&self) -> impl Iterator<Item = &Arc<GuardedContainer>> {
-        self.containers.iter().filter(|it| !it.guard.is_open())
-    }
-
-    /// Returns the owner of an address beyond the gateway.
-    pub fn peer(&self, passage: Passage, address: IpAddr) -> Peer<'_> {
-        self.directories[passage as usize].peer(address)
-    }
-
-    pub(crate) fn add_class(&self, classes: &mut Classes, guard: &Guard, passage: Passage) -> u32 {
-        let directory = &self.directories[passage as usize];
-        classes.add(guard, passage.direction(), (passage as u8, directory))
+        self.containers.iter().filter(|it| it.is_restricted())
     }
 }

@@ -1,86 +1,129 @@
-//! Matches selectors and peers against the owners of addresses.
+//! Matches selectors against containers.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_api::types::{FlowPeer, PeerKind};
+use weft_model::name::{is_alias, is_name};
 use weft_model::{
-    COMPOSE_PROJECT, Endpoint, EndpointKind, LABEL_DIGEST, LABEL_STACK, LABEL_WORKLOAD, Labels,
-    Network, Service, View, aliases_in,
+    Endpoint, EndpointKind, HostPort, LABEL_DIGEST, LABEL_WORKLOAD, Labels, MISSING_NAMES, Network,
+    Node, POD_NAMESPACE, PublishedPort, REPLICA_SET, Service, View, aliases_in,
 };
 
-use crate::labels::{STARTING, TRUNCATED, label_hash};
-use crate::syntax::{PeerPattern, Selector, Term};
+use crate::labels::{Claim, STACK_LABELS, STACK_WORD, STARTING, TRUNCATED, label_hash, stack_word};
+use crate::survey::NO_NETWORK;
+use crate::syntax::{Selector, Term};
 
-/// Result of a selector. Missing facts never open anything: `Maybe` suffices to restrict, but not to permit.
+/// Result of a selector. Uncertain facts never open anything: they suffice to restrict, but not to permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Match {
     No,
-    Maybe,
+    /// The fact is about to arrive.
+    Pending,
+    /// The fact stays uncertain.
+    Doubtful,
     Yes,
 }
 
 impl Match {
-    /// `may_follow` is whether a missing fact could still make it hold.
-    fn of(holds: bool, may_follow: bool) -> Self {
-        match (holds, may_follow) {
-            (true, _) => Self::Yes,
-            (false, true) => Self::Maybe,
-            (false, false) => Self::No,
-        }
+    /// Returns this result if a condition holds.
+    pub(crate) fn when(self, holds: bool) -> Self {
+        if holds { self } else { Self::No }
     }
+
+    /// Returns this result, unless it is `No`.
+    fn or_else(self, other: impl FnOnce() -> Self) -> Self {
+        if self == Self::No { other() } else { self }
+    }
+}
+
+/// The stack or Compose project of a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stack {
+    #[default]
+    None,
+    Pending,
+    /// With its [`stack_word`].
+    Known(String),
 }
 
 /// The rows that describe a container's endpoint.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// The endpoint.
+    /// The endpoint, or a [stand-in](crate::survey) for one.
     pub endpoint: Arc<Endpoint>,
-    /// Its network.
-    pub network: Arc<Network>,
+    /// `None` for a container on no weft network.
+    pub network: Option<Arc<Network>>,
     /// Its service.
     pub service: Option<Arc<Service>>,
-}
-
-/// The owner of an address.
-#[derive(Clone, Debug)]
-pub enum Party {
-    /// A container.
-    Container(Identity),
-    /// Any container of a network: the address is shared, or its endpoint has not reached this node yet.
-    Unknown(Arc<Network>),
-    /// The node with this name.
-    Host(String),
-    /// Any other machine, and every client of a published port.
-    Outside,
-}
-
-/// The other end of a connection.
-#[derive(Clone, Copy, Debug)]
-pub struct Peer<'a> {
-    /// Its owner.
-    pub party: &'a Party,
-    /// Its address; `None` for one that lies in no subnet of a policy.
-    pub address: Option<IpAddr>,
+    pub(crate) node: Option<Arc<Node>>,
 }
 
 impl Identity {
-    /// Returns `None` for a host's endpoint, which no selector matches.
+    /// Like [`Self::new`], for an endpoint of the view.
     pub fn of(view: &View, endpoint: &Endpoint) -> Option<Self> {
-        let endpoint = view.endpoints.get(&endpoint.id)?;
-        (endpoint.kind != EndpointKind::Host).then_some(Self {
-            network: view.networks.get(&endpoint.network)?.clone(),
+        Self::new(view, view.endpoints.get(&endpoint.id)?)
+    }
+
+    /// Returns `None` for a host's endpoint, which no selector matches.
+    pub fn new(view: &View, endpoint: &Arc<Endpoint>) -> Option<Self> {
+        let network = view.networks.get(&endpoint.network).cloned();
+        let is_known = network.is_some() || endpoint.network == NO_NETWORK;
+        (is_known && endpoint.kind != EndpointKind::Host).then(|| Self {
+            network,
             service: endpoint
                 .service
                 .and_then(|id| view.services.get(&id).cloned()),
+            node: view.nodes.get(&endpoint.node).cloned(),
             endpoint: endpoint.clone(),
         })
+    }
+
+    /// Describes all endpoints of a view.
+    pub(crate) fn all(view: &View) -> impl Iterator<Item = Self> {
+        view.endpoints
+            .values()
+            .filter_map(|row| Self::new(view, row))
     }
 
     /// Returns the name of its service. A task keeps it on networks without that service, and after its removal.
     pub fn service_name(&self) -> Option<&str> {
         let of_task = || Some(self.endpoint.task_name()?.rsplit_once('.')?.0);
         (self.service.as_deref().map(Service::given_name)).or_else(of_task)
+    }
+
+    /// Returns a selector that also matches its replicas and successors.
+    pub fn selector(&self) -> String {
+        if let Some(service) = self.service_name() {
+            return format!("service={service}");
+        }
+        // Pods have generated names, and CNI does not pass their labels.
+        if let Some(namespace) = self
+            .endpoint
+            .labels
+            .get(POD_NAMESPACE)
+            .filter(|it| is_name(it))
+        {
+            return format!("label={POD_NAMESPACE}={namespace}");
+        }
+        match self.replica_set() {
+            Some((project, name)) if is_name(project) && is_alias(name) => {
+                format!("stack={project},name={name}")
+            }
+            _ => format!("name={}", self.endpoint.name),
+        }
+    }
+
+    /// Returns the ports that weft publishes for it.
+    pub fn ports(&self) -> impl Iterator<Item = PublishedPort> {
+        let of_service = self
+            .service
+            .iter()
+            .flat_map(|service| service.ports.iter().cloned());
+        of_service.chain(self.endpoint.host_ports().flat_map(HostPort::each))
+    }
+
+    /// Returns project and service of Compose, or namespace and name of a pod.
+    fn replica_set(&self) -> Option<(&str, &str)> {
+        self.endpoint.labels.get(REPLICA_SET)?.split_once('/')
     }
 
     /// Whether Docker has not described its container yet.
@@ -94,14 +137,17 @@ impl Identity {
         self.is_undescribed() && !self.endpoint.is_of_task()
     }
 
-    pub(crate) fn lacks_labels(&self) -> bool {
+    /// Whether Docker has not reported its aliases yet, which follow the start.
+    pub fn awaits_aliases(&self) -> bool {
+        self.is_unnamed() || self.has_word(STARTING)
+    }
+
+    fn awaits_labels(&self) -> bool {
         let is_undescribed = |service: &Arc<Service>| {
             service.labels.contains_key(LABEL_WORKLOAD)
                 && !service.labels.contains_key(LABEL_DIGEST)
         };
-        self.is_undescribed()
-            || self.service.as_ref().is_some_and(is_undescribed)
-            || self.has_word(TRUNCATED)
+        self.is_undescribed() || self.service.as_ref().is_some_and(is_undescribed)
     }
 
     fn labels(&self) -> impl Iterator<Item = &Labels> {
@@ -109,9 +155,33 @@ impl Identity {
         of_service.chain([&self.endpoint.labels])
     }
 
-    fn has_word(&self, word: &str) -> bool {
+    pub(crate) fn has_word(&self, word: &str) -> bool {
         let mut digests = self.labels().filter_map(|labels| labels.get(LABEL_DIGEST));
         digests.any(|digest| digest.contains(word))
+    }
+
+    fn claims(&self, claim: Claim<'_>) -> bool {
+        // Spares most endpoints the hash.
+        let may_claim =
+            self.endpoint.labels.contains_key(LABEL_DIGEST) && !self.endpoint.is_of_task();
+        may_claim && self.has_word(&claim.word())
+    }
+
+    pub(crate) fn stack(&self) -> Stack {
+        let word = self.labels().find_map(|labels| {
+            let name = STACK_LABELS.iter().find_map(|key| labels.get(*key));
+            name.map(|name| stack_word(name)).or_else(|| {
+                let mut words = labels.get(LABEL_DIGEST)?.rsplit(' ');
+                words
+                    .find(|word| word.starts_with(STACK_WORD))
+                    .map(str::to_owned)
+            })
+        });
+        match word {
+            Some(word) => Stack::Known(word),
+            None if self.is_undescribed() => Stack::Pending,
+            None => Stack::None,
+        }
     }
 
     fn has_label(&self, key: &str, value: Option<&str>, hash: &str) -> bool {
@@ -119,9 +189,10 @@ impl Identity {
         own.any(|own| value.is_none_or(|value| value == own)) || self.has_word(hash)
     }
 
-    fn is_in_stack(&self, stack: &str) -> bool {
-        let has = |key| self.has_label(key, Some(stack), &label_hash(key, Some(stack)));
-        has(LABEL_STACK) || has(COMPOSE_PROJECT)
+    fn is_in_stack(&self, name: &str) -> bool {
+        // The digests of release 0.4.0 have only the labels.
+        let has = |key| self.has_label(key, Some(name), &label_hash(key, Some(name)));
+        self.stack() == Stack::Known(stack_word(name)) || STACK_LABELS.into_iter().any(has)
     }
 
     fn has_name(&self, wanted: &str) -> bool {
@@ -136,28 +207,59 @@ impl Identity {
             .chain(row.task_name())
             .chain(self.service_name());
         names.any(|name| name.eq_ignore_ascii_case(wanted))
+            || self.claims(Claim::OneOffName(wanted))
     }
 
-    fn matches(&self, term: &Term) -> Match {
+    /// Whether it has a name, or has asked for it.
+    pub fn may_be_called(&self, name: &str) -> bool {
+        self.has_name(name) || self.requests_name(name)
+    }
+
+    /// Whether its container has asked for a name, which the cluster may have given to another one.
+    fn requests_name(&self, wanted: &str) -> bool {
+        let missing = self
+            .endpoint
+            .labels
+            .get(MISSING_NAMES)
+            .into_iter()
+            .flat_map(|all| all.split(' '));
+        let mut names = missing.chain(self.replica_set().map(|(_, name)| name));
+        names.any(|name| name.eq_ignore_ascii_case(wanted))
+            || self.claims(Claim::RequestedName(wanted))
+    }
+
+    /// `is_scoped` is whether the selector names a stack, within which a requested name is unambiguous.
+    fn matches(&self, term: &Term, own_stack: &Stack, is_scoped: bool) -> Match {
+        use Match::{Doubtful, No, Pending, Yes};
         match term {
-            Term::Containers => Match::Yes,
-            Term::Network(name) => Match::of(is_called(&self.network, name), false),
-            Term::Service(name) => {
-                let own = self.service_name();
-                Match::of(
-                    own.is_some_and(|own| own.eq_ignore_ascii_case(name)),
-                    own.is_none() && self.is_unnamed(),
-                )
+            Term::Containers => Yes,
+            Term::Network(name) => {
+                Yes.when(self.network.as_ref().is_some_and(|it| is_called(it, name)))
             }
-            Term::Stack(name) => Match::of(self.is_in_stack(name), self.is_undescribed()),
-            Term::Label { key, value, hash } => Match::of(
-                self.has_label(key, value.as_deref(), hash),
-                self.lacks_labels(),
-            ),
-            Term::Name(name) => Match::of(
-                self.has_name(name),
-                self.is_unnamed() || self.has_word(STARTING),
-            ),
+            Term::Service(name) => match self.service_name() {
+                Some(own) => Yes.when(own.eq_ignore_ascii_case(name)),
+                None if self.is_unnamed() => Pending,
+                None => Yes.when(self.claims(Claim::OneOffService(name))),
+            },
+            Term::Stack(name) => Yes
+                .when(self.is_in_stack(name))
+                .or_else(|| Pending.when(self.is_undescribed())),
+            Term::OwnStack => match (own_stack, self.stack()) {
+                (Stack::None, _) | (_, Stack::None) => No,
+                (Stack::Known(own), Stack::Known(other)) => Yes.when(*own == other),
+                _ => Pending,
+            },
+            Term::Label { key, value, hash } => Yes
+                .when(self.has_label(key, value.as_deref(), hash))
+                .or_else(|| Pending.when(self.awaits_labels()))
+                .or_else(|| {
+                    Doubtful
+                        .when(self.has_word(TRUNCATED) || self.claims(Claim::InheritedLabel(hash)))
+                }),
+            Term::Name(name) => Yes
+                .when(self.has_name(name) || is_scoped && self.requests_name(name))
+                .or_else(|| Pending.when(self.awaits_aliases()))
+                .or_else(|| Doubtful.when(self.requests_name(name))),
         }
     }
 }
@@ -167,61 +269,27 @@ fn is_called(network: &Network, name: &str) -> bool {
 }
 
 impl Selector {
-    pub(crate) fn matches(&self, identity: &Identity) -> Match {
-        all(self.terms.iter().map(|term| identity.matches(term)))
+    /// `own_stack` is that of the container whose list has this selector.
+    pub(crate) fn matches(&self, identity: &Identity, own_stack: &Stack) -> Match {
+        let is_scoped = self
+            .terms
+            .iter()
+            .any(|term| matches!(term, Term::Stack(_) | Term::OwnStack));
+        all(self
+            .terms
+            .iter()
+            .map(|term| identity.matches(term, own_stack, is_scoped)))
     }
 
-    fn matches_unknown(&self, network: &Network) -> Match {
-        let is_container = Match::of(!network.driver.has_hosts(), true);
+    pub(crate) fn matches_unknown(&self, network: &Network) -> Match {
         all(self.terms.iter().map(|term| match term {
             Term::Network(name) if !is_called(network, name) => Match::No,
-            Term::Network(_) | Term::Containers => is_container,
-            _ => Match::Maybe,
+            Term::Network(_) | Term::Containers if !network.driver.has_hosts() => Match::Yes,
+            _ => Match::Doubtful,
         }))
     }
 }
 
 fn all(matches: impl Iterator<Item = Match>) -> Match {
     matches.min().unwrap_or(Match::No)
-}
-
-impl PeerPattern {
-    pub(crate) fn matches(&self, peer: Peer<'_>) -> Match {
-        match (self, peer.party) {
-            (Self::Subnets(subnets), _) => {
-                let has = |address| subnets.iter().any(|subnet| subnet.contains(&address));
-                Match::of(peer.address.is_some_and(has), false)
-            }
-            (Self::Endpoints(selector), Party::Container(identity)) => selector.matches(identity),
-            (Self::Endpoints(selector), Party::Unknown(network)) => {
-                selector.matches_unknown(network)
-            }
-            (Self::Hosts | Self::Outside, Party::Host(_)) | (Self::Outside, Party::Outside) => {
-                Match::Yes
-            }
-            (Self::Hosts | Self::Outside, Party::Unknown(network)) => {
-                Match::of(false, network.driver.has_hosts())
-            }
-            _ => Match::No,
-        }
-    }
-}
-
-impl Party {
-    /// Returns the name of the owner of `address`. A container has the name of its service, unless `by_endpoint` is set.
-    pub fn shown(&self, address: Option<IpAddr>, by_endpoint: bool) -> FlowPeer {
-        let (kind, name) = match (self, address) {
-            (Self::Container(identity), _) => match identity.service_name() {
-                Some(name) if !by_endpoint => (PeerKind::Service, name.to_owned()),
-                _ => (
-                    PeerKind::Container,
-                    identity.endpoint.display_name().to_owned(),
-                ),
-            },
-            (Self::Host(name), _) => (PeerKind::Node, name.clone()),
-            (_, Some(address)) => (PeerKind::Address, address.to_string()),
-            (_, None) => (PeerKind::Outside, "outside".to_owned()),
-        };
-        FlowPeer { kind, name }
-    }
 }

@@ -3,15 +3,22 @@
 //! Docker's labels may be large and may contain passwords, and every node receives the cluster's rows. A row therefore
 //! has only a digest of them: one short hash for each key, and one for each key with its value.
 
+use std::collections::BTreeSet;
+
+use weft_model::protocol::BRIDGE_POLICIES;
 use weft_model::{
-    COMPOSE_PROJECT, LABEL_DIGEST, LABEL_STACK, Labels, POLICY_LABELS, PolicyRules, Protocol,
+    COMPOSE_PROJECT, LABEL_COVERS_BRIDGES, LABEL_DIGEST, LABEL_STACK, Labels, POLICY_LABELS,
+    PolicyRules, Protocol, View,
 };
 use weft_netns::fnv1a_64;
+
+/// Labels that name a stack or a Compose project.
+pub(crate) const STACK_LABELS: [&str; 2] = [LABEL_STACK, COMPOSE_PROJECT];
 
 /// Labels in a digest, which then has 5 kB.
 pub const DIGEST_LABELS: usize = 192;
 
-/// Ports in [`LABEL_DOCKER_PORTS`]. On further ones, the clients of Docker's proxy count as `hosts`.
+/// Ports in [`LABEL_DOCKER_PORTS`]. The endpoint's node knows all of them.
 const DOCKER_PORTS_MAX: usize = 128;
 /// Word of a digest that lacks some labels.
 pub(crate) const TRUNCATED: &str = "truncated";
@@ -21,15 +28,83 @@ pub(crate) const STARTING: &str = "starting";
 /// Label of an endpoint: the container's ports that Docker publishes, such as `80/tcp 53/udp`.
 pub const LABEL_DOCKER_PORTS: &str = "weft.docker-ports";
 
+/// Start of the word of a digest that names the stack or Compose project.
+pub(crate) const STACK_WORD: &str = "stack:";
+
+/// A fact in a digest, beside the container's own labels.
+#[derive(Clone, Copy, Debug)]
+pub enum Claim<'a> {
+    /// The container has asked for this name, which another one may have.
+    RequestedName(&'a str),
+    /// It is a one-off container of the Compose service with this name.
+    OneOffName(&'a str),
+    /// It is a one-off container, and its siblings are members of this service.
+    OneOffService(&'a str),
+    /// Its image has the label with this hash too, so the user may not have set it.
+    InheritedLabel(&'a str),
+}
+
+impl Claim<'_> {
+    pub(crate) fn word(self) -> String {
+        // No label has such a key.
+        let (key, value) = match self {
+            Self::RequestedName(name) => ("\0requested", name),
+            Self::OneOffName(name) => ("\0name", name),
+            Self::OneOffService(name) => ("\0service", name),
+            Self::InheritedLabel(hash) => ("\0inherited", hash),
+        };
+        label_hash(key, Some(&value.to_ascii_lowercase()))
+    }
+}
+
 /// Returns the value of [`LABEL_DIGEST`] for these labels.
-pub fn digest<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
-    let mut labels = Vec::from_iter(labels);
-    labels.sort_by_key(|(key, _)| ![LABEL_STACK, COMPOSE_PROJECT].contains(&key.as_str()));
-    let kept = labels.iter().take(DIGEST_LABELS);
-    let hashes =
-        kept.flat_map(|(key, value)| [None, Some(value.as_str())].map(|it| label_hash(key, it)));
-    let truncated = (labels.len() > DIGEST_LABELS).then(|| TRUNCATED.to_owned());
-    Vec::from_iter(hashes.chain(truncated)).join(" ")
+pub fn digest(labels: &Labels) -> String {
+    container_digest(labels, |_| true)
+}
+
+/// Like [`digest`], for labels that include those of an image.
+pub fn container_digest(labels: &Labels, is_own: impl Fn(&str) -> bool) -> String {
+    let mut sorted = Vec::from_iter(labels);
+    sorted.sort_by_key(|(key, _)| (!is_own(key), !STACK_LABELS.contains(&key.as_str())));
+    let mut words = Vec::new();
+    for (key, value) in sorted.into_iter().take(DIGEST_LABELS) {
+        for hash in [label_hash(key, None), label_hash(key, Some(value))] {
+            words.push(if is_own(key) {
+                hash
+            } else {
+                Claim::InheritedLabel(&hash).word()
+            });
+        }
+    }
+    let mut own_stacks = STACK_LABELS.into_iter().filter(|key| is_own(key));
+    words.extend(own_stacks.find_map(|key| Some(stack_word(labels.get(key)?))));
+    words.extend((labels.len() > DIGEST_LABELS).then(|| TRUNCATED.to_owned()));
+    words.join(" ")
+}
+
+/// Adds claims to a digest.
+pub fn with_claims<'a>(digest: &str, claims: impl IntoIterator<Item = Claim<'a>>) -> String {
+    let words = BTreeSet::from_iter(claims.into_iter().map(Claim::word));
+    words
+        .iter()
+        .fold(digest.to_owned(), |all, word| all + " " + word)
+}
+
+pub(crate) fn stack_word(name: &str) -> String {
+    format!(
+        "{STACK_WORD}{}",
+        label_hash("\0stack", Some(&name.to_ascii_lowercase()))
+    )
+}
+
+/// Returns [`LABEL_COVERS_BRIDGES`] if a service must have it with these labels. `old` are its present ones.
+pub fn coverage(view: &View, old: &Labels, new: &Labels) -> Option<(String, String)> {
+    let is_changed = POLICY_LABELS
+        .iter()
+        .any(|key| old.get(*key) != new.get(*key));
+    let covers =
+        view.is_at(BRIDGE_POLICIES) && (is_changed || old.contains_key(LABEL_COVERS_BRIDGES));
+    covers.then(|| (LABEL_COVERS_BRIDGES.to_owned(), true.to_string()))
 }
 
 /// Marks a digest as that of a container whose aliases are not known yet.
@@ -46,14 +121,17 @@ pub fn docker_ports_label<'a>(ports: impl Iterator<Item = &'a str>) -> Option<St
 /// Returns the ports in an endpoint's [`LABEL_DOCKER_PORTS`].
 pub fn ports_of_docker(labels: &Labels) -> impl Iterator<Item = (Protocol, u16)> {
     let words = labels.get(LABEL_DOCKER_PORTS).into_iter();
-    words.flat_map(|all| all.split(' ')).filter_map(|word| {
-        let (number, protocol) = match word.split_once('/')? {
-            (number, "tcp") => (number, Protocol::Tcp),
-            (number, "udp") => (number, Protocol::Udp),
-            _ => return None,
-        };
-        Some((protocol, number.parse().ok()?))
-    })
+    words.flat_map(|all| all.split(' ')).filter_map(parse_port)
+}
+
+/// Parses a port as Docker writes it, such as `80/tcp`.
+pub fn parse_port(word: &str) -> Option<(Protocol, u16)> {
+    let (number, protocol) = match word.split_once('/')? {
+        (number, "tcp") => (number, Protocol::Tcp),
+        (number, "udp") => (number, Protocol::Udp),
+        _ => return None,
+    };
+    Some((protocol, number.parse().ok()?))
 }
 
 pub(crate) fn label_hash(key: &str, value: Option<&str>) -> String {

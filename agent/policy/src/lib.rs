@@ -9,18 +9,24 @@
 //! interface can reach. Packet rules list the results of the verdict for all addresses and ports.
 #![deny(clippy::disallowed_methods, reason = "a pure crate")]
 
+pub mod check;
 mod classes;
 mod connection;
 mod directory;
+pub mod gaps;
 pub mod gateway;
+mod guard;
 mod identity;
 pub mod labels;
 mod lists;
+pub mod mistakes;
+mod peer;
 mod permits;
 mod policy;
 pub mod review;
 pub mod sandbox;
 pub mod suggest;
+pub mod survey;
 mod syntax;
 pub mod table;
 #[cfg(test)]
@@ -29,7 +35,9 @@ mod verdict;
 
 pub use connection::{Direction, Port};
 pub use directory::Directory;
-pub use identity::{Identity, Party, Peer};
-pub use policy::{Guard, Policy, PolicySet};
+pub use guard::Guard;
+pub use identity::Identity;
+pub use peer::{Party, Peer};
+pub use policy::{Policy, PolicySet, has_policies};
 pub use syntax::{PeerEntry, Selector};
-pub use verdict::{End, Outcome, Verdict, verdict};
+pub use verdict::{End, Outcome, Verdict, final_verdict, verdict};

@@ -1,23 +1,34 @@
 //! Finds the entries of a guard's lists that concern a peer, and the one that decides about a port.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_netns::Family;
 use weft_netns::nft::condition::{TCP, UDP};
 
 use crate::identity::Match;
+use crate::syntax::{PRIVATE, PeerPattern};
 use crate::{Direction, Guard, Outcome, Party, Peer, PeerEntry, Policy, Port, Verdict};
 
 pub(crate) const DNS_PORT: u16 = 53;
 
-/// The entries of a guard that concern one peer.
-pub(crate) struct PeerRules<'a> {
-    direction: Direction,
-    isolating: Option<&'a Policy>,
-    pub(crate) allowed: Vec<(&'a Policy, &'a PeerEntry)>,
-    pub(crate) denied: Vec<(&'a Policy, &'a PeerEntry)>,
-    pub(crate) is_resolver: bool,
+/// How to count the facts that are [pending](Match::Pending).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Assumption {
+    /// Against the connection.
+    Worst,
+    /// In its favour.
+    Best,
+}
+
+impl Assumption {
+    fn permits(self, found: Match) -> bool {
+        found == Match::Yes || (found, self) == (Match::Pending, Self::Best)
+    }
+
+    fn restricts(self, found: Match) -> bool {
+        found != Match::No && (found, self) != (Match::Pending, Self::Best)
+    }
 }
 
 /// An entry of a guard's lists.
@@ -32,28 +43,43 @@ struct ListEntry<'a> {
 
 /// The lists of a guard in one direction, indexed so that many subnets cost a lookup little.
 pub(crate) struct Lists<'a> {
+    guard: &'a Guard,
     direction: Direction,
-    resolvers: &'a [IpAddr],
-    /// A policy with an allow list, if possible an enforced one.
+    assumption: Assumption,
+    /// A policy with an allow list that certainly selects the interface, if possible an enforced one.
     isolating: Option<&'a Policy>,
+    /// The policies with an allow list that may select it.
+    uncertain: Vec<&'a Policy>,
     /// By the length of their prefix.
     subnets: BTreeMap<u8, BTreeMap<IpNet, Vec<ListEntry<'a>>>>,
     others: Vec<ListEntry<'a>>,
 }
 
+/// The entries of a guard that concern one peer.
+pub(crate) struct PeerRules<'l, 'a> {
+    lists: &'l Lists<'a>,
+    entries: Vec<ListEntry<'a>>,
+    pub(crate) is_resolver: bool,
+    pub(crate) is_prober: bool,
+}
+
 impl Guard {
-    pub(crate) fn lists(&self, direction: Direction) -> Lists<'_> {
-        let isolating = self
-            .policies()
-            .filter(|it| !it.allowed(direction).is_empty());
+    pub(crate) fn lists(&self, direction: Direction, assumption: Assumption) -> Lists<'_> {
+        let isolating = self.policies.iter().filter(|(policy, selected)| {
+            assumption.restricts(*selected) && !policy.allowed(direction).is_empty()
+        });
+        let (certain, uncertain): (Vec<_>, Vec<_>) =
+            isolating.partition(|(_, selected)| *selected == Match::Yes);
+        let certain = certain.into_iter().map(|(policy, _)| policy.as_ref());
         let mut lists = Lists {
+            guard: self,
             direction,
-            resolvers: if direction == Direction::To {
-                &self.resolvers
-            } else {
-                &[]
-            },
-            isolating: isolating.min_by_key(|it| it.rules.audit).map(AsRef::as_ref),
+            assumption,
+            isolating: certain.min_by_key(|policy| !self.enforces(policy)),
+            uncertain: uncertain
+                .into_iter()
+                .map(|(policy, _)| policy.as_ref())
+                .collect(),
             subnets: BTreeMap::new(),
             others: Vec::new(),
         };
@@ -74,10 +100,6 @@ impl Guard {
         }
         lists
     }
-
-    pub(crate) fn towards(&self, direction: Direction, peer: Peer<'_>) -> PeerRules<'_> {
-        self.lists(direction).towards(peer)
-    }
 }
 
 impl<'a> Lists<'a> {
@@ -90,50 +112,97 @@ impl<'a> Lists<'a> {
         }
     }
 
-    pub(crate) fn subnets(&self) -> impl Iterator<Item = IpNet> {
-        self.subnets.values().flat_map(BTreeMap::keys).copied()
+    fn has(&self, pattern: &PeerPattern) -> bool {
+        self.others.iter().any(|it| it.entry.pattern == *pattern)
     }
 
-    pub(crate) fn towards(&self, peer: Peer<'_>) -> PeerRules<'a> {
+    /// Returns the subnets at whose bounds a verdict may change.
+    pub(crate) fn subnets(&self) -> impl Iterator<Item = IpNet> {
+        let private: &[IpNet] = if self.has(&PeerPattern::Internet) {
+            &PRIVATE
+        } else {
+            &[]
+        };
+        self.subnets
+            .values()
+            .flat_map(BTreeMap::keys)
+            .chain(private)
+            .copied()
+    }
+
+    /// Whether a node may have another verdict than any other machine.
+    pub(crate) fn tells_nodes_apart(&self) -> bool {
+        self.subnets().next().is_some() || self.has(&PeerPattern::Hosts)
+    }
+
+    pub(crate) fn towards(&self, peer: Peer<'_>) -> PeerRules<'_, 'a> {
+        let is_resolver = peer
+            .address
+            .is_some_and(|it| self.guard.resolvers.contains(&it));
         PeerRules {
-            is_resolver: peer.address.is_some_and(|it| self.resolvers.contains(&it)),
-            ..self.within(peer, u8::MAX)
+            is_resolver: is_resolver && self.direction == Direction::To,
+            ..self.towards_subnet(peer.party, peer.address.map(IpNet::from))
         }
     }
 
     /// Returns the entries for those addresses of a subnet that lie in no smaller one.
-    pub(crate) fn towards_subnet(&self, party: &Party, subnet: IpNet) -> PeerRules<'a> {
-        let address = Some(subnet.network());
-        self.within(Peer { party, address }, subnet.prefix_len())
+    pub(crate) fn towards_subnet(&self, party: &Party, subnet: Option<IpNet>) -> PeerRules<'_, 'a> {
+        let everything = || {
+            subnet
+                .map_or(Family::V4, |it| Family::of(it.addr()))
+                .everything()
+        };
+        let own: Vec<IpNet> = match party {
+            Party::NodeClient { addresses, .. } => {
+                addresses.iter().copied().map(IpNet::from).collect()
+            }
+            Party::Masked => vec![everything()],
+            _ => vec![subnet.unwrap_or_else(everything)],
+        };
+        let by_address = own
+            .into_iter()
+            .flat_map(|it| self.containing(it))
+            .map(|it| (it, Match::Yes));
+        let by_owner = self.others.iter().map(|it| {
+            let pattern = &it.entry.pattern;
+            // In release 0.4.0, no client of a published port was among `hosts`.
+            let is_new_meaning =
+                *pattern == PeerPattern::Hosts && matches!(party, Party::NodeClient { .. });
+            let found = pattern.matches(party, subnet, &self.guard.stack);
+            (it, found.when(it.policy.covers_bridges || !is_new_meaning))
+        });
+        let counting = by_owner.chain(by_address).filter(|(it, found)| {
+            if it.is_deny {
+                self.assumption.restricts(it.selected.min(*found))
+            } else {
+                self.assumption.permits(*found)
+            }
+        });
+        let is_own_node =
+            matches!(party, Party::Host(name) if self.guard.prober.as_ref() == Some(name));
+        PeerRules {
+            lists: self,
+            entries: counting.map(|(it, _)| *it).collect(),
+            is_resolver: false,
+            is_prober: is_own_node && self.direction == Direction::From,
+        }
     }
 
-    fn within(&self, peer: Peer<'_>, longest_prefix: u8) -> PeerRules<'a> {
-        let mut rules = PeerRules {
-            direction: self.direction,
-            isolating: self.isolating,
-            allowed: Vec::new(),
-            denied: Vec::new(),
-            is_resolver: false,
-        };
-        let containing = self
-            .subnets
-            .range(..=longest_prefix)
-            .filter_map(|(length, subnets)| {
-                subnets.get(&IpNet::new(peer.address?, *length).ok()?.trunc())
-            });
-        for it in self.others.iter().chain(containing.flatten()) {
-            let found = it.entry.pattern.matches(peer);
-            if it.is_deny && found != Match::No {
-                rules.denied.push((it.policy, it.entry));
-            } else if found.min(it.selected) == Match::Yes {
-                rules.allowed.push((it.policy, it.entry));
-            }
-        }
-        rules
+    fn containing(&self, inner: IpNet) -> impl Iterator<Item = &ListEntry<'a>> {
+        let lengths = self.subnets.range(..=inner.prefix_len());
+        lengths
+            .filter_map(move |(length, subnets)| {
+                subnets.get(&IpNet::new(inner.addr(), *length).ok()?.trunc())
+            })
+            .flatten()
     }
 }
 
-impl<'a> PeerRules<'a> {
+impl<'a> PeerRules<'_, 'a> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &'a PeerEntry> {
+        self.entries.iter().map(|it| it.entry)
+    }
+
     pub(crate) fn decide(&self, port: Port) -> Verdict<'a> {
         if self.is_resolver && port.number == DNS_PORT && [TCP, UDP].contains(&port.protocol) {
             return Verdict::OPEN;
@@ -153,25 +222,33 @@ impl<'a> PeerRules<'a> {
     }
 
     fn decide_among(&self, port: Port, with_audited: bool) -> Verdict<'a> {
-        let counts = |policy: &Policy| with_audited || !policy.rules.audit;
-        let find = |list: &[(&'a Policy, &'a PeerEntry)]| {
-            let found = list
-                .iter()
-                .find(|(policy, entry)| counts(policy) && entry.covers(port));
-            found.copied()
-        };
+        let lists = self.lists;
+        let restricts = |policy: &Policy| with_audited || lists.guard.enforces(policy);
         let by = |outcome, policy, entry| Verdict {
             outcome,
-            policy: Some((policy, self.direction)),
+            policy: Some((policy, lists.direction)),
             entry,
         };
-        if let Some((policy, entry)) = find(&self.denied) {
-            return by(Outcome::Denied, policy, Some(entry));
+        let covering = || self.entries.iter().filter(|it| it.entry.covers(port));
+        if let Some(it) = covering().find(|it| it.is_deny && restricts(it.policy)) {
+            return by(Outcome::Denied, it.policy, Some(it.entry));
         }
-        if let Some((policy, entry)) = find(&self.allowed) {
-            return by(Outcome::Allowed, policy, Some(entry));
+        let allowing =
+            || covering().filter(|it| !it.is_deny && (with_audited || !it.policy.rules.audit));
+        if let Some(it) = allowing().find(|it| lists.assumption.permits(it.selected)) {
+            return by(Outcome::Allowed, it.policy, Some(it.entry));
         }
-        let isolating = self.isolating.filter(|policy| counts(policy));
-        isolating.map_or(Verdict::OPEN, |policy| by(Outcome::Denied, policy, None))
+        // The entries of an uncertain policy lift only its own isolation, so it permits nothing that is denied without it.
+        let is_unmet = |policy: &&Policy| !allowing().any(|it| std::ptr::eq(it.policy, *policy));
+        let mut isolating = lists
+            .isolating
+            .into_iter()
+            .chain(lists.uncertain.iter().copied().filter(is_unmet));
+        match isolating.find(|policy| restricts(policy) && !self.is_prober) {
+            Some(policy) => by(Outcome::Denied, policy, None),
+            None => allowing().next().map_or(Verdict::OPEN, |it| {
+                by(Outcome::Allowed, it.policy, Some(it.entry))
+            }),
+        }
     }
 }

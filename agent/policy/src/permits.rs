@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use weft_netns::Family;
 use weft_netns::nft::condition::{TCP, UDP};
 
-use crate::lists::{DNS_PORT, PeerRules};
-use crate::{Direction, Directory, Guard, Outcome, PeerEntry, Port};
+use crate::lists::{Assumption, DNS_PORT, PeerRules};
+use crate::{Direction, Directory, Guard, Outcome, Peer, Port};
 
 /// Protocols and ports that pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,10 +31,13 @@ pub(crate) struct Permits(pub(crate) BTreeMap<IpNet, Arc<[PortPermit]>>);
 
 impl Permits {
     pub(crate) fn new(guard: &Guard, direction: Direction, directory: &Directory) -> Self {
-        let lists = guard.lists(direction);
+        let lists = guard.lists(direction, Assumption::Worst);
+        // A large cluster has thousands of addresses.
+        let needs_owners = !directory.is_external() || lists.tells_nodes_apart();
         let exact = directory
             .exact
             .keys()
+            .take_while(|_| needs_owners)
             .chain(&guard.resolvers)
             .map(|it| IpNet::from(*it));
         let ranges = directory.ranges.iter().map(|(subnet, _)| *subnet);
@@ -51,11 +54,12 @@ impl Permits {
             let rules = if prefix.prefix_len() == prefix.max_prefix_len() {
                 lists.towards(directory.peer(prefix.addr()))
             } else {
-                lists.towards_subnet(directory.owner_of_range(prefix), prefix)
+                lists.towards_subnet(directory.owner_of_range(prefix), Some(prefix))
             };
             let key = (
-                Vec::from_iter(entries(&rules).map(std::ptr::from_ref)),
+                Vec::from_iter(rules.entries().map(std::ptr::from_ref)),
                 rules.is_resolver,
+                rules.is_prober,
             );
             let ports = known
                 .entry(key)
@@ -65,6 +69,25 @@ impl Permits {
             }
         }
         permits
+    }
+
+    /// Gives all ports the verdicts of one.
+    pub(crate) fn as_for(&self, port: Port) -> Self {
+        let reduced = self.0.iter().map(|(prefix, ports)| {
+            let found = ports.iter().filter(|it| {
+                it.protocols.contains(&port.protocol) && it.numbers.contains(&port.number)
+            });
+            (
+                *prefix,
+                found
+                    .map(|it| PortPermit {
+                        is_audited: it.is_audited,
+                        ..EVERY_PORT
+                    })
+                    .collect(),
+            )
+        });
+        Self(reduced.collect())
     }
 
     /// Returns the ports of the longest prefix that contains a subnet.
@@ -88,16 +111,18 @@ impl Permits {
     }
 }
 
-fn entries<'a>(rules: &PeerRules<'a>) -> impl Iterator<Item = &'a PeerEntry> {
-    let all = rules.allowed.iter().chain(&rules.denied);
-    all.map(|(_, entry)| *entry)
+impl Guard {
+    /// Whether all connections with a peer pass without a record.
+    pub(crate) fn is_open_to(&self, direction: Direction, peer: Peer<'_>) -> bool {
+        port_permits(&self.lists(direction, Assumption::Best).towards(peer)) == [EVERY_PORT]
+    }
 }
 
-fn port_permits(rules: &PeerRules<'_>) -> Vec<PortPermit> {
+fn port_permits(rules: &PeerRules<'_, '_>) -> Vec<PortPermit> {
     let outcome = |protocol, number| rules.decide(Port { protocol, number }).outcome;
     let mut cells = Vec::new();
     for protocol in [TCP, UDP] {
-        let ranges = entries(rules).flat_map(|entry| &entry.ports);
+        let ranges = rules.entries().flat_map(|entry| &entry.ports);
         let bounds = ranges.flat_map(|(_, it)| [Some(*it.start()), it.end().checked_add(1)]);
         let starts: BTreeSet<u16> = bounds
             .flatten()

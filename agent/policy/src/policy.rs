@@ -1,15 +1,17 @@
-//! Parsed policies, and the selection of those that guard an interface.
+//! Parsed policies.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use weft_model::limits::POLICY_ENTRIES;
 use weft_model::protocol::POLICIES;
-use weft_model::{Id, LABEL_STACK, Labels, PolicyRules, Revision, Service, View};
+use weft_model::{
+    Id, LABEL_COVERS_BRIDGES, LABEL_STACK, Labels, POLICY_LABELS, PolicyRules, Revision, Service,
+    View,
+};
 
-use crate::identity::Match;
+use crate::identity::{Match, Stack};
 use crate::syntax::{PeerPattern, Term};
 use crate::{Direction, Identity, PeerEntry, Selector, labels};
 
@@ -26,6 +28,8 @@ pub struct Policy {
     pub rules: PolicyRules,
     /// Last change.
     pub revision: Revision,
+    /// See [`weft_model::Policy::covers_bridges`].
+    pub covers_bridges: bool,
     /// Why this version cannot parse it. It then closes the endpoints that it may select.
     pub error: Option<String>,
     pub(crate) parsed: ParsedRules,
@@ -149,7 +153,10 @@ impl Policy {
 
     /// Parses a stored policy.
     pub fn of_row(row: &weft_model::Policy) -> Self {
-        Self::new(row.id.0, row.name.clone(), row.rules.clone(), row.revision)
+        Self {
+            covers_bridges: row.covers_bridges,
+            ..Self::new(row.id.0, row.name.clone(), row.rules.clone(), row.revision)
+        }
     }
 
     /// Parses the labels of a service; `None` if they make no policy.
@@ -159,6 +166,7 @@ impl Policy {
             name: format!("service/{}", service.name),
             owner: Some(service.clone()),
             revision: service.revision,
+            covers_bridges: service.labels.contains_key(LABEL_COVERS_BRIDGES),
             ..Self::of_labels(service.given_name(), &service.labels)?
         })
     }
@@ -180,11 +188,23 @@ impl Policy {
             id,
             name,
             owner: None,
+            covers_bridges: true,
             revision,
             error: parsed.as_ref().err().cloned(),
             parsed: parsed.unwrap_or_else(|_| ParsedRules::closed(&rules)),
             rules,
         }
+    }
+
+    /// Returns its selectors, and those among its peers.
+    pub(crate) fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
+        let peers = self.parsed.entries().filter_map(PeerEntry::selector);
+        self.parsed.selectors.iter().chain(peers)
+    }
+
+    /// Returns the entries of both lists of a direction.
+    pub(crate) fn entries(&self, direction: Direction) -> impl Iterator<Item = &PeerEntry> {
+        self.allowed(direction).iter().chain(self.denied(direction))
     }
 
     pub(crate) fn allowed(&self, direction: Direction) -> &[PeerEntry] {
@@ -207,7 +227,7 @@ impl Policy {
             return Match::No;
         }
         let selectors = self.parsed.selectors.iter();
-        let matches = selectors.map(|selector| selector.matches(identity));
+        let matches = selectors.map(|selector| selector.matches(identity, &Stack::None));
         matches.max().unwrap_or(Match::No)
     }
 }
@@ -244,51 +264,14 @@ impl PolicySet {
     pub fn all(&self) -> &[Arc<Policy>] {
         &self.0
     }
-
-    /// Returns the policies that select any of these endpoints.
-    pub fn guard(&self, identities: &[Identity]) -> Guard {
-        let selected = self.0.iter().filter_map(|policy| {
-            let found = identities.iter().map(|it| policy.selects(it)).max()?;
-            (found != Match::No).then(|| (policy.clone(), found))
-        });
-        Guard {
-            policies: selected.collect(),
-            resolvers: Vec::new(),
-        }
-    }
 }
 
-/// The policies of one interface.
-#[derive(Clone, Debug, Default)]
-pub struct Guard {
-    pub(crate) policies: Vec<(Arc<Policy>, Match)>,
-    /// Name servers that it may always query.
-    pub(crate) resolvers: Vec<IpAddr>,
-}
-
-impl Guard {
-    /// Whether no policy applies.
-    pub fn is_open(&self) -> bool {
-        self.policies.is_empty()
-    }
-
-    /// Whether a policy applies only because the container is not identified yet.
-    pub fn is_provisional(&self) -> bool {
-        self.policies
+/// Whether a view has any policy. It parses none.
+pub fn has_policies(view: &View) -> bool {
+    let has_label = |row: &Arc<Service>| {
+        POLICY_LABELS
             .iter()
-            .any(|(_, found)| *found == Match::Maybe)
-    }
-
-    /// Returns the policies.
-    pub fn policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
-        self.policies.iter().map(|(policy, _)| policy)
-    }
-
-    /// Returns a value that is equal for guards of one [`PolicySet`] with equal verdicts.
-    pub(crate) fn key(&self) -> Vec<u8> {
-        let policies = self.policies.iter();
-        let bytes = policies
-            .flat_map(|(policy, found)| policy.id.bytes().into_iter().chain([*found as u8]));
-        bytes.chain([self.resolvers.is_empty().into()]).collect()
-    }
+            .any(|key| row.labels.contains_key(*key))
+    };
+    !view.policies.is_empty() || view.services.values().any(has_label)
 }

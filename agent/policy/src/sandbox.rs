@@ -1,7 +1,7 @@
 //! Policy of one network on one node. The sender's node enforces the `to` lists, the receiver's the `from` lists.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -10,13 +10,11 @@ use weft_netns::Family;
 use weft_overlay::names;
 
 use crate::classes::Classes;
-use crate::{Direction, Directory, End, Guard, Identity, PolicySet, Port, Verdict, verdict};
+use crate::syntax::{v4, v6};
+use crate::{Direction, Directory, End, Guard, Identity, PolicySet, Port, Verdict, final_verdict};
 
 /// Addresses of every link: multicast, broadcast and link-local ones.
-const ON_EVERY_LINK: [IpNet; 2] = [
-    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 3),
-    IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe00, 0, 0, 0, 0, 0, 0, 0)), 7),
-];
+const ON_EVERY_LINK: [IpNet; 2] = [v4([224, 0, 0, 0], 3), v6([0xfe00, 0, 0, 0, 0, 0, 0, 0], 7)];
 
 /// The restricted endpoints of a sandbox.
 #[derive(Debug)]
@@ -105,9 +103,9 @@ impl SandboxPolicy {
         End { guard, peer }
     }
 
-    /// Returns the verdict of this node's endpoints.
+    /// Returns the [`final_verdict`] of this node's endpoints.
     pub fn verdict(&self, client: IpAddr, server: IpAddr, port: Port) -> Verdict<'_> {
-        verdict(self.end(client), self.end(server), port)
+        final_verdict(self.end(client), self.end(server), port)
     }
 }
 

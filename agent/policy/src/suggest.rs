@@ -1,27 +1,46 @@
-//! Derives the smallest allow lists that permit recorded flows.
+//! Derives allow lists that permit recorded flows, also after containers and addresses have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
+use ipnet::IpNet;
 use weft_api::types::{Denial, Flow, FlowPeer, PeerKind, Protocol};
 
 use crate::Direction;
+use crate::gaps::some_of;
+use crate::lists::DNS_PORT;
+use crate::syntax::{METADATA, is_private};
 
-/// Addresses with one port that a list names. Beyond this, it permits `outside`.
-const ADDRESSES_MAX: usize = 8;
+/// Ranges of ports in one entry, whose length is limited.
+const RANGES_PER_ENTRY: usize = 16;
+/// Ranges of ports for one peer. More are chosen at random, so the peer gets all ports.
+const RANGES_MAX: usize = 64;
+/// Name servers that a list names. A container that asks more resolves names itself.
+const NAME_SERVERS_MAX: usize = 8;
+/// Flows that the warnings count.
+const UNCOVERED_MAX: usize = 1000;
 
 type Ports = BTreeSet<(Protocol, u16)>;
 
-/// The peers of each service and container, by [`Direction`].
+/// The ports of each peer.
+type List = BTreeMap<String, Ports>;
+
+/// Collects the flows of a recording with `by_selector`.
 #[derive(Debug, Default)]
 pub struct Suggestions {
-    peers: BTreeMap<FlowPeer, [BTreeMap<FlowPeer, Ports>; 2]>,
+    /// Of weft's networks.
+    subnets: Vec<IpNet>,
+    /// By selector and [`Direction`].
+    lists: BTreeMap<String, [List; 2]>,
+    /// Flows whose container is unknown.
+    unowned: BTreeSet<String>,
+    /// Flows whose receivers are unknown.
+    to_groups: BTreeSet<String>,
 }
 
 /// The allow lists of one service or container.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Suggestion {
-    /// Its name.
-    pub name: String,
     /// Its selector.
     pub selector: String,
     /// Entries of `allow-from`.
@@ -31,18 +50,20 @@ pub struct Suggestion {
 }
 
 impl Suggestions {
+    /// `subnets` are those of weft's networks.
+    pub fn new(subnets: Vec<IpNet>) -> Self {
+        Self {
+            subnets,
+            ..Self::default()
+        }
+    }
+
     /// Adds a service, even if it has no flow. Its published ports stay open.
     pub fn add_service(&mut self, name: &str, published: impl Iterator<Item = (Protocol, u16)>) {
-        let peer = |kind, name: &str| FlowPeer {
-            kind,
-            name: name.to_owned(),
-        };
-        let (own, outside) = (
-            peer(PeerKind::Service, name),
-            peer(PeerKind::Outside, "outside"),
-        );
-        self.peers.entry(own.clone()).or_default();
-        published.for_each(|port| self.add(&outside, &own, port));
+        let [from, _] = self.lists.entry(format!("service={name}")).or_default();
+        for port in published {
+            from.entry("outside".to_owned()).or_default().insert(port);
+        }
     }
 
     /// Adds the flows that a server has answered, and datagrams that no policy has denied.
@@ -51,93 +72,151 @@ impl Suggestions {
             let is_denied = |it: &Denial| {
                 !it.audited && (&it.from, &it.to, it.port) == (&flow.from, &flow.to, flow.port)
             };
+            let is_accepted = flow.connections > flow.unanswered + flow.refused;
             let has_worked = match flow.protocol {
                 // A connection that is older than the recording has no attempt.
-                Protocol::Tcp if flow.connections > 0 => {
-                    flow.connections > flow.unanswered + flow.refused
-                }
-                Protocol::Tcp => flow.returned_bytes > 0,
+                Protocol::Tcp => flow.connections == 0 && flow.returned_bytes > 0,
                 Protocol::Udp => flow.returned_bytes > 0 || !denials.iter().any(is_denied),
             };
-            if has_worked {
-                self.add(&flow.from, &flow.to, (flow.protocol, flow.port));
+            if is_accepted || has_worked {
+                self.add(flow);
             }
         }
     }
 
-    fn add(&mut self, client: &FlowPeer, server: &FlowPeer, port: (Protocol, u16)) {
-        for (own, direction, other) in [
-            (server, Direction::From, client),
-            (client, Direction::To, server),
-        ] {
-            if matches!(own.kind, PeerKind::Service | PeerKind::Container) {
-                let lists = self.peers.entry(own.clone()).or_default();
-                lists[direction as usize]
-                    .entry(other.clone())
-                    .or_default()
-                    .insert(port);
-            }
+    fn add(&mut self, flow: &Flow) {
+        let Flow {
+            from,
+            to,
+            protocol,
+            port,
+            ..
+        } = flow;
+        let is_group = |it: IpAddr| {
+            it.is_multicast()
+                || it == IpAddr::from([255; 4])
+                || self.subnets.iter().any(|own| own.broadcast() == it)
+        };
+        let uncovered = if flow.network.is_some() && address(to).is_some_and(is_group) {
+            Some(&mut self.to_groups)
+        } else {
+            (selector(from).is_none() && selector(to).is_none()).then_some(&mut self.unowned)
+        };
+        if let Some(flows) = uncovered.filter(|it| it.len() < UNCOVERED_MAX) {
+            flows.insert(format!(
+                "{} to {} port {port}/{protocol}",
+                from.name, to.name
+            ));
+        }
+        for (own, direction, other) in [(to, Direction::From, from), (from, Direction::To, to)] {
+            let Some(own) = selector(own) else {
+                continue;
+            };
+            let list = &mut self.lists.entry(own).or_default()[direction as usize];
+            let peer = match address(other) {
+                Some(it)
+                    if it.is_multicast() || self.subnets.iter().any(|own| own.contains(&it)) =>
+                {
+                    it.to_string()
+                }
+                // Name servers are the only servers that cannot have come from DNS.
+                Some(it)
+                    if *port == DNS_PORT && direction == Direction::To && has_room(list, it) =>
+                {
+                    it.to_string()
+                }
+                Some(it) => area(it).to_owned(),
+                None if other.kind == PeerKind::Node => "hosts".to_owned(),
+                None => selector(other).unwrap_or_else(|| "outside".to_owned()),
+            };
+            list.entry(peer).or_default().insert((*protocol, *port));
         }
     }
 
-    /// Returns the lists. `short` converts the name of a service in them.
+    /// Describes the recorded flows that the lists may deny.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let kinds = [
+            (
+                "no list permits these flows, because their container is unknown",
+                &self.unowned,
+            ),
+            (
+                "add the senders of these broadcasts to allow-from of their receivers",
+                &self.to_groups,
+            ),
+        ];
+        let found = kinds.into_iter().filter(|(_, flows)| !flows.is_empty());
+        found.map(|(text, flows)| format!("{text}: {}", some_of(flows)))
+    }
+
+    /// Returns the lists. `short` converts the peers in them.
     pub fn finish(&self, short: impl Fn(&str) -> String) -> Vec<Suggestion> {
-        let suggestion = |(own, lists): (&FlowPeer, &[BTreeMap<FlowPeer, Ports>; 2])| {
-            let [allow_from, allow_to] = lists.each_ref().map(|peers| entries(peers, &short));
+        let all = self.lists.iter().map(|(selector, lists)| {
+            let [allow_from, allow_to] = lists.each_ref().map(|list| entries(list, &short));
             Suggestion {
-                name: own.name.clone(),
-                selector: peer_text(own, &str::to_owned),
+                selector: selector.clone(),
                 allow_from,
                 allow_to,
             }
-        };
-        self.peers.iter().map(suggestion).collect()
+        });
+        all.collect()
     }
 }
 
-fn peer_text(peer: &FlowPeer, short: &dyn Fn(&str) -> String) -> String {
-    match peer.kind {
-        PeerKind::Service => format!("service={}", short(&peer.name)),
+fn address(peer: &FlowPeer) -> Option<IpAddr> {
+    peer.name
+        .parse()
+        .ok()
+        .filter(|_| peer.kind == PeerKind::Address)
+}
+
+/// Returns `None` unless the peer is a service or container whose selector needs no quotes in a shell.
+fn selector(peer: &FlowPeer) -> Option<String> {
+    let text = match peer.kind {
+        PeerKind::Service | PeerKind::Container if peer.name.contains('=') => peer.name.clone(),
+        // Nodes of release 0.4.0 send names.
+        PeerKind::Service => format!("service={}", peer.name),
         PeerKind::Container => format!("name={}", peer.name),
-        PeerKind::Node => "hosts".to_owned(),
-        PeerKind::Outside | PeerKind::Address => peer.name.clone(),
+        _ => return None,
+    };
+    text.chars()
+        .all(|c| c.is_ascii_alphanumeric() || "=,._-".contains(c))
+        .then_some(text)
+}
+
+fn has_room(list: &List, server: IpAddr) -> bool {
+    let named = list.keys().filter_map(|peer| peer.parse::<IpAddr>().ok());
+    named.filter(|it| *it != server).count() < NAME_SERVERS_MAX
+}
+
+/// Returns a peer that also has the later addresses of an external server. Its name may have been resolved before the
+/// recording, or by any resolver, so weft cannot tell whether the address is fixed.
+fn area(address: IpAddr) -> &'static str {
+    if METADATA.iter().any(|subnet| subnet.contains(&address)) {
+        "metadata"
+    } else if is_private(address.into()) {
+        "outside"
+    } else {
+        "internet"
     }
 }
 
-fn entries(peers: &BTreeMap<FlowPeer, Ports>, short: &dyn Fn(&str) -> String) -> Vec<String> {
-    let addresses = || {
-        peers
-            .iter()
-            .filter(|(peer, _)| peer.kind == PeerKind::Address)
-    };
-    let is_common = |port| {
-        addresses()
-            .filter(|(_, ports)| ports.contains(port))
-            .nth(ADDRESSES_MAX)
-            .is_some()
-    };
-    let mut merged: BTreeMap<String, Ports> = BTreeMap::new();
-    for (peer, ports) in peers {
-        for port in ports {
-            let text = if peer.kind == PeerKind::Address && is_common(port) {
-                "outside".to_owned()
-            } else {
-                peer_text(peer, short)
-            };
-            merged.entry(text).or_default().insert(*port);
-        }
-    }
-    if merged.is_empty() {
+fn entries(list: &List, short: &dyn Fn(&str) -> String) -> Vec<String> {
+    if list.is_empty() {
         return vec!["none".to_owned()];
     }
     let mut entries = Vec::new();
-    for (peer, ports) in &merged {
-        // An entry has a limited length.
-        entries.extend(
-            ranges(ports)
-                .chunks(16)
-                .map(|ports| format!("{peer},{}", ports.join(","))),
-        );
+    for (peer, ports) in list {
+        let (peer, ranges) = (short(peer), ranges(ports));
+        if ranges.len() > RANGES_MAX {
+            entries.push(peer);
+        } else {
+            entries.extend(
+                ranges
+                    .chunks(RANGES_PER_ENTRY)
+                    .map(|ports| format!("{peer},{}", ports.join(","))),
+            );
+        }
     }
     entries
 }

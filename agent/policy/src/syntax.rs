@@ -14,16 +14,47 @@ use crate::labels::label_hash;
 
 const SELECTORS: &str =
     "service=NAME, stack=NAME, network=NAME, label=KEY[=VALUE], name=NAME or containers";
-const PEERS: &str = "a subnet, hosts, outside, metadata or none";
+const PEERS: &str = "own-stack, a subnet, hosts, outside, internet, metadata or none";
 
 /// Addresses of the clouds' metadata services.
-const METADATA: [IpNet; 2] = [
-    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(169, 254, 0, 0)), 16),
-    IpNet::new_assert(
-        IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-        128,
-    ),
+pub(crate) const METADATA: [IpNet; 2] = [
+    v4([169, 254, 0, 0], 16),
+    v6([0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254], 128),
 ];
+
+/// Addresses that `internet` lacks. They include [`METADATA`].
+pub(crate) const PRIVATE: [IpNet; 12] = [
+    // RFC 1918.
+    v4([10, 0, 0, 0], 8),
+    v4([172, 16, 0, 0], 12),
+    v4([192, 168, 0, 0], 16),
+    // RFC 6598: carriers' NAT, Tailscale, and Alibaba's metadata service.
+    v4([100, 64, 0, 0], 10),
+    v4([169, 254, 0, 0], 16),
+    // Further metadata services: Azure's and Oracle's.
+    v4([168, 63, 129, 16], 32),
+    v4([192, 0, 0, 192], 32),
+    // Unspecified, loopback, multicast and broadcast addresses.
+    v4([0, 0, 0, 0], 8),
+    v4([127, 0, 0, 0], 8),
+    v4([224, 0, 0, 0], 3),
+    v6([0, 0, 0, 0, 0, 0, 0, 1], 128),
+    // Unique local, link-local and multicast addresses.
+    v6([0xfc00, 0, 0, 0, 0, 0, 0, 0], 6),
+];
+
+pub(crate) const fn v4([a, b, c, d]: [u8; 4], length: u8) -> IpNet {
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(a, b, c, d)), length)
+}
+
+pub(crate) const fn v6([a, b, c, d, e, f, g, h]: [u16; 8], length: u8) -> IpNet {
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(a, b, c, d, e, f, g, h)), length)
+}
+
+/// Whether a subnet lies within [`PRIVATE`].
+pub(crate) fn is_private(subnet: IpNet) -> bool {
+    PRIVATE.iter().any(|private| private.contains(&subnet))
+}
 
 /// One condition on an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +69,8 @@ pub(crate) enum Term {
     },
     Name(String),
     Containers,
+    /// Only in peers.
+    OwnStack,
 }
 
 /// Selects the endpoints that meet all of its conditions.
@@ -55,6 +88,7 @@ pub(crate) enum PeerPattern {
     Subnets(Vec<IpNet>),
     Hosts,
     Outside,
+    Internet,
     Nobody,
 }
 
@@ -104,7 +138,45 @@ impl FromStr for PeerEntry {
     }
 }
 
+impl Selector {
+    /// Returns the key of which it demands two values, although an endpoint has only one.
+    pub(crate) fn contradiction(&self) -> Option<String> {
+        let mut pairs = self
+            .terms
+            .iter()
+            .flat_map(|one| self.terms.iter().map(move |other| (one, other)));
+        pairs.find_map(|pair| {
+            let (key, differs) = match pair {
+                (Term::Service(a), Term::Service(b)) => ("service", !a.eq_ignore_ascii_case(b)),
+                (Term::Stack(a), Term::Stack(b)) => ("stack", !a.eq_ignore_ascii_case(b)),
+                (Term::Network(a), Term::Network(b)) => ("network", !a.eq_ignore_ascii_case(b)),
+                (
+                    Term::Label {
+                        key,
+                        value: Some(a),
+                        ..
+                    },
+                    Term::Label {
+                        key: other,
+                        value: Some(b),
+                        ..
+                    },
+                ) => {
+                    return (key == other && a != b).then(|| format!("label {key}"));
+                }
+                _ => return None,
+            };
+            differs.then(|| key.to_owned())
+        })
+    }
+}
+
 impl PeerEntry {
+    pub(crate) fn names_own_stack(&self) -> bool {
+        self.selector()
+            .is_some_and(|it| it.terms.contains(&Term::OwnStack))
+    }
+
     pub(crate) fn covers(&self, port: Port) -> bool {
         let has = |(protocol, numbers): &(u8, RangeInclusive<u16>)| {
             *protocol == port.protocol && numbers.contains(&port.number)
@@ -180,6 +252,10 @@ fn label_term(text: String) -> Term {
 fn parse_pattern(parts: &[&str]) -> Result<PeerPattern, String> {
     let mut terms = Vec::new();
     for part in parts {
+        if *part == "own-stack" {
+            terms.push(Term::OwnStack);
+            continue;
+        }
         if let Some(term) = parse_term(part) {
             terms.push(term?);
             continue;
@@ -203,6 +279,7 @@ fn parse_addresses(part: &str) -> Result<PeerPattern, String> {
     let subnet = match part {
         "hosts" => return Ok(PeerPattern::Hosts),
         "outside" => return Ok(PeerPattern::Outside),
+        "internet" => return Ok(PeerPattern::Internet),
         "metadata" => return Ok(PeerPattern::Subnets(METADATA.into())),
         "none" => return Ok(PeerPattern::Nobody),
         _ => (part.parse::<IpNet>().ok()).or(part.parse::<IpAddr>().ok().map(IpNet::from)),

@@ -8,7 +8,7 @@ mod verdict;
 
 use std::sync::Arc;
 
-use weft_model::protocol::POLICIES;
+use weft_model::protocol::BRIDGE_POLICIES;
 use weft_model::{
     Change, Endpoint, EndpointId, Labels, PolicyId, PolicyRules, Service, View, samples,
 };
@@ -46,6 +46,7 @@ fn row(number: u8, text: &str) -> weft_model::Policy {
         name: format!("p{number}"),
         rules: rules(text),
         revision: 1,
+        covers_bridges: true,
     }
 }
 
@@ -64,7 +65,7 @@ fn put_service(view: &mut View, row: Service) {
 /// The policies are called `p0`, `p1`, ..
 fn view(policies: &[&str]) -> View {
     let mut view = samples::view();
-    view.cluster.as_mut().unwrap().protocol = POLICIES;
+    view.cluster.as_mut().unwrap().protocol = BRIDGE_POLICIES;
     put_service(&mut view, samples::service(1, &[1]));
     put_endpoint(&mut view, samples::member(2, 1, 1, 1));
     let labels = labels(&[("tier", "a")]);

@@ -2,6 +2,7 @@
 
 pub use weft_api::types::PolicyOutcome as Outcome;
 
+use crate::lists::Assumption;
 use crate::{Direction, Guard, Peer, PeerEntry, Policy, Port};
 
 /// One end of a connection.
@@ -82,8 +83,27 @@ impl Verdict<'_> {
 
 /// Decides about a new connection. Both ends must permit it.
 pub fn verdict<'a>(source: End<'a>, destination: End<'a>, port: Port) -> Verdict<'a> {
+    decide(source, destination, port, Assumption::Worst)
+}
+
+/// Decides about an open connection. It denies only what stays denied once the starting containers are identified.
+pub fn final_verdict<'a>(source: End<'a>, destination: End<'a>, port: Port) -> Verdict<'a> {
+    decide(source, destination, port, Assumption::Best)
+}
+
+fn decide<'a>(
+    source: End<'a>,
+    destination: End<'a>,
+    port: Port,
+    assumption: Assumption,
+) -> Verdict<'a> {
     let of = |end: End<'a>, direction, peer| {
-        let decide = |guard: &'a Guard| guard.towards(direction, peer).decide(port);
+        let decide = |guard: &'a Guard| {
+            guard
+                .lists(direction, assumption)
+                .towards(peer)
+                .decide(port)
+        };
         end.guard.map_or(Verdict::OPEN, decide)
     };
     let leaving = of(source, Direction::To, destination.peer);

@@ -54,7 +54,7 @@
 //! - programs of the host that connect to `localhost`;
 //! - containers that use a published port of their own node;
 //! - programs of the host that reach a container on the same host through another node
-//!   ([`peers`](IngressSpec::peers));
+//!   ([`peers`](IngressSpec::peers)), which get a separate address;
 //! - all clients of ports that request it ([`snat_ports`](IngressSpec::snat_ports)).
 //!
 //! # Existing connections of the host
@@ -167,7 +167,7 @@
 //!         ip saddr 127.0.0.0/8 snat ip to MESH
 //!         ip saddr LEGS snat ip to MESH
 //!         ct status dnat meta l4proto . ct original proto-dst @rewritten snat ip to MESH
-//!         ip saddr . ip daddr @peers4 snat ip to MESH
+//!         ip saddr . ip daddr @peers4 snat ip to RETURNING
 //!     }
 //!     chain to-gateway {
 //!         ip saddr 127.0.0.0/8 masquerade

@@ -62,9 +62,13 @@ pub struct IngressSpec {
     /// IPv6 prefix of the containers' legs.
     pub gateway6: Option<Ipv6Net>,
     /// Addresses of other nodes' hosts, each with that node's address on the ingress network. A connection
-    /// from a host to a container on the same host gets this node's source address: otherwise the host would
+    /// from a host to a container on the same host gets another source address: otherwise the host would
     /// handle the replies locally, and they would not return through this node.
     pub peers: BTreeMap<IpAddr, IpAddr>,
+    /// That source address, if it differs from `mesh4`.
+    pub returning4: Option<Ipv4Addr>,
+    /// Likewise for IPv6.
+    pub returning6: Option<Ipv6Addr>,
     /// Ports whose backends see a node's address instead of the client's.
     pub snat_ports: BTreeSet<ProtocolPort>,
     /// TCP ports whose [`Handshakes`](super::Handshakes) are counted.

@@ -160,6 +160,17 @@ pub fn link_local() -> ipnet::IpNet {
     ipnet::IpNet::new_assert(IpAddr::V6(address), 64)
 }
 
+/// Addresses of nodes on the ingress network over IPv6, with the node's IPv4 address in the low bits. A
+/// unique local prefix (RFC 4193) with one random identifier for all clusters, because the network is never
+/// routed beyond a cluster.
+pub const MESH6: Ipv6Net =
+    Ipv6Net::new_assert(Ipv6Addr::new(0xfd77, 0x6566, 0x7401, 0, 0, 0, 0, 0), 64);
+
+/// Returns the address in [`MESH6`] that belongs to an address of the ingress network.
+pub fn mesh6(address: std::net::Ipv4Addr) -> Ipv6Addr {
+    Ipv6Addr::from(u128::from(MESH6.addr()) | u128::from(u32::from(address)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

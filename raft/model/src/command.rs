@@ -214,10 +214,9 @@ impl Command {
             }
             Self::UpdateNode { change, .. }
                 if change.task_ports.is_some()
-                    || change
-                        .links
-                        .as_ref()
-                        .is_some_and(|it| !it.routed.is_empty()) =>
+                    || change.links.as_ref().is_some_and(|it| {
+                        !it.routed.is_empty() || !it.of_containers.is_empty()
+                    }) =>
             {
                 return REQUESTS;
             }

@@ -85,3 +85,6 @@ pub const REQUESTS: u16 = 14;
 
 /// Networks grow in a rarely used part of their pool.
 pub const REMOTE_GROWTH: u16 = 14;
+
+/// Policies filter on Docker's bridges, recognise nodes at published ports, and have the peers `internet` and `own-stack`.
+pub const BRIDGE_POLICIES: u16 = 14;

@@ -46,6 +46,8 @@ pub enum Topic {
     VolumeSizes,
     /// How well the receiver serves the ports of a floating IP, for its holder. It needs protocol 14.
     Fitness,
+    /// The verdict of the policies on a connection, from a manager. It needs protocol 14.
+    PolicyCheck,
 }
 
 impl Topic {
@@ -92,6 +94,8 @@ impl Topic {
             Self::Fitness => true,
             // The caller must know the image's digest already.
             Self::ImageUse => true,
+            // Workers know all policies, and nodes answer the manager from a cache.
+            Self::PolicyCheck => true,
             // The answers concern only the caller.
             Self::Assignments | Self::TaskDetails | Self::ReportFindings | Self::Volumes => true,
             // A manager limits its gatherings, and a test costs only a few packets to the caller.

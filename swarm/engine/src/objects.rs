@@ -35,6 +35,11 @@ pub struct Connected {
     pub name: String,
     #[serde(rename = "EndpointID")]
     pub endpoint: String,
+    /// With the length of its subnet; it may be empty.
+    #[serde(rename = "IPv4Address", default)]
+    pub ipv4: String,
+    #[serde(rename = "IPv6Address", default)]
+    pub ipv6: String,
 }
 
 /// A container in a list.
@@ -259,6 +264,7 @@ pub struct NetworkSettings {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PortBinding {
+    pub host_ip: String,
     pub host_port: String,
 }
 
@@ -277,6 +283,10 @@ pub struct Connection {
     pub options: BTreeMap<String, String>,
     #[serde(rename = "IPAMConfig", deserialize_with = "or_default")]
     pub requested: RequestedAddresses,
+    #[serde(rename = "IPAddress")]
+    pub ipv4: String,
+    #[serde(rename = "GlobalIPv6Address")]
+    pub ipv6: String,
 }
 
 /// Values of `--ip` and `--ip6`; empty without them.

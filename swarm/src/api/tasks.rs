@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use weft_model::workload::{Desired, Slot, Task, TaskState};
 use weft_model::{Endpoint, LABEL_TASK, NodeId, PublishMode, ServiceId, TaskId};
+use weft_policy::Port;
+use weft_policy::mistakes::{Reviewer, TaskTemplate};
 use weft_tasks::container::TASK_NETWORK;
 use weft_tasks::release;
 use weft_tasks::spec::Spec;
@@ -20,6 +22,8 @@ struct Related<'a> {
     endpoints: BTreeMap<TaskId, Vec<&'a Endpoint>>,
     /// The last placed task of each slot that has an unplaced one.
     placed: BTreeMap<(ServiceId, Slot), &'a Task>,
+    /// Mistakes in the policies of each listed service.
+    mistakes: BTreeMap<ServiceId, Vec<String>>,
 }
 
 pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
@@ -72,17 +76,51 @@ pub(super) fn list(call: &Call, cluster: &Cluster) -> Answer {
                 })
             })
     });
-    let related = related(cluster);
+    let related = related(cluster, tasks.clone().map(|task| task.service).collect());
     list_of(tasks.filter_map(|task| describe(cluster, task, &related)))
 }
 
 pub(super) fn inspect(cluster: &Cluster, id: &str) -> Answer {
-    ok(describe(cluster, cluster.task(id)?, &related(cluster))
-        .ok_or_else(|| Failure::not_found("task", id))?)
+    let task = cluster.task(id)?;
+    ok(
+        describe(cluster, task, &related(cluster, [task.service].into()))
+            .ok_or_else(|| Failure::not_found("task", id))?,
+    )
 }
 
-fn related(cluster: &Cluster) -> Related<'_> {
-    let mut all = Related::default();
+/// `docker stack deploy` prints no warning of a new service, so its tasks show these.
+fn policy_mistakes(
+    cluster: &Cluster,
+    reviewer: &Reviewer<'_>,
+    id: ServiceId,
+) -> Option<Vec<String>> {
+    let spec = &cluster
+        .versions
+        .current(cluster.workloads.services.get(&id)?)?
+        .spec;
+    let ports = spec.ports(PublishMode::Host);
+    let template = TaskTemplate {
+        labels: &spec.container().labels,
+        docker_ports: ports
+            .map(|it| Port::new(it.protocol.unwrap_or_default(), it.target_port))
+            .collect(),
+        is_on_host: spec
+            .task_template
+            .networks
+            .iter()
+            .any(|it| it.target == "host"),
+    };
+    let found = reviewer.of_service(cluster.view.services.get(&id)?, &template);
+    Some(found.iter().map(ToString::to_string).collect())
+}
+
+fn related(cluster: &Cluster, listed: BTreeSet<ServiceId>) -> Related<'_> {
+    let (mut all, reviewer) = (Related::default(), Reviewer::new(&cluster.view));
+    all.mistakes.extend(
+        listed
+            .into_iter()
+            .filter_map(|id| Some((id, policy_mistakes(cluster, &reviewer, id)?))),
+    );
     for row in cluster.view.endpoints.values() {
         if let Some(task) = row.labels.get(LABEL_TASK).and_then(|id| id.parse().ok()) {
             all.endpoints.entry(task).or_default().push(row);
@@ -169,7 +207,7 @@ fn describe(cluster: &Cluster, task: &Task, related: &Related<'_>) -> Option<Val
         "Slot": slot,
         "NodeID": node.map(|node| node.to_string()),
         "DesiredState": desired_state(task),
-        "Status": status(cluster, task),
+        "Status": status(cluster, task, related),
         "NetworksAttachments": attachments(cluster, task, spec, related),
         "JobIteration": task.plan.iteration.map(|index| json!({"Index": index})),
     });
@@ -187,20 +225,28 @@ fn rejected_by(task: &Task, related: &Related<'_>) -> Option<NodeId> {
     is_retry.then_some(last.plan.node?)
 }
 
-/// A deployment can add the warning about a build without replacing its tasks.
-fn remark(cluster: &Cluster, task: &Task) -> Option<String> {
+/// A deployment can add warnings about a build or a policy without replacing its tasks.
+fn remark(cluster: &Cluster, task: &Task, related: &Related<'_>) -> Option<String> {
     let mut texts = Vec::from_iter(task.remark());
     if task.is_wanted()
         && let Some(row) = cluster.workloads.services.get(&task.service)
     {
         let current = cluster.versions.current(row);
         texts.extend(current.and_then(|it| release::warning(&it.release)));
+        texts.extend(
+            related
+                .mistakes
+                .get(&task.service)
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
     }
     (!texts.is_empty()).then(|| texts.join("; "))
 }
 
 /// Adds the states that Swarm has and weft does not store: `assigned` and `orphaned`.
-fn status(cluster: &Cluster, task: &Task) -> Value {
+fn status(cluster: &Cluster, task: &Task, related: &Related<'_>) -> Value {
     let status = &task.status;
     let is_away = |node| {
         // The planner gives a reason once the node has been down for too long.
@@ -228,7 +274,7 @@ fn status(cluster: &Cluster, task: &Task) -> Value {
         "Timestamp": time(since_ms),
         "State": state,
         "Message": if status.state == TaskState::Running { "started" } else { &state },
-        "Err": remark(cluster, task),
+        "Err": remark(cluster, task, related),
         // Swarm omits it for some tasks, on which Ansible then fails.
         "ContainerStatus": container,
         "PortStatus": if status.ports.is_empty() { json!({}) } else { json!({"Ports": Value::from_iter(ports)}) },

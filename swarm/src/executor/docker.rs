@@ -8,11 +8,13 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use weft_base::mutex::lock;
+use weft_docker::TASK_DIGEST;
 use weft_engine::messages;
 use weft_engine::objects::{Container, Info};
 use weft_engine::{EngineError, OWNER, TIMEOUT, Turns};
 use weft_model::workload::{Definition, Task};
 use weft_model::{Revision, ServiceId, TaskId};
+use weft_policy::labels::digest;
 use weft_tasks::container::{self, HostPaths};
 use weft_tasks::short_line;
 use weft_tasks::template::Context;
@@ -21,7 +23,7 @@ use weft_tasks::version::Version;
 use super::image::{Provided, Pull};
 use super::ports::InspectedPorts;
 use super::runner::{End, Fault, Progress, Runtime, Step, transient};
-use super::{endpoints, files, sightings, volumes, writers};
+use super::{bridge, endpoints, files, sightings, volumes, writers};
 use crate::feed::{self, Assigned, Assignment, FileContent, Question};
 use crate::shared::Shared;
 
@@ -282,6 +284,7 @@ impl Runtime for Docker {
         let mut body = self.request(assigned, &version, image).await?;
         let networks = endpoints::connections(shared, assigned, &definition, &version.spec).await?;
         body["Labels"][NETWORKS] = networks.len().to_string().into();
+        body["Labels"][TASK_DIGEST] = digest(&version.spec.container().labels).into();
         if let Some((name, first)) = networks.first() {
             body["HostConfig"]["NetworkMode"] = name.as_str().into();
             body["NetworkingConfig"] =
@@ -321,8 +324,8 @@ impl Runtime for Docker {
             writers::await_others(&self.shared, &self.assignment, assigned, container).await?;
             endpoints::remove_stale(&self.shared, id).await?;
             sightings::verify(&self.shared, &assigned.task).await?;
-            let started = self.in_turn(&assigned.task, engine.start(&container.id));
-            match started.await.map_err(Fault::from) {
+            let started = self.in_turn(&assigned.task, bridge::start(&self.shared, container));
+            match started.await {
                 Err(Fault::Final(error)) if self.may_retry(id, &error) => why = error,
                 // The remedy comes first, because Docker's text is long and may be cut.
                 Err(Fault::Final(error)) if messages::lacks_chain(&error) => {

@@ -1,5 +1,6 @@
 //! Operations for front ends in the agent's process that connect containers. They have no routes.
 
+mod inventory;
 mod report;
 
 use std::path::Path;
@@ -17,6 +18,7 @@ use weft_model::{
 use crate::backend::{ApiBackend, ApiFuture};
 use crate::types::{ApiError, AttachRequest, ErrorCode, Port};
 
+pub use inventory::{ContainerNamespace, ContainerTask, DockerContainer, DockerPort, Inventory};
 pub use report::{DockerReport, Findings};
 
 /// An [`ApiBackend`] with the operations that a runtime's plugin needs.
@@ -77,6 +79,13 @@ pub trait PluginBackend: ApiBackend {
 
     /// Returns the report that [`ApiBackend::status`] includes.
     fn docker_report(&self) -> watch::Sender<Arc<DockerReport>>;
+
+    /// Returns the containers that policies and flows know beside the endpoints.
+    fn inventory(&self) -> &watch::Sender<Arc<Inventory>>;
+
+    /// Waits until a starting container of the inventory may send. Returns whether a policy or a recording needs its
+    /// addresses before its program runs.
+    fn admit_container<'a>(&'a self, id: &'a str) -> ApiFuture<'a, bool>;
     /// Sends an event about a problem of a network on this node, or its end.
     fn report_network(&self, name: &str, problem: &str, cleared: bool);
 }
@@ -101,6 +110,25 @@ impl dyn PluginBackend {
     pub fn row(&self, id: EndpointId) -> Result<Arc<Endpoint>, ApiError> {
         let row = self.with_view(|view| view.endpoints.get(&id).cloned());
         row.ok_or_else(|| ApiError::not_found(format!("its endpoint {id} has been removed")))
+    }
+
+    /// Replaces or removes a container of the inventory.
+    pub fn update_container(
+        &self,
+        id: &str,
+        update: impl FnOnce(Option<&DockerContainer>) -> Option<DockerContainer>,
+    ) {
+        self.inventory().send_if_modified(|inventory| {
+            let old = inventory.containers.get(id).map(AsRef::as_ref);
+            let new = update(old);
+            if new.as_ref() == old {
+                return false;
+            }
+            let all = &mut Arc::make_mut(inventory).containers;
+            all.remove(id);
+            all.extend(new.map(|it| (id.to_owned(), Arc::new(it))));
+            true
+        });
     }
 
     /// Changes an endpoint, unless the change is empty.

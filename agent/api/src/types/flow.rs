@@ -19,6 +19,10 @@ pub struct FlowsRequest {
     pub since_s: Option<u64>,
     /// List the containers of a service separately.
     pub by_endpoint: bool,
+    /// Report for `weft policy suggest`: services and containers are named by a selector, and each published port and idle
+    /// connection counts as a connection.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub by_selector: bool,
 }
 
 /// Totals of the current recording.

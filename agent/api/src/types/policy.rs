@@ -114,6 +114,9 @@ pub struct PolicyCheck {
     pub policy: Option<String>,
     /// The reason, in one line.
     pub reason: String,
+    /// Why weft does not filter this connection, although a policy concerns it. `outcome` is then `allowed`.
+    #[serde(default)]
+    pub not_enforced: Option<String>,
 }
 
 /// Fate of a connection, the least restrictive first.

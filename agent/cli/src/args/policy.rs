@@ -69,13 +69,15 @@ pub struct PeerArgs {
 #[command(after_help = "\
 Examples:
   weft policy create db --for service=db --allow-from service=api,port=5432 --allow-to none
-  weft policy create edge --for service=traefik --allow-from outside
+  weft policy create edge --for service=edge_traefik --allow-from outside
+  weft policy create apps --for network=proxy --allow-from own-stack \\
+    --allow-from service=edge_traefik
   weft policy create cloud --for containers --deny-to metadata
 
 SELECTOR is service=NAME, stack=NAME, network=NAME, label=KEY[=VALUE], name=NAME or containers.
-PEER is a selector, a subnet, hosts, outside, metadata or none; append ports as in ,port=80 or
-,port=53/udp or ,port=8000-8099. Commas mean 'and', repeated flags 'or'. The allow lists of all
-policies add up, deny wins, and both ends must permit a connection.")]
+PEER is a selector, own-stack, a subnet, hosts, outside, internet, metadata or none; append ports
+as in ,port=80 or ,port=53/udp or ,port=8000-8099. Commas mean 'and', repeated flags 'or'. The
+allow lists of all policies add up, deny wins, and both ends must permit a connection.")]
 pub struct PolicyCreateArgs {
     /// 1 to 63 letters, digits, _ and -
     pub name: String,
@@ -138,7 +140,7 @@ pub struct PolicyUpdateArgs {
 Examples:
   weft policy check api db:5432
   weft policy check api 169.254.169.254:80
-  weft policy check outside traefik:443")]
+  weft policy check outside edge_traefik:443")]
 pub struct PolicyCheckArgs {
     /// Container, service or node; or 'outside' or an address, for a published port
     #[arg(value_parser = value::wanted)]
@@ -161,7 +163,7 @@ Examples:
 
 Use the application while this runs. Ctrl-C ends the recording early.")]
 pub struct PolicySuggestArgs {
-    /// Print labels for the file of this stack [default: commands for all containers]
+    /// A stack, which gets labels, or a Compose project [default: all containers]
     #[arg(value_parser = value::wanted)]
     pub stack: Option<String>,
     /// Wait until the recording is this long

@@ -21,6 +21,7 @@ pub(super) async fn run(
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
     let request = FlowsRequest {
+        by_selector: false,
         network: args.network,
         from: args.from,
         to: args.to,

@@ -1,5 +1,6 @@
 //! `weft policy`.
 
+mod recording;
 mod suggest;
 
 use std::io::{self, Write};
@@ -159,6 +160,7 @@ async fn check(
     };
     let check = client.policy_check(&request).await?;
     let (word, status) = match check.outcome {
+        PolicyOutcome::Allowed if check.not_enforced.is_some() => ("not enforced", 0),
         PolicyOutcome::Allowed => ("allowed", 0),
         PolicyOutcome::Audited => ("audited", 0),
         PolicyOutcome::Denied => ("denied", EXIT_REFUSED),

@@ -22,7 +22,7 @@ use super::services::{self, PriorState};
 use super::{drain, host_ports, idle_services, runtime_containers};
 
 /// Timeout for this node's kernel to apply a change.
-const PROGRAM_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const PROGRAM_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Timeout for the cluster to mark a new backend ready. The request succeeds regardless.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -104,6 +104,8 @@ async fn complete(
         row = runtime_containers::set_missing(daemon, row.id, refused).await?;
     }
     programmed(daemon, &row).await?;
+    daemon.observer().expect_container().await;
+    daemon.observer().locate_container(row.clone()).await;
     Ok(row)
 }
 

@@ -299,7 +299,7 @@ impl ApiBackend for Daemon {
     }
 
     fn policy_check(&self, request: PolicyCheckRequest) -> ApiFuture<'_, PolicyCheck> {
-        Box::pin(async { self.observer().check(request).await })
+        Box::pin(policies::check(self, request))
     }
 
     fn volumes(&self, query: VolumesQuery) -> ApiFuture<'_, Vec<Volume>> {

@@ -92,6 +92,12 @@ impl Callees {
             Topic::TestTunnel => encode(&test(false).map(|(arrives, _)| arrives))?,
             Topic::TestPath => encode(&test(decode(&body)?))?,
             Topic::Fitness => encode(&daemon.answer_fitness(caller, decode(&body)?).await?)?,
+            Topic::PolicyCheck => serde_json::to_vec(
+                &daemon
+                    .observer()
+                    .check(serde_json::from_slice(&body)?)
+                    .await,
+            )?,
             Topic::OwnFindings => daemon.own_report().await?,
             Topic::ProbeAddress => encode(
                 &find_user(decode(&body)?)

@@ -17,7 +17,7 @@ use weft_overlay::host;
 
 use super::daemon::Daemon;
 use super::status::lost_addresses;
-use super::underlay;
+use super::{policies, underlay};
 
 /// Time limit for an answer of the data-plane process, which normally takes a millisecond.
 const STALLED_AFTER: Duration = Duration::from_millis(2500);
@@ -28,7 +28,7 @@ pub(super) async fn diagnose(daemon: &Daemon) -> Diagnosis {
         let member = daemon.control.membership()?;
         port_obstacles::firewall_now(&daemon.control, member.node).await
     };
-    let (mut known, plain, encrypted, firewall, missing_routes, small_mtus, reports) = tokio::join!(
+    let (mut known, plain, encrypted, firewall, missing_routes, small_mtus, reports, mistakes) = tokio::join!(
         cheap(daemon),
         daemon.tunnels.burst(&daemon.control, false),
         daemon.tunnels.burst(&daemon.control, true),
@@ -36,7 +36,10 @@ pub(super) async fn diagnose(daemon: &Daemon) -> Diagnosis {
         missing_routes(daemon),
         underlay::small_mtus(daemon),
         daemon.fetched_reports(),
+        policies::mistakes(daemon),
     );
+    // Other tests report a missing manager.
+    known.warnings.extend(mistakes.unwrap_or_default());
     if plain.is_none() {
         known
             .tunnels_error

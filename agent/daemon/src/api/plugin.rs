@@ -6,8 +6,10 @@ use std::sync::Arc;
 use futures_util::stream::{self, BoxStream};
 use ipnet::IpNet;
 use tokio::sync::watch;
+use tokio::time::timeout;
 use weft_api::plugin::{
-    ContainerNames, ContainerService, DockerReport, PluginBackend, RefusedName, ViewReader,
+    ContainerNames, ContainerService, DockerReport, Inventory, PluginBackend, RefusedName,
+    ViewReader,
 };
 use weft_api::types::{ApiError, AttachRequest, EventAction, Port, PublishRequest};
 use weft_api::{ApiFuture, lookup};
@@ -77,7 +79,11 @@ impl PluginBackend for Daemon {
     }
 
     fn programmed<'a>(&'a self, row: &'a Arc<Endpoint>) -> ApiFuture<'a, ()> {
-        Box::pin(attach::programmed(self, row))
+        Box::pin(async {
+            attach::programmed(self, row).await?;
+            self.observer().expect_container().await;
+            Ok(())
+        })
     }
 
     fn start_early_dns(&self, row: &Endpoint, netns: &Path) -> Result<(), ApiError> {
@@ -87,6 +93,7 @@ impl PluginBackend for Daemon {
             attachment: netns.into(),
             ..row.clone()
         });
+        weft_base::task::spawn(self.observer().locate_container(attached.clone()));
         self.expected
             .send_modify(|rows| drop(rows.insert(row.id, attached)));
         Ok(())
@@ -152,6 +159,24 @@ impl PluginBackend for Daemon {
 
     fn docker_report(&self) -> watch::Sender<Arc<DockerReport>> {
         self.docker.clone()
+    }
+
+    fn inventory(&self) -> &watch::Sender<Arc<Inventory>> {
+        self.enforcer.inventory()
+    }
+
+    fn admit_container<'a>(&'a self, id: &'a str) -> ApiFuture<'a, bool> {
+        Box::pin(async move {
+            let admitted = timeout(attach::PROGRAM_TIMEOUT, self.enforcer.admit(id)).await;
+            let has_policies = admitted.map_err(|_| {
+                ApiError::failed("its policies are not in force; see 'weft status'")
+            })?;
+            let is_recorded = self.observer().expect_container().await;
+            if is_recorded {
+                weft_base::task::spawn(self.observer().locate_task(id.to_owned()));
+            }
+            Ok(has_policies || is_recorded)
+        })
     }
 
     fn report_network(&self, name: &str, problem: &str, cleared: bool) {

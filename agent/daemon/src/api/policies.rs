@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_api::types::{
-    ApiError, Cause, ErrorCode, Policy, PolicyAnswer, PolicyCreateRequest, PolicyUpdateRequest,
-    Warning,
+    ApiError, Cause, ErrorCode, Policy, PolicyAnswer, PolicyCheck, PolicyCheckRequest,
+    PolicyCreateRequest, PolicyUpdateRequest, Warning,
 };
 use weft_api::{WaitFor, lookup};
 use weft_model::command::Command;
+use weft_model::protocol::BRIDGE_POLICIES;
+use weft_model::topic::Topic;
 use weft_model::{Change, Id, PolicyId, Role, View};
 use weft_observe::PolicyQuery;
+use weft_policy::mistakes::Reviewer;
 use weft_policy::review::{self, Review};
-use weft_policy::{Policy as ParsedPolicy, PolicySet};
+use weft_policy::{Policy as ParsedPolicy, PolicySet, has_policies};
 
 use super::daemon::Daemon;
 use super::wait::wait;
@@ -21,9 +24,16 @@ use super::wait::wait;
 /// Time for the nodes to enforce a change. Later ones cause a warning.
 const ENFORCE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Time for the leader to ask the nodes about a connection.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// Returns all policies, sorted by name.
 pub(super) async fn list(daemon: &Daemon) -> Result<Vec<Policy>, ApiError> {
-    let view = full_view(daemon).await?;
+    let mut view = full_view(daemon).await?;
+    // Only their nodes know the tasks without an endpoint.
+    if has_policies(&view) && view.services.values().any(|row| row.networks.is_empty()) {
+        daemon.observer().survey_all(&mut view).await?;
+    }
     blocking(move || review::list(&view)).await
 }
 
@@ -45,6 +55,7 @@ pub(super) async fn create(
         name: request.name,
         rules: request.rules,
         revision: 0,
+        covers_bridges: view.is_at(BRIDGE_POLICIES),
     };
     put(daemon, view, row, request.dry_run).await
 }
@@ -58,6 +69,7 @@ pub(super) async fn update(
     let (view, dry_run) = (manager_view(daemon).await?, request.dry_run);
     let mut row = stored(&view, wanted)?;
     row.rules = request.applied_to(row.rules);
+    row.covers_bridges = view.is_at(BRIDGE_POLICIES);
     put(daemon, view, row, dry_run).await
 }
 
@@ -76,6 +88,41 @@ pub(super) async fn remove(
         answer.policy.warnings.extend(late);
     }
     Ok(answer)
+}
+
+/// Compares a connection with the policies. Only a manager may ask other nodes about their containers.
+pub(super) async fn check(
+    daemon: &Daemon,
+    request: PolicyCheckRequest,
+) -> Result<PolicyCheck, ApiError> {
+    let is_worker = daemon
+        .control
+        .membership()
+        .is_some_and(|it| it.role == Role::Worker);
+    if is_worker
+        && daemon.control.with_view(|view| view.is_at(BRIDGE_POLICIES))
+        && let Some(leader) = daemon.control.leader()
+        && let Ok(body) = serde_json::to_vec(&request)
+        && let Ok(answer) = daemon
+            .control
+            .call(leader, Topic::PolicyCheck, body, CHECK_TIMEOUT)
+            .await
+        && let Ok(result) = serde_json::from_slice(&answer)
+    {
+        return result;
+    }
+    daemon.observer().check(request).await
+}
+
+/// Returns the probable mistakes in all policies.
+pub(super) async fn mistakes(daemon: &Daemon) -> Result<Vec<Warning>, ApiError> {
+    if !daemon.control.with_view(has_policies) {
+        return Ok(Vec::new());
+    }
+    let mut view = full_view(daemon).await?;
+    let surveys = daemon.observer().survey_all(&mut view).await?;
+    let found = blocking(move || Reviewer::new(&view).of_cluster(&surveys)).await?;
+    Ok(found.iter().map(|it| Warning::advised(None, it)).collect())
 }
 
 async fn put(
@@ -109,12 +156,15 @@ async fn commit(daemon: &Daemon, command: Command) -> Result<Option<Warning>, Ap
 /// Describes a policy after an optional change, and asks the nodes of its endpoints.
 async fn examine(
     daemon: &Daemon,
-    view: View,
+    mut view: View,
     id: Id,
     proposal: Option<Change>,
 ) -> Result<PolicyAnswer, ApiError> {
-    let change = proposal.clone();
-    let reviewed = blocking(move || review::review(view, id, change)).await?;
+    let (change, surveys) = (
+        proposal.clone(),
+        daemon.observer().survey_all(&mut view).await?,
+    );
+    let reviewed = blocking(move || review::review(view, &surveys, id, change)).await?;
     let Review { mut policy, nodes } =
         reviewed.ok_or_else(|| ApiError::not_found("the policy has just been removed"))?;
     let query = PolicyQuery {

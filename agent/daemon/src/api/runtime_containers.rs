@@ -12,17 +12,14 @@ use weft_api::plugin::{ContainerNames, RefusedName, new_labels};
 use weft_api::types::{ApiError, AttachRequest, RuntimeContainer};
 use weft_model::command::EndpointChange;
 use weft_model::{
-    CONTAINER, Endpoint, EndpointId, EndpointIndex, POD_NAMESPACE, REPLICA_SET, WatchItem,
-    pod_replicas,
+    CONTAINER, Endpoint, EndpointId, EndpointIndex, MISSING_NAMES, POD_NAMESPACE, REPLICA_SET,
+    WatchItem, pod_replicas,
 };
 
 use super::attach::remove_now;
 use super::daemon::Daemon;
 
-/// Label of an endpoint: names of its container that the cluster has refused so far, separated by spaces.
-pub(super) const MISSING_NAMES: &str = "weft.missing-names";
-
-/// Pause between attempts to add these.
+/// Pause between attempts to add missing names.
 const RETRY: Duration = Duration::from_secs(3);
 
 /// Labels the request, removes endpoints that it replaces, and returns the container's names.

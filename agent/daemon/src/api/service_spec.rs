@@ -7,7 +7,7 @@ use weft_api::types::{ApiError, HealthCheck, Port, PortKey, ServiceUpdateRequest
 use weft_model::command::ServiceChange;
 use weft_model::{Labels, NetworkId, PublishedPort, View};
 use weft_node::this_host::own_addresses;
-use weft_policy::labels::is_policy_key;
+use weft_policy::labels::{coverage, is_policy_key};
 use weft_policy::review;
 
 use super::daemon::Daemon;
@@ -30,7 +30,7 @@ pub(super) fn networks(daemon: &Daemon, wanted: &[String]) -> Result<Vec<Network
 pub(super) fn change(
     daemon: &Daemon,
     row: &weft_model::Service,
-    request: ServiceUpdateRequest,
+    mut request: ServiceUpdateRequest,
 ) -> Result<ServiceChange, ApiError> {
     let ports = match request.ports_add.is_empty() && request.ports_rm.is_empty() {
         true => None,
@@ -55,7 +55,13 @@ pub(super) fn change(
             ));
         }
     };
-    if ports.is_some() || request.labels_add.keys().any(|key| is_policy_key(key)) {
+    if ports.is_some()
+        || request
+            .labels_add
+            .keys()
+            .chain(&request.labels_rm)
+            .any(|key| is_policy_key(key))
+    {
         let mut labels = row.labels.clone();
         labels.retain(|key, _| !request.labels_rm.contains(key));
         labels.extend(request.labels_add.clone());
@@ -65,6 +71,11 @@ pub(super) fn change(
             &labels,
             ports.as_ref().unwrap_or(&row.ports),
         )?;
+        request.labels_add.extend(
+            daemon
+                .control
+                .with_view(|view| coverage(view, &row.labels, &labels)),
+        );
     }
     Ok(ServiceChange {
         // Ports and health check are replaced as a whole, computed from this revision.

@@ -13,6 +13,7 @@ use weft_api::{WaitFor, lookup};
 use weft_model::command::{Command, Object, RefusalKind, ServiceSpec};
 use weft_model::{BackendNumbers, NetworkId, NodeId, NumbersOf, PublishedPort, ServiceId, View};
 use weft_node::host_ports::{self, HostPorts};
+use weft_policy::labels::coverage;
 use weft_raft::control::ProposeError;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT, service_of};
@@ -77,7 +78,7 @@ pub(super) async fn create(
     daemon.this()?;
     check_ports(&daemon, &request.ports)?;
     idle_services::make_room(&daemon, Some(&request.name), &request.ports, None).await?;
-    let spec = ServiceSpec {
+    let mut spec = ServiceSpec {
         id: ServiceId(daemon.random_id()?),
         name: request.name,
         networks: networks(&daemon, &request.networks)?,
@@ -92,6 +93,11 @@ pub(super) async fn create(
         ends_with_endpoints: false,
     };
     check_policy(&daemon, &spec.name, &spec.labels, &spec.ports)?;
+    spec.labels.extend(
+        daemon
+            .control
+            .with_view(|view| coverage(view, &Default::default(), &spec.labels)),
+    );
     let before = PriorState::new(&daemon, &spec.ports).await;
     let created = daemon
         .propose(Command::CreateService(Box::new(spec)))

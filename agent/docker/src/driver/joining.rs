@@ -139,7 +139,7 @@ impl Driver {
             };
             applicant.join().await?;
         }
-        let mut names = newcomer.identity.names(&[]);
+        let mut names = self.names(row, &newcomer.identity, &[]);
         // Docker reveals the aliases only after the start.
         names.digest = names.digest.as_deref().map(weft_policy::labels::starting);
         self.daemon.name(row.id, &names).await.map(drop)

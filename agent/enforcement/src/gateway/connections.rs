@@ -1,79 +1,75 @@
-//! Ends the forbidden connections of gateway interfaces.
+//! Compares the open connections of gateway interfaces with their rules. Every function blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
-use anyhow::{Error, Result};
+use anyhow::Result;
 use weft_netns::Netns;
-use weft_netns::conntrack::Conntrack;
-use weft_netns::rtnl::Rtnl;
-use weft_policy::Outcome;
-use weft_policy::gateway::{GatewayPolicy, Passage};
-use weft_policy::table::host::GatewayInterfaces;
+use weft_netns::conntrack::{Conntrack, Flow};
+use weft_policy::gateway::{Crossing, GatewayRules, Passage, TrackedFlow};
+use weft_policy::{Direction, Outcome};
 
-use crate::container::{abort, ends, port_of};
+use crate::container::{self, abort, ends};
+use crate::denials::{DenialLedger, Sighting};
 
-/// Blocks.
-pub(super) fn revoke(policy: &GatewayPolicy, interfaces: &GatewayInterfaces) -> Result<()> {
-    if interfaces.owners.is_empty() {
+/// Visits each check of each tracked flow.
+pub(crate) fn for_each<'a>(
+    rules: &'a GatewayRules,
+    mut visit: impl FnMut(&Flow, Crossing<'a>),
+) -> Result<()> {
+    if rules.owners.is_empty() {
         return Ok(());
     }
-    let host = Netns::current()?;
-    let own = Rtnl::open(&host)
-        .map_err(Error::msg)?
-        .interface_addresses()?;
-    let own: BTreeSet<IpAddr> = own.iter().map(|(_, address)| address.addr()).collect();
-    let is_local = |address: IpAddr| address.is_multicast() || own.contains(&address);
-    let owner = |address| interfaces.owners.get(&address)?.as_ref();
-    let (mut forbidden, mut open) = (Vec::new(), BTreeMap::<_, (_, BTreeSet<_>)>::new());
-    let mut conntrack = Conntrack::open_in(&host)?;
-    conntrack.flows(|flow| {
-        let ((client, target), (server, seen_client)) = (ends(&flow.original), ends(&flow.reply));
-        let leaving = owner(client.ip()).map(|container| {
-            let passage = if is_local(target.ip()) {
-                Passage::ToHost
-            } else {
-                Passage::Egress
-            };
-            (
-                container,
-                passage,
-                target.ip(),
-                port_of(&flow.original),
-                (client, target),
-            )
-        });
-        let entering = owner(server.ip()).map(|container| {
-            let mut port = port_of(&flow.original);
-            port.number = server.port();
-            let is_of_host = !flow.rewritten && is_local(client.ip());
-            let passage = if is_of_host {
-                container.passage_from_host(port)
-            } else {
-                Passage::Published
-            };
-            (container, passage, client.ip(), port, (seen_client, server))
-        });
-        let mut is_forbidden = false;
-        for (container, passage, peer, port, socket) in leaving.into_iter().chain(entering) {
-            let verdict = container.verdict(passage.direction(), policy.peer(passage, peer), port);
-            if verdict.outcome != Outcome::Denied {
-                continue;
-            }
-            is_forbidden = true;
-            if flow.is_open_tcp() && !container.guard.is_provisional() {
-                let row = &container.identities[0].endpoint;
-                open.entry(row.id)
-                    .or_insert((row, BTreeSet::new()))
-                    .1
-                    .insert(socket);
-            }
+    Conntrack::open_in(&Netns::current()?)?.flows(|flow| {
+        let ((client, target), (server, _)) = (ends(&flow.original), ends(&flow.reply));
+        let tracked = TrackedFlow {
+            protocol: flow.original.protocol,
+            client,
+            target,
+            server,
+            is_meshed: flow.has_zone,
+        };
+        rules
+            .crossings(tracked)
+            .for_each(|crossing| visit(&flow, crossing));
+    })?;
+    Ok(())
+}
+
+/// Ends the forbidden connections, and records the audited ones.
+pub(super) fn revise(rules: &GatewayRules, ledger: &mut DenialLedger) -> Result<()> {
+    let (mut forbidden, mut of_proxy) = (Vec::new(), BTreeSet::new());
+    let mut of_containers = BTreeMap::<_, (_, BTreeSet<_>)>::new();
+    for_each(rules, |flow, crossing| {
+        let sighting = Sighting::at_gateway(crossing);
+        ledger.add_open(flow, &sighting);
+        if sighting.verdict.outcome != Outcome::Denied {
+            return;
         }
-        forbidden.extend(is_forbidden.then_some(flow));
+        forbidden.push(flow.clone());
+        if !flow.is_open_tcp() {
+            return;
+        }
+        let (server, seen_client) = ends(&flow.reply);
+        let socket = match crossing.passage.direction() {
+            Direction::From => (seen_client, server),
+            Direction::To => ends(&flow.original),
+        };
+        let row = &crossing.owner.container.identities[0].endpoint;
+        if crossing.passage == Passage::Proxied {
+            of_proxy.insert(socket);
+        } else {
+            of_containers
+                .entry(row.id)
+                .or_insert((row, BTreeSet::new()))
+                .1
+                .insert(socket);
+        }
     })?;
     // The resets pass while their connections are tracked.
-    for (row, connections) in open.values() {
-        abort(row, connections);
+    for (row, connections) in of_containers.values() {
+        abort(container::open(row), connections);
     }
-    Ok(conntrack.forget_flows(&forbidden)?)
+    abort(Netns::current().ok(), &of_proxy);
+    forbidden.dedup();
+    Ok(Conntrack::open_in(&Netns::current()?)?.forget_flows(&forbidden)?)
 }

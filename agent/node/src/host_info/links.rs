@@ -8,10 +8,17 @@ use weft_model::{MacAddr, NodeLinks, limits};
 use weft_netns::Family;
 use weft_overlay::host::HostFacts;
 
-/// Returns the host's Ethernet links, except its bridges for containers. `own` are the node's advertised addresses.
-pub(super) fn of(facts: &HostFacts, own: [IpAddr; 2]) -> NodeLinks {
+/// Returns the host's Ethernet links, except its bridges for containers. `own` are the node's advertised addresses,
+/// and `reported` all in its row.
+pub(super) fn of(facts: &HostFacts, own: [IpAddr; 2], reported: &[IpAddr]) -> NodeLinks {
     let mut found = Vec::from_iter(facts.on_ethernet());
-    found.retain(|(address, link)| own.contains(&address.addr()) || !facts.is_of_containers(link));
+    let of_containers = found.extract_if(.., |(address, link)| {
+        !own.contains(&address.addr()) && facts.is_of_containers(link)
+    });
+    let of_containers = of_containers
+        .map(|(address, _)| address.addr())
+        .filter(|it| reported.contains(it))
+        .collect();
     found.sort_by_key(|(address, _)| !own.contains(&address.addr()));
 
     let mut subnets: BTreeMap<IpNet, IpNet> = BTreeMap::new();
@@ -39,6 +46,7 @@ pub(super) fn of(facts: &HostFacts, own: [IpAddr; 2]) -> NodeLinks {
         addresses.contains(own) && facts.has_default(Family::of(own.addr()), link.index)
     });
     NodeLinks {
+        of_containers,
         routed: routed.map(|(own, _)| *own).collect(),
         addresses,
         macs,

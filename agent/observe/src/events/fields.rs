@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use weft_api::types::{Event, EventAction, EventType, FieldChange, Task};
 use weft_model::{
-    BackendState, CaDigest, Change, Cluster, Endpoint, FloatingIp, LABEL_DIGEST, Labels, Network,
+    BackendState, CaDigest, Change, Cluster, Endpoint, FloatingIp, HIDDEN_LABELS, Labels, Network,
     Node, NodeStatus, Policy, PolicyId, Probe, PublishMode, PublishedPort, Revision, Service,
     SourceMode, View,
 };
@@ -123,7 +123,7 @@ fn of_row<K: Ord + ToString, R: Row>(
                 let keys = old
                     .keys()
                     .chain(new.keys().filter(|key| !old.contains_key(*key)))
-                    .filter(|key| *key != LABEL_DIGEST);
+                    .filter(|key| !HIDDEN_LABELS.contains(&key.as_str()));
                 changes.extend(keys.filter_map(|key| {
                     difference(&format!("label {key}"), old.get(key), new.get(key))
                 }));

@@ -9,7 +9,7 @@ use weft_netns::nft::{Expr, MapData};
 use weft_netns::{Family, NamespaceIdentity, Netns};
 use weft_overlay::names::FLOWS_TABLE;
 
-use super::rules::{self, FlowKey, Tally};
+use super::rules::{self, Bridges, FlowKey, Tally};
 use crate::place::{Place, TemporaryTable};
 
 /// Time after which an idle element is deleted. With the kernel's timeouts, a new counter could not be told from
@@ -30,7 +30,12 @@ pub(super) struct FlowCounters {
 }
 
 impl FlowCounters {
-    pub(super) fn create(netns: &Netns, place: Place, servers: &[SocketAddr]) -> Result<Self> {
+    pub(super) fn create(
+        netns: &Netns,
+        place: Place,
+        servers: &[SocketAddr],
+        bridges: &Bridges,
+    ) -> Result<Self> {
         Ok(Self {
             netns: netns.identity(),
             uncounted: 0,
@@ -38,7 +43,7 @@ impl FlowCounters {
                 netns,
                 place,
                 FLOWS_TABLE,
-                &rules::content(place, servers),
+                &rules::content(place, servers, bridges),
             )?,
             sets: BTreeMap::new(),
         })

@@ -6,25 +6,34 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_api::types::{FlowPeer, PeerKind};
-use weft_model::{Endpoint, EndpointIndex, EndpointKind, NetworkId, NodeId, View};
+use weft_model::{Endpoint, EndpointId, EndpointIndex, EndpointKind, NetworkId, NodeId, View};
 use weft_netns::listeners::{IPPROTO_TCP, listeners};
+use weft_policy::Identity;
+use weft_policy::survey::is_foreign;
 
+use super::gateways::{Count, GatewayOwners};
 use super::ledger::{FlowId, Party};
-use super::rules::FlowKey;
+use super::rules::{FlowKey, Tally};
 use crate::containers;
 use crate::place::{self, Place};
 
-/// Time for which an ended container keeps its addresses, unless another takes them. Its last packets are read later.
+/// Time for which an ended container keeps its name and its addresses on networks, unless another takes them.
+/// Its last packets are read later.
 const LINGER: Duration = Duration::from_secs(60);
 /// Time in which a new container may still get its gateway interface.
-const SETTLING: Duration = Duration::from_secs(5);
+pub(super) const SETTLING: Duration = Duration::from_secs(5);
 /// Interval at which an unknown address has older containers read again.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub(super) struct Directory {
-    /// Endpoints by their sandbox, gateway interfaces by [`Place::Gateway`], and nodes by [`Place::Host`].
+    /// Endpoints by their sandbox, and nodes by [`Place::Host`].
     parties: BTreeMap<(Place, IpAddr), (Arc<Party>, Instant)>,
+    /// The container of each endpoint or stand-in, except the foreign ones.
+    containers: BTreeMap<EndpointId, (Arc<Party>, Instant)>,
+    /// The present endpoints and stand-ins of this node.
+    running: BTreeSet<EndpointId>,
+    pub(super) gateways: GatewayOwners,
     networks: BTreeMap<NetworkId, String>,
     /// Addresses on networks that have an owner, and when each former address lost its owner.
     owned: BTreeSet<(NetworkId, IpAddr)>,
@@ -35,59 +44,66 @@ pub(super) struct Directory {
 }
 
 struct LocalContainer {
-    party: Arc<Party>,
     endpoints: Vec<Arc<Endpoint>>,
     since: Instant,
-    /// Addresses outside weft's networks. Docker assigns some, so only the container's kernel knows all.
-    gateways: Vec<IpAddr>,
 }
 
 impl Directory {
+    /// `stand_ins` are those of this node.
     pub(super) fn update(
         &mut self,
-        view: &View,
-        index: &EndpointIndex,
+        (view, index): (&View, &EndpointIndex),
+        stand_ins: &[Arc<Endpoint>],
         this: NodeId,
         now: Instant,
     ) {
-        let mut all: BTreeMap<_, Vec<&Endpoint>> = BTreeMap::new();
-        for row in index.networks_of(this).flat_map(|id| index.endpoints(id)) {
-            all.entry(containers::key(row)).or_default().push(row);
+        let mut all: BTreeMap<_, Vec<Arc<Endpoint>>> = BTreeMap::new();
+        let rows = index.networks_of(this).flat_map(|id| index.endpoints(id));
+        for row in rows
+            .filter_map(|row| view.endpoints.get(&row.id))
+            .chain(stand_ins)
+        {
+            all.entry(containers::key(row))
+                .or_default()
+                .push(row.clone());
         }
+        self.running = index
+            .endpoints_on(this)
+            .chain(stand_ins)
+            .map(|row| row.id)
+            .collect();
         let mut former = std::mem::take(&mut self.local);
-        for ((node, inode), rows) in all {
-            let party = self.add(view, &rows, now);
-            if node == this && containers::is_container(rows[0]) {
-                let endpoints: Vec<_> = rows
-                    .iter()
-                    .filter_map(|row| view.endpoints.get(&row.id).cloned())
-                    .collect();
+        for ((node, inode), endpoints) in all {
+            self.add(view, &endpoints, now);
+            if node == this && containers::is_container(&endpoints[0]) {
                 // The kernel reuses inodes.
                 let is_same = |it: &LocalContainer| {
-                    let ids = it.endpoints.iter().map(|row| row.id);
-                    ids.eq(rows.iter().map(|row| row.id))
+                    it.endpoints
+                        .iter()
+                        .map(|row| row.id)
+                        .eq(endpoints.iter().map(|row| row.id))
                 };
-                let known = former.remove(&inode).filter(is_same);
-                let (since, gateways) =
-                    known.map_or((now, Vec::new()), |it| (it.since, it.gateways));
-                self.local.insert(
-                    inode,
-                    LocalContainer {
-                        party,
-                        endpoints,
-                        since,
-                        gateways,
-                    },
-                );
+                let since = former
+                    .remove(&inode)
+                    .filter(is_same)
+                    .map_or(now, |it| it.since);
+                self.local
+                    .insert(inode, LocalContainer { endpoints, since });
             }
         }
         // This node comes last, because hosts share some addresses, such as that of docker0.
         for row in view.nodes.values().chain(view.nodes.get(&this)) {
             let party = Arc::new(Party::new(PeerKind::Node, row.name.clone()));
-            let addresses = row.addresses.iter().copied().chain([row.addr.ip()]);
+            let addresses = row
+                .addresses
+                .iter()
+                .chain(&row.links.floating)
+                .copied()
+                .chain([row.addr.ip(), row.data_path_addr]);
             self.parties
                 .extend(addresses.map(|ip| ((Place::Host, ip), (party.clone(), now))));
         }
+        self.containers.retain(|_, (_, seen)| now - *seen < LINGER);
         self.networks = view
             .networks
             .values()
@@ -109,10 +125,7 @@ impl Directory {
     }
 
     /// Whether a container has sought an address that no container has had for some seconds.
-    pub(super) fn is_vacant(&self, place: Place, key: FlowKey, now: Instant) -> bool {
-        let Place::Sandbox(network) = place else {
-            return false;
-        };
+    pub(super) fn is_vacant(&self, network: NetworkId, key: FlowKey, now: Instant) -> bool {
         let is_recent = self
             .released
             .get(&(network, key.server))
@@ -124,52 +137,84 @@ impl Directory {
     }
 
     /// Adds the endpoints of one container.
-    pub(super) fn add(&mut self, view: &View, rows: &[&Endpoint], now: Instant) -> Arc<Party> {
-        let party = Arc::new(party(view, rows));
-        for row in rows {
+    pub(super) fn add(&mut self, view: &View, rows: &[Arc<Endpoint>], now: Instant) {
+        let container = party(view, rows);
+        for row in rows.iter().filter(|row| !is_foreign(row)) {
             // It may have come and gone between two updates.
             if !view.endpoints.contains_key(&row.id) {
                 self.released
                     .extend(row.addresses().map(|ip| ((row.network, ip), now)));
             }
+            // A container may be in its service on only one network.
+            let by_selector = Identity::new(view, row)
+                .map(|it| weft_policy::Party::Container(it).by_selector(None));
+            let party = Arc::new(Party {
+                by_selector,
+                ..container.clone()
+            });
             self.parties.extend(
                 row.addresses()
                     .map(|ip| ((Place::Sandbox(row.network), ip), (party.clone(), now))),
             );
+            self.containers.insert(row.id, (party, now));
         }
-        party
     }
 
-    /// Reads the gateway addresses of new containers, and of all if one of the host's flows has an unknown one.
-    pub(super) fn read_gateways(&mut self, mut flows: impl Iterator<Item = FlowKey>, now: Instant) {
-        let is_unknown = |key: FlowKey| {
-            ![key.client, key.server]
+    /// Gives a starting container its gateway addresses.
+    pub(super) fn assign(
+        &mut self,
+        view: &View,
+        row: &Arc<Endpoint>,
+        addresses: &[IpAddr],
+        now: Instant,
+    ) {
+        if !self.containers.contains_key(&row.id) {
+            self.add(view, std::slice::from_ref(row), now);
+        }
+        self.gateways.assign(addresses, row.id);
+    }
+
+    /// Names the host's counts. Reads the addresses of new containers first, and of all if a count has an unknown one.
+    pub(super) fn attribute(
+        &mut self,
+        news: Vec<Count>,
+        now: Instant,
+    ) -> Vec<(FlowId, Tally, u64)> {
+        let searches = self.searched.is_none_or(|at| now - at > SEARCH_INTERVAL)
+            && news
                 .iter()
-                .any(|ip| self.find(Place::Gateway, *ip).is_some())
-        };
-        let searches =
-            self.searched.is_none_or(|at| now - at > SEARCH_INTERVAL) && flows.any(is_unknown);
+                .any(|(key, ..)| self.gateways.owner(key.gateway()).is_none());
         if searches {
             self.searched = Some(now);
         }
-        for container in self.local.values_mut() {
-            let is_new = now - container.since < SETTLING;
-            if (searches || is_new)
-                && let Some(found) = container.visit(place::addresses)
-            {
-                let own: BTreeSet<_> = container
-                    .endpoints
-                    .iter()
-                    .flat_map(|row| row.addresses())
-                    .collect();
-                let found = found.into_iter().map(|(ip, _)| ip);
-                container.gateways = found
-                    .filter(|ip| !ip.is_loopback() && !own.contains(ip))
-                    .collect();
-            }
-            let entry = |ip: &IpAddr| ((Place::Gateway, *ip), (container.party.clone(), now));
-            self.parties.extend(container.gateways.iter().map(entry));
+        let unread = self
+            .local
+            .values()
+            .filter(|it| searches || now - it.since < SETTLING);
+        for row in unread.map(|it| &it.endpoints[0]) {
+            let mut addresses = addresses_of(row).unwrap_or_default();
+            // These counts may have the last packets of a former owner.
+            addresses.retain(|it| {
+                self.gateways
+                    .owner(*it)
+                    .is_none_or(|owner| self.running.contains(&owner))
+            });
+            self.gateways.assign(&addresses, row.id);
         }
+        let owned = self
+            .gateways
+            .attribute(news, |id| self.running.contains(&id), now);
+        let named = owned
+            .into_iter()
+            .filter_map(|((key, tally, amount), owner)| {
+                Some((self.at_gateway(key, owner)?, tally, amount))
+            });
+        named.collect()
+    }
+
+    /// Returns the endpoints of each container of this node.
+    pub(super) fn local_containers(&self) -> impl Iterator<Item = &[Arc<Endpoint>]> {
+        self.local.values().map(|it| &it.endpoints[..])
     }
 
     /// Returns the listening TCP sockets of this node's endpoints in a sandbox.
@@ -181,9 +226,7 @@ impl Directory {
                 .iter()
                 .filter(|row| Place::Sandbox(row.network) == place)
             {
-                let sockets = container
-                    .visit(|| listeners(IPPROTO_TCP))
-                    .unwrap_or_default();
+                let sockets = visit(row, || listeners(IPPROTO_TCP)).unwrap_or_default();
                 for socket in sockets.iter().filter(|it| !it.address.ip().is_loopback()) {
                     found.extend(
                         row.addresses()
@@ -196,56 +239,70 @@ impl Directory {
     }
 
     /// Returns `None` if the network is gone.
-    pub(super) fn identify(&self, place: Place, key: FlowKey) -> Option<FlowId> {
-        let named = |place, ip: IpAddr| {
-            let known = self.find(place, ip).or_else(|| self.find(Place::Host, ip));
-            known.unwrap_or_else(|| Arc::new(Party::new(PeerKind::Address, ip.to_string())))
-        };
-        let (from, to, network) = match place {
-            Place::Sandbox(id) => (
-                named(place, key.client),
-                named(place, key.server),
-                Some((id, self.networks.get(&id)?.clone())),
-            ),
-            _ if key.client.is_unspecified() => {
-                let outside = Party::new(PeerKind::Outside, "outside".to_owned());
-                (Arc::new(outside), named(Place::Gateway, key.server), None)
-            }
-            _ => (
-                named(Place::Gateway, key.client),
-                named(place, key.server),
-                None,
-            ),
-        };
+    pub(super) fn on_network(&self, id: NetworkId, key: FlowKey) -> Option<FlowId> {
         Some(FlowId {
-            from,
-            to,
-            network,
+            from: self.named(Place::Sandbox(id), key.client),
+            to: self.named(Place::Sandbox(id), key.server),
+            network: Some((id, self.networks.get(&id)?.clone())),
             protocol: key.protocol,
             port: key.port,
         })
     }
 
-    fn find(&self, place: Place, ip: IpAddr) -> Option<Arc<Party>> {
-        self.parties
-            .get(&(place, ip))
-            .map(|(party, _)| party.clone())
+    /// Names a flow of the host. Returns `None` if its owner is a foreign container.
+    pub(super) fn at_gateway(&self, key: FlowKey, owner: Option<EndpointId>) -> Option<FlowId> {
+        let own = match owner {
+            Some(id) => self.containers.get(&id)?.0.clone(),
+            None => self.named(Place::Host, key.gateway()),
+        };
+        let (from, to) = if key.client.is_unspecified() {
+            (
+                Arc::new(Party::new(PeerKind::Outside, "outside".to_owned())),
+                own,
+            )
+        } else {
+            (own, self.named(Place::Host, key.server))
+        };
+        Some(FlowId {
+            from,
+            to,
+            network: None,
+            protocol: key.protocol,
+            port: key.port,
+        })
+    }
+
+    fn named(&self, place: Place, ip: IpAddr) -> Arc<Party> {
+        match [place, Place::Host]
+            .into_iter()
+            .find_map(|it| self.parties.get(&(it, ip)))
+        {
+            Some((party, _)) => party.clone(),
+            None => Arc::new(Party::new(PeerKind::Address, ip.to_string())),
+        }
     }
 }
 
-impl LocalContainer {
-    fn visit<T: Send, E: Send>(&self, work: impl FnOnce() -> Result<T, E> + Send) -> Option<T> {
-        place::open_container(&self.endpoints.first()?.attachment)
-            .ok()?
-            .visit(work)
-            .ok()?
-            .ok()
-    }
+/// Returns the addresses of an endpoint's container; `None` unless it runs. Docker assigns some, so only its kernel knows all.
+pub(super) fn addresses_of(row: &Endpoint) -> Option<Vec<IpAddr>> {
+    let all = visit(row, place::addresses)?.into_iter().map(|(ip, _)| ip);
+    Some(all.filter(|ip| !ip.is_loopback()).collect())
+}
+
+fn visit<T: Send, E: Send>(
+    row: &Endpoint,
+    work: impl FnOnce() -> Result<T, E> + Send,
+) -> Option<T> {
+    place::open_container(&row.attachment)
+        .ok()?
+        .visit(work)
+        .ok()?
+        .ok()
 }
 
 /// Describes the container with these endpoints, of which there is at least one.
-fn party(view: &View, rows: &[&Endpoint]) -> Party {
-    let first = rows[0];
+fn party(view: &View, rows: &[Arc<Endpoint>]) -> Party {
+    let first = &rows[0];
     let (kind, name) = match view.nodes.get(&first.node) {
         Some(host) if first.kind == EndpointKind::Host => (PeerKind::Node, host.name.as_str()),
         _ => (PeerKind::Container, first.display_name()),
@@ -258,6 +315,7 @@ fn party(view: &View, rows: &[&Endpoint]) -> Party {
         service: rows
             .iter()
             .find_map(|row| Some(view.services.get(&row.service?)?.name.clone())),
+        by_selector: None,
         node: Some(first.node),
         networks: rows.iter().map(|row| row.network).collect(),
     }

@@ -24,10 +24,12 @@ pub(super) const ROWS_MAX: usize = 20_000;
 pub(super) type SharedFlow = (Option<NodeId>, Flow);
 
 /// The owner of an address.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Party {
     pub(super) peer: FlowPeer,
     pub(super) service: Option<String>,
+    /// Its name for suggestions, if it is a container.
+    pub(super) by_selector: Option<FlowPeer>,
     pub(super) node: Option<NodeId>,
     pub(super) networks: Vec<NetworkId>,
 }
@@ -37,6 +39,7 @@ impl Party {
         Self {
             peer: FlowPeer { kind, name },
             service: None,
+            by_selector: None,
             node: None,
             networks: Vec::new(),
         }
@@ -47,9 +50,13 @@ impl Party {
         wanted.is_none_or(|wanted| names.any(|name| name.eq_ignore_ascii_case(wanted)))
     }
 
-    fn shown(&self, by_endpoint: bool) -> FlowPeer {
+    fn shown(&self, query: &FlowQuery) -> FlowPeer {
+        if let Some(peer) = self.by_selector.as_ref().filter(|_| query.by_selector) {
+            return peer.clone();
+        }
+
         match &self.service {
-            Some(name) if !by_endpoint => FlowPeer {
+            Some(name) if !query.request.by_endpoint => FlowPeer {
                 kind: PeerKind::Service,
                 name: name.clone(),
             },
@@ -58,7 +65,7 @@ impl Party {
     }
 }
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FlowId {
     pub(super) from: Arc<Party>,
     pub(super) to: Arc<Party>,
@@ -181,7 +188,7 @@ impl Ledger {
             .min(RETENTION);
         let rows = self.rows.iter().filter(move |(id, row)| {
             now - row.last <= since
-                && id.is_of(|network| query.network.is_none_or(|wanted| wanted == *network))
+                && id.is_of(|network| query.includes(*network))
                 && id.from.is(request.from.as_ref())
                 && id.to.is(request.to.as_ref())
         });
@@ -207,8 +214,8 @@ impl Ledger {
                 0
             };
             let flow = Flow {
-                from: id.from.shown(request.by_endpoint),
-                to: id.to.shown(request.by_endpoint),
+                from: id.from.shown(query),
+                to: id.to.shown(query),
                 network: id.network.as_ref().map(|(_, name)| name.clone()),
                 protocol: id.protocol,
                 port: id.port,

@@ -1,6 +1,7 @@
 //! Records a node's flows on the networks that have a watcher or `--flows`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -10,16 +11,22 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use weft_api::types::Denial;
+use weft_api::plugin::Inventory;
+use weft_api::types::{Denial, FlowsRequest};
 use weft_base::mutex::lock;
-use weft_model::{Change, Endpoint, EndpointId, NetworkId, NodeId, Revision, WatchItem};
+use weft_enforcement::HostLinks;
+use weft_model::{Change, Endpoint, EndpointId, NetworkId, NodeId, Revision, View, WatchItem};
 use weft_overlay::fast::FastPathPause;
+use weft_overlay::names::DOCKER_GATEWAY;
+use weft_policy::survey::{NO_NETWORK, stand_ins};
 
 use super::counters::FlowCounters;
 use super::directory::Directory;
-use super::ledger::{self, Ledger, RETENTION, ROWS_MAX, SharedFlow};
+use super::gateways::Count;
+use super::ledger::{self, FlowId, Ledger, RETENTION, ROWS_MAX, SharedFlow};
 use super::merge_denials;
-use super::rules::{SET_SIZE, Tally};
+use super::rules::{Bridges, SET_SIZE, Tally};
+use super::standing::StandingFlows;
 use super::{FlowQuery, INTERVAL};
 use crate::Observer;
 use crate::place::Place;
@@ -36,7 +43,13 @@ pub(crate) struct Recording {
     watchers_changed: Notify,
     /// Endpoints that have changed since the last sample, and may be gone by the next. `None` without a recording.
     changed: Mutex<Option<BTreeMap<EndpointId, Arc<Endpoint>>>>,
-    recorder: Mutex<Recorder>,
+    pub(super) recorder: Mutex<Recorder>,
+}
+
+impl Recording {
+    pub(super) fn is_on(&self) -> bool {
+        lock(&self.changed).is_some()
+    }
 }
 
 /// One node's report.
@@ -80,7 +93,7 @@ impl Observer {
     async fn keep_sampling<T>(&self, mut kernel: watch::Receiver<T>) {
         let observer = self.clone();
         let _ = spawn_blocking(move || observer.state.places.sweep(observer.plugin())).await;
-        let mut is_on = false;
+        let (mut is_on, mut inventory) = (false, self.plugin().inventory().subscribe());
         loop {
             if is_on || !self.recorded_networks().is_empty() {
                 let (observer, start) = (self.clone(), Instant::now());
@@ -93,6 +106,7 @@ impl Observer {
             tokio::select! {
                 changed = kernel.changed() => if changed.is_err() { return },
                 () = self.state.recording.watchers_changed.notified() => is_on = true,
+                _ = inventory.changed(), if is_on => {}
                 () = sleep(INTERVAL), if is_on => {}
             }
         }
@@ -116,6 +130,8 @@ pub(crate) struct Watcher {
     observer: Observer,
     network: Option<NetworkId>,
     since: Instant,
+    /// Later connections begin within the recording.
+    is_first_read: bool,
 }
 
 impl Watcher {
@@ -126,21 +142,33 @@ impl Watcher {
             observer: observer.clone(),
             network,
             since: Instant::now(),
+            is_first_read: true,
         }
     }
 
-    pub(crate) fn read(&self, query: &FlowQuery) -> NodeFlows {
+    pub(crate) fn read(&mut self, query: &FlowQuery) -> NodeFlows {
         let enforcer = &self.observer.state.enforcer;
-        let (mut denials, overflow) = enforcer.denials(query.network, &query.request);
+        let request = FlowsRequest {
+            by_selector: query.by_selector,
+            ..query.request.clone()
+        };
+        let (mut denials, missing) = enforcer.denials(query.network, &request);
         let shortened = merge_denials(&mut denials);
         let mut recorder = lock(&self.observer.state.recording.recorder);
         recorder.sample(&self.observer);
         let now = Instant::now();
-        let (flows, omitted) = ledger::merge(recorder.ledger.select(
-            query,
-            self.observer.plugin().local_node(),
-            now,
-        ));
+        let is_first = std::mem::take(&mut self.is_first_read);
+        let standing = query
+            .by_selector
+            .then(|| recorder.standing(&self.observer, is_first, now));
+        let this = self.observer.plugin().local_node();
+        // Another node need not report them, so this one does.
+        let standing = standing
+            .iter()
+            .flat_map(|it| it.select(query, this, now))
+            .map(|(_, flow)| (None, flow));
+        let (flows, omitted) =
+            ledger::merge(recorder.ledger.select(query, this, now).chain(standing));
         let ingress = self.observer.plugin().with_view(|view| {
             view.networks
                 .values()
@@ -164,7 +192,8 @@ impl Watcher {
             warnings: recorder
                 .warnings()
                 .into_iter()
-                .chain([omitted, overflow, shortened].into_iter().flatten())
+                .chain(missing)
+                .chain([omitted, shortened].into_iter().flatten())
                 .collect(),
             flows,
             denials,
@@ -185,7 +214,7 @@ impl Drop for Watcher {
 }
 
 #[derive(Default)]
-struct Recorder {
+pub(super) struct Recorder {
     /// Start of each network's recording.
     started: BTreeMap<NetworkId, Instant>,
     pauses: BTreeMap<NetworkId, FastPathPause>,
@@ -193,6 +222,10 @@ struct Recorder {
     directory: Directory,
     /// Revision and time of the directory.
     named: Option<(Revision, Instant)>,
+    /// Docker's containers at that time.
+    inventory: Arc<Inventory>,
+    /// As the host's table has them, without Docker's gateway.
+    bridges: Bridges,
     ledger: Ledger,
     /// The last failure. Traffic is missing even after a repair.
     error: Option<(String, Instant)>,
@@ -200,7 +233,7 @@ struct Recorder {
 
 impl Recorder {
     /// Reads the counters and reconciles the tables. Returns whether any network is recorded.
-    fn sample(&mut self, observer: &Observer) -> bool {
+    pub(super) fn sample(&mut self, observer: &Observer) -> bool {
         let (wanted, now) = (observer.recorded_networks(), Instant::now());
         let this = match observer.plugin().local_node() {
             Some(this) if !wanted.is_empty() => this,
@@ -232,29 +265,10 @@ impl Recorder {
                 self.error = Some((format!("{error:#}"), now));
             }
         }
-        self.directory.read_gateways(
-            news.get(&Place::Host)
-                .into_iter()
-                .flatten()
-                .map(|(key, ..)| *key),
-            now,
-        );
-        let is_recorded = |id: &NetworkId| wanted.contains(id);
-        for (place, found) in news {
-            for (key, mut tally, amount) in found {
-                if tally == Tally::Sought {
-                    if !self.directory.is_vacant(place, key, now) {
-                        continue;
-                    }
-                    tally = Tally::Opened;
-                }
-                if let Some(id) = self
-                    .directory
-                    .identify(place, key)
-                    .filter(|id| id.is_of(is_recorded))
-                {
-                    self.ledger.add(id, tally, amount, now);
-                }
+        let is_recorded = |id: &NetworkId| wanted.contains(id) || *id == NO_NETWORK;
+        for (id, tally, amount) in self.name(news, now) {
+            if id.is_of(is_recorded) {
+                self.ledger.add(id, tally, amount, now);
             }
         }
         self.ledger.advance(is_recorded, now);
@@ -262,23 +276,95 @@ impl Recorder {
         true
     }
 
+    /// Gives a starting container its gateway addresses.
+    pub(super) fn assign(
+        &mut self,
+        observer: &Observer,
+        row: &Arc<Endpoint>,
+        addresses: &[IpAddr],
+    ) {
+        let mut owners = addresses
+            .iter()
+            .filter_map(|it| self.directory.gateways.owner(*it));
+        // The former owner has ended during this container's start.
+        if owners.any(|owner| owner != row.id) {
+            self.sample(observer);
+        }
+        observer
+            .plugin()
+            .with_view(|view| self.directory.assign(view, row, addresses, Instant::now()));
+    }
+
+    fn name(
+        &mut self,
+        mut news: BTreeMap<Place, Vec<Count>>,
+        now: Instant,
+    ) -> Vec<(FlowId, Tally, u64)> {
+        let mut named = self
+            .directory
+            .attribute(news.remove(&Place::Host).unwrap_or_default(), now);
+        for (place, counts) in news {
+            let Place::Sandbox(network) = place else {
+                continue;
+            };
+            for (key, tally, amount) in counts {
+                let tally = match tally {
+                    Tally::Sought if self.directory.is_vacant(network, key, now) => Tally::Opened,
+                    Tally::Sought => continue,
+                    other => other,
+                };
+                named.extend(
+                    self.directory
+                        .on_network(network, key)
+                        .map(|id| (id, tally, amount)),
+                );
+            }
+        }
+        named
+    }
+
+    /// Returns the published ports as flows, and on request the open connections.
+    fn standing(&mut self, observer: &Observer, with_connections: bool, now: Instant) -> Ledger {
+        let mut standing = StandingFlows {
+            directory: &self.directory,
+            ledger: Ledger::default(),
+            now,
+        };
+        if let Some(this) = observer.plugin().local_node() {
+            let view = observer.plugin().with_view(View::clone);
+            standing.add_ports(&view, &observer.state.enforcer.outline(&view, this));
+        }
+        if with_connections
+            && let Err(error) = HostLinks::read(&self.inventory.bridges)
+                .and_then(|host| standing.add_connections(&host))
+        {
+            self.error = Some((format!("{error:#}"), now));
+        }
+        standing.ledger
+    }
+
     /// Updates the names, and returns the places to record.
     fn read_view(&mut self, observer: &Observer, this: NodeId, now: Instant) -> BTreeSet<Place> {
         let changed = lock(&observer.state.recording.changed).replace(BTreeMap::new());
+        let inventory = observer.plugin().inventory().borrow().clone();
+        if !Arc::ptr_eq(&inventory, &self.inventory) {
+            (self.inventory, self.named) = (inventory, None);
+        }
         observer.plugin().with_index(|view, index| {
             for row in changed
                 .iter()
                 .flat_map(BTreeMap::values)
                 .filter(|row| !view.endpoints.contains_key(&row.id))
             {
-                self.directory.add(view, &[row], now);
+                self.directory.add(view, std::slice::from_ref(row), now);
                 self.named = None;
             }
             let is_stale = |(revision, at): (Revision, Instant)| {
                 revision != view.revision || now - at > 10 * INTERVAL
             };
             if self.named.is_none_or(is_stale) {
-                self.directory.update(view, index, this, now);
+                let stand_ins = Vec::from_iter(stand_ins(this, &self.inventory));
+                self.directory.update((view, index), &stand_ins, this, now);
                 self.named = Some((view.revision, now));
             }
             // The host counts the traffic of the ingress network.
@@ -299,6 +385,15 @@ impl Recorder {
             self.counters.remove(&place);
             return Ok(());
         };
+        if place == Place::Host {
+            let mut bridges = HostLinks::read(&self.inventory.bridges)?.bridges;
+            bridges.remove(DOCKER_GATEWAY);
+            // The counters have just been read.
+            if bridges != self.bridges {
+                self.counters.remove(&place);
+                self.bridges = bridges;
+            }
+        }
         if self
             .counters
             .get(&place)
@@ -306,7 +401,7 @@ impl Recorder {
         {
             self.counters.insert(
                 place,
-                FlowCounters::create(&netns, place, &self.directory.servers(place))?,
+                FlowCounters::create(&netns, place, &self.directory.servers(place), &self.bridges)?,
             );
         }
         Ok(())

@@ -6,14 +6,18 @@
 
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use ipnet::IpNet;
 use weft_model::Protocol;
 use weft_netns::half_open::Signature;
-use weft_netns::nft::condition::{TCP, UDP, has_none, is_device, is_tcp, is_udp, status};
+use weft_netns::nft::condition::{
+    ROUTE_LOCAL, TCP, UDP, destination_is, has_none, is_tcp, is_udp, source_is, status,
+};
 use weft_netns::nft::{
     Chain, CompareOp, Counter, CtDirection, CtKey, Expr, Hook, KeyType, Map, MapData, MapTarget,
-    MetaKey, PayloadBase, Register, Rule, TableContent, priority,
+    MetaKey, PayloadBase, Register, Rule, TableContent, device_key, priority, set_elements,
 };
 use weft_netns::{Family, from_octets, octets};
 use weft_overlay::names::{DOCKER_GATEWAY, FLOWS_TABLE, HOST_END};
@@ -28,6 +32,12 @@ pub(super) const SET_SIZE: u32 = 1 << 16;
 const SERVER_TIMEOUT_MS: u64 = 3_600_000;
 /// Linux chooses clients' ports from here on.
 const EPHEMERAL: u16 = 32_768;
+
+/// The host's interfaces towards containers.
+const GATEWAYS: &str = "gateways";
+
+/// Docker's bridges with their subnets.
+pub(super) type Bridges = BTreeMap<String, Vec<IpNet>>;
 
 /// A set with counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,7 +78,7 @@ impl Tally {
 }
 
 /// An element's key. Clients of published ports have the unspecified address.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FlowKey {
     pub(super) client: IpAddr,
     pub(super) server: IpAddr,
@@ -77,6 +87,15 @@ pub(super) struct FlowKey {
 }
 
 impl FlowKey {
+    /// Returns the container's address in a key of the host.
+    pub(super) fn gateway(self) -> IpAddr {
+        if self.client.is_unspecified() {
+            self.server
+        } else {
+            self.client
+        }
+    }
+
     pub(super) fn decode(key: &[u8]) -> Option<Self> {
         let (addresses, &[protocol, _, _, _, high, low, _, _]) = key.split_last_chunk()?;
         let (client, server) = addresses.split_at(addresses.len() / 2);
@@ -94,7 +113,7 @@ impl FlowKey {
 }
 
 /// `servers` are listening TCP sockets; they orient connections that are older than the table.
-pub(super) fn content(place: Place, servers: &[SocketAddr]) -> TableContent {
+pub(super) fn content(place: Place, servers: &[SocketAddr], bridges: &Bridges) -> TableContent {
     let mut content = TableContent::default();
     let hooks: &[_] = if place.is_bridge() {
         // After all filters. The bridge answers requests for known addresses without forwarding them.
@@ -113,6 +132,21 @@ pub(super) fn content(place: Place, servers: &[SocketAddr]) -> TableContent {
         .iter()
         .map(|(name, hook, order)| Chain::new(FLOWS_TABLE, *name).at("filter", *hook, *order));
     content.chains.extend(chains);
+    if !place.is_bridge() {
+        content.maps.push(Map::new(
+            FLOWS_TABLE,
+            GATEWAYS,
+            &[KeyType::DEVICE],
+            MapTarget::Nothing,
+        ));
+        let names = bridges
+            .keys()
+            .map(String::as_str)
+            .chain([HOST_END, DOCKER_GATEWAY]);
+        content
+            .elements
+            .insert(GATEWAYS.to_owned(), set_elements(names.map(device_key)));
+    }
     for family in Family::ALL {
         let mut layout = FlowRules {
             content: &mut content,
@@ -125,7 +159,7 @@ pub(super) fn content(place: Place, servers: &[SocketAddr]) -> TableContent {
             layout.bridge();
             layout.resolution();
         } else {
-            layout.host();
+            layout.host(bridges);
         }
     }
     content
@@ -245,16 +279,15 @@ impl FlowRules<'_> {
         self.rule(&orient, &[&[Expr::goto(&request)]]);
     }
 
-    fn host(&mut self) {
+    fn host(&mut self, bridges: &Bridges) {
         for (hook, device, leaves) in [
             ("leaving", MetaKey::INPUT_NAME, true),
             ("entering", MetaKey::OUTPUT_NAME, false),
         ] {
             let chain = self.chain(hook);
             self.skip_probes(&chain);
-            for gateway in [HOST_END, DOCKER_GATEWAY] {
-                self.dispatch(hook, &is_device(device, gateway), &chain);
-            }
+            self.dispatch(hook, &[R.meta(device), R.is_in(GATEWAYS)], &chain);
+            self.skip_bridged(&chain, bridges, leaves);
             self.rule(
                 &chain,
                 &[
@@ -275,6 +308,31 @@ impl FlowRules<'_> {
                 );
                 self.rule(&chain, &[&direction, &[Expr::Counter(Counter::default())]]);
             }
+        }
+    }
+
+    /// Lets the packets within Docker's bridges pass uncounted. Only `br_netfilter` brings them here.
+    fn skip_bridged(&mut self, chain: &str, bridges: &Bridges, leaves: bool) {
+        let family = self.family;
+        for subnet in bridges
+            .values()
+            .flatten()
+            .filter(|it| Family::of(it.addr()) == family)
+        {
+            let route = if leaves {
+                Expr::RouteType { register: R }
+            } else {
+                Expr::SourceRouteType { register: R }
+            };
+            let unless_host = [route, R.is_not(&ROUTE_LOCAL.to_ne_bytes()), Expr::ACCEPT];
+            self.rule(
+                chain,
+                &[
+                    &source_is(CompareOp::EQ, *subnet),
+                    &destination_is(CompareOp::EQ, *subnet),
+                    &unless_host,
+                ],
+            );
         }
     }
 

@@ -14,7 +14,7 @@ use weft_base::mutex::lock;
 use weft_model::{EndpointId, NodeId};
 use weft_netns::Netns;
 use weft_overlay::{floating, host};
-use weft_policy::PolicySet;
+use weft_policy::has_policies;
 
 use super::explain::{Blame, Failure};
 use super::far::BogonTest;
@@ -344,7 +344,7 @@ fn select(scope: &Scope, host: &LocalHost, focus: &Focus) -> (Vec<Attempt>, Unte
             ),
         );
     }
-    if !PolicySet::of(&scope.view).all().is_empty() {
+    if has_policies(&scope.view) {
         for denied in attempts.extract_if(.., |it| !is_permitted(scope, it)) {
             untested.add(
                 "for some clients, a policy does not permit the probe",

@@ -21,7 +21,7 @@ pub(crate) fn is_permitted(scope: &Scope, attempt: &Attempt) -> bool {
         return true;
     }
     let plan = TracePlan::of_attempt(scope, scope.this, attempt);
-    plan.is_ok_and(|plan| plan.check(&scope.view, &[]).outcome == Outcome::Allowed)
+    plan.is_ok_and(|plan| plan.check(scope, &[]).outcome == Outcome::Allowed)
 }
 
 impl Observer {

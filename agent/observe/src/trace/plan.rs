@@ -3,7 +3,7 @@
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 mod named;
-pub(super) mod policy;
+mod policy;
 mod routed;
 
 use std::collections::BTreeMap;
@@ -76,6 +76,8 @@ pub(super) struct TracePlan {
     encrypted: bool,
     /// Target port and source mode of a published port.
     published: Option<(u16, SourceMode)>,
+    /// Whether Docker publishes that port.
+    is_docker_port: bool,
 }
 
 impl TracePlan {
@@ -130,7 +132,7 @@ impl TracePlan {
             }
         };
         plan.set_target(&to, &addresses, request.ipv6)?;
-        plan.add_routed(view, node, &networks)?;
+        plan.add_routed(scope, node, &networks)?;
         Ok(plan)
     }
 
@@ -139,7 +141,7 @@ impl TracePlan {
         match &attempt.way {
             Way::Port(entry) => {
                 let mut plan = Self::empty(Origin::Client(entry.client), attempt.target);
-                plan.add_published(&scope.view, &[node], Some(attempt.target.ip()))?;
+                plan.add_published(scope, &[node], Some(attempt.target.ip()))?;
                 Ok(plan)
             }
             Way::Service(from) | Way::Egress(from) | Way::Name(from, _) => {
@@ -178,6 +180,7 @@ impl TracePlan {
             servers: Vec::new(),
             encrypted: false,
             published: None,
+            is_docker_port: false,
         }
     }
 
@@ -254,7 +257,7 @@ impl TracePlan {
         } else {
             None
         };
-        if !self.add_published(view, &entries, address)? {
+        if !self.add_published(scope, &entries, address)? {
             self.explanation.push(format!(
                 "weft does not publish port {}/{}.",
                 to.port, to.protocol

@@ -21,6 +21,7 @@ pub(super) fn host(number: u8) -> NodeId {
 /// | n2 | e6 on h2 | |
 pub(crate) fn scope() -> Scope {
     let mut scope = Scope {
+        surveys: Default::default(),
         this: host(1),
         view: view(),
     };

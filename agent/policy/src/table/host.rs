@@ -1,50 +1,48 @@
-//! Tables of the host's namespace, which tracks the connections of gateway interfaces anyway.
+//! The table of the host's namespace, which tracks the connections of gateway interfaces anyway.
 //!
-//! Containers are identified by their gateway addresses. On weft's gateway, the source filter guarantees these. On Docker's,
-//! a table of family `bridge` does. Docker connects a container there after its last call to the plugin, so new ports are
-//! held while a restricted container starts.
+//! Containers are identified by their gateway addresses. On weft's gateway, the source filter guarantees these. On Docker's
+//! bridges, [another table](super::docker) does. [`GatewayRules::crossings`] must choose the same passages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use weft_netns::nft::condition::{
-    ROUTE_LOCAL, has_any, has_none, is_family, is_frame_of, is_not_device, is_tcp, state, status,
+    ROUTE_LOCAL, has_any, has_none, is_family, is_not_device, is_tcp, state, status,
 };
 use weft_netns::nft::{
-    CtKey, Expr, Hook, KeyType, MapData, MapTarget, MetaKey, PayloadBase, Register, TableContent,
-    device_key, device_name, priority,
+    CtDirection, CtKey, Expr, Hook, KeyType, MapData, MapTarget, MetaKey, PayloadBase, Register,
+    TableContent, device_key, priority,
 };
 use weft_netns::{Family, octets};
 use weft_overlay::names::{DOCKER_GATEWAY, HOST_END};
 
-use super::sandbox::set_mark;
-use super::{ARP, CLOSED, Check, Classes, R, Record, TableBuilder, classify, named, port_key};
-use crate::Direction;
-use crate::gateway::{GatewayPolicy, GuardedContainer, Passage};
+use super::docker::add_hold;
+use super::{
+    CLOSED, Check, Classes, R, Record, TableBuilder, classify, named, port_key, set_priority,
+};
+use crate::gateway::{GatewayRules, Owner, Passage};
+use crate::{Direction, Port};
 
-/// Mark of the frames that may enter Docker's gateway while new ports are held.
-const MARK_SETTLED: u32 = 0x0784;
-/// Types of the routes that reach the host's programs: to its addresses, `RTN_BROADCAST`, `RTN_ANYCAST` and `RTN_MULTICAST`.
-const ROUTES_TO_HOST: [u32; 4] = [ROUTE_LOCAL, 3, 4, 5];
+/// Types of the further routes that reach the host's programs: `RTN_BROADCAST`, `RTN_ANYCAST` and `RTN_MULTICAST`.
+const GROUP_ROUTES: [u32; 3] = [3, 4, 5];
 
-const HELD: &str = "held";
-const SETTLED: &str = "settled";
-const PINNED: &str = "pinned";
-const SOURCES: &str = "sources";
+/// The host's interfaces towards containers.
+pub(super) const GATEWAYS: &str = "gateways";
+const NEIGHBOURS: &str = "neighbours";
 const RELAYED: &str = "relayed";
+const MASKED: &str = "masked-ports";
 const PROVISIONAL: &str = "provisional";
+/// Docker's ports on all addresses of the host, and those on one.
+const PROXIED: &str = "proxied";
+const PROXIED_AT: &str = "proxied-at";
 
-/// The gateway interfaces of restricted containers.
-#[derive(Clone, Debug, Default)]
-pub struct GatewayInterfaces {
-    /// The owner of each address; `None` if several containers claim it.
-    pub owners: BTreeMap<IpAddr, Option<Arc<GuardedContainer>>>,
-    /// Their ports of Docker's gateway, with the addresses.
-    pub docker_ports: BTreeMap<String, Vec<IpAddr>>,
-    /// While a restricted container awaits its port: the other ports of Docker's gateway.
-    pub settled: Option<BTreeSet<String>>,
-}
+const LEAVING: [Passage; 2] = [Passage::Egress, Passage::ToHost];
+const ENTERING: [Passage; 4] = [
+    Passage::Published,
+    Passage::FromHost,
+    Passage::Meshed,
+    Passage::Masked,
+];
 
 impl Passage {
     fn chain(self) -> &'static str {
@@ -53,11 +51,14 @@ impl Passage {
             Self::ToHost => "to-host",
             Self::Published => "published",
             Self::FromHost => "from-host",
+            Self::Meshed => "meshed",
+            Self::Masked => "masked",
+            Self::Proxied => PROXIED,
         }
     }
 
     /// Returns the passage of a record of the host's table.
-    pub fn of(record: &Record) -> Option<Self> {
+    pub(crate) fn of(record: &Record) -> Option<Self> {
         Self::ALL.get(usize::from(record.tag)).copied()
     }
 
@@ -67,6 +68,148 @@ impl Passage {
             &named(self.chain(), family),
         )
     }
+
+    fn check(self) -> Check<'static> {
+        Check {
+            chain: self.chain(),
+            direction: self.direction(),
+            tag: self as u8,
+        }
+    }
+
+    fn goto(self) -> [Expr; 1] {
+        [Expr::goto(self.chain())]
+    }
+}
+
+/// Returns the table of family `inet`.
+pub fn inet_table(rules: &GatewayRules) -> TableContent {
+    let mut elements = HostElements {
+        table: TableBuilder::new(is_family).with_shared_sets(),
+        rules,
+        classes: Classes::default(),
+        used: BTreeSet::new(),
+    };
+    for (address, owner) in &rules.owners {
+        elements.add_address(*address, owner.as_ref());
+    }
+    elements.add_docker_ports();
+    let mut table = elements.table;
+    table.map(GATEWAYS, &[KeyType::DEVICE], MapTarget::Nothing);
+    for name in rules.bridges.iter().map(String::as_str).chain([HOST_END]) {
+        table.element(GATEWAYS, device_key(name), MapData::Other);
+    }
+    for family in Family::ALL {
+        table.map(
+            &named(NEIGHBOURS, family),
+            &[KeyType::address(family); 2],
+            MapTarget::RangeEnd,
+        );
+    }
+    add_hold(&mut table, rules);
+    add_leaving(&mut table);
+    add_entering(&mut table);
+    add_input(&mut table);
+    table.content
+}
+
+/// Adds the elements of the table.
+struct HostElements<'a> {
+    table: TableBuilder,
+    rules: &'a GatewayRules,
+    classes: Classes,
+    used: BTreeSet<u32>,
+}
+
+impl HostElements<'_> {
+    fn class(&mut self, owner: &Owner, passage: Passage) -> u32 {
+        let guard = owner.container.guard_of(owner.interface);
+        if passage == Passage::FromHost && owner.awaits_ports && guard.filters(Direction::From) {
+            return CLOSED;
+        }
+        self.classes.add(
+            guard,
+            passage.direction(),
+            (passage as u8, self.rules.directories.of(passage)),
+        )
+    }
+
+    fn assign(&mut self, map: &str, key: Vec<u8>, class: u32) {
+        self.table.class_element(map, key, class);
+        if class != CLOSED && self.used.insert(class) {
+            self.table.permits(&self.classes, class);
+        }
+    }
+
+    fn add_address(&mut self, address: IpAddr, owner: Option<&Owner>) {
+        let (family, key) = (Family::of(address), octets(address));
+        for passage in LEAVING.into_iter().chain(ENTERING) {
+            let class = owner.map_or(CLOSED, |owner| self.class(owner, passage));
+            self.assign(&named(passage.chain(), family), key.clone(), class);
+        }
+        if owner.is_none_or(|owner| owner.container.guard.is_provisional()) {
+            self.table
+                .element(&named(PROVISIONAL, family), key.clone(), MapData::Other);
+        }
+        let Some(owner) = owner else {
+            return;
+        };
+        let masked = owner.container.masked_ports(owner.interface);
+        for (set, ports) in [(RELAYED, owner.relayed_ports().collect()), (MASKED, masked)] {
+            for port in ports {
+                self.table.element(
+                    &named(set, family),
+                    server_key(address, port),
+                    MapData::Other,
+                );
+            }
+        }
+        if let Some(subnet) = owner.neighbours {
+            let [first, last] =
+                [subnet.network(), subnet.broadcast()].map(|it| [key.clone(), octets(it)].concat());
+            self.table
+                .element(&named(NEIGHBOURS, family), first, MapData::RangeEnd(last));
+        }
+    }
+
+    fn add_docker_ports(&mut self) {
+        for (published, ports) in &self.rules.docker_ports {
+            for (port, owner) in ports {
+                // The packet has the host's port, and the lists name the container's.
+                let class = self.class(owner, Passage::Proxied);
+                let class = self
+                    .classes
+                    .add_for_port(class, Port::new(port.protocol, port.target));
+                let (map, key) = if port.address.is_unspecified() {
+                    (
+                        PROXIED,
+                        port_key(published.protocol, published.number).into(),
+                    )
+                } else {
+                    (PROXIED_AT, server_key(port.address, *published))
+                };
+                self.assign(&named(map, Family::of(port.address)), key, class);
+            }
+        }
+    }
+}
+
+fn server_key(address: IpAddr, port: Port) -> Vec<u8> {
+    [&octets(address)[..], &port_key(port.protocol, port.number)].concat()
+}
+
+fn server_type(family: Family) -> [KeyType; 3] {
+    [KeyType::address(family), KeyType::PROTOCOL, KeyType::PORT]
+}
+
+/// Loads a [`server_key`].
+fn server(family: Family) -> [Expr; 3] {
+    let after = family.address_len() / 4;
+    [
+        R.destination_address(family),
+        Register::slot(after).meta(MetaKey::L4PROTO),
+        Register::slot(after + 1).destination_port(),
+    ]
 }
 
 fn own_address(direction: Direction, family: Family) -> Expr {
@@ -76,69 +219,66 @@ fn own_address(direction: Direction, family: Family) -> Expr {
     }
 }
 
-/// Returns the table of family `inet`.
-pub fn inet_table(policy: &GatewayPolicy, interfaces: &GatewayInterfaces) -> TableContent {
-    let mut table = TableBuilder::new(is_family).with_shared_sets();
-    if interfaces.settled.is_some() {
-        table.element(HELD, device_key(DOCKER_GATEWAY), MapData::Other);
-    }
-    let (mut classes, mut used) = (Classes::default(), BTreeSet::new());
-    for (address, owner) in &interfaces.owners {
-        let (family, key) = (Family::of(*address), octets(*address));
-        for passage in Passage::ALL {
-            let add = |owner: &Arc<GuardedContainer>| {
-                policy.add_class(&mut classes, &owner.guard, passage)
-            };
-            let class = owner.as_ref().map_or(CLOSED, add);
-            table.class_element(&named(passage.chain(), family), key.clone(), class);
-            if class != CLOSED && used.insert(class) {
-                table.permits(&classes, class);
-            }
-        }
-        for port in owner.iter().flat_map(|owner| &owner.relayed) {
-            let key = [&key[..], &port_key(port.protocol, port.number)].concat();
-            table.element(&named(RELAYED, family), key, MapData::Other);
-        }
-        if owner
-            .as_ref()
-            .is_none_or(|owner| owner.guard.is_provisional())
-        {
-            table.element(&named(PROVISIONAL, family), key, MapData::Other);
-        }
-    }
-    add_hold(&mut table);
-    add_leaving(&mut table);
-    add_entering(&mut table);
-    table.content
+fn has_route(kind: u32) -> [Expr; 2] {
+    [Expr::RouteType { register: R }, R.is(&kind.to_ne_bytes())]
 }
 
-/// Runs before all other chains, so that none sees the mark.
-fn add_hold(table: &mut TableBuilder) {
-    const HOLD: &str = "hold";
-    table.map(HELD, &[KeyType::DEVICE], MapTarget::Nothing);
-    table.filter(HOLD, Hook::PREROUTING, priority::RAW - 200);
-    let is_settled = [R.meta(MetaKey::MARK), R.is(&MARK_SETTLED.to_ne_bytes())];
-    table.rule(
-        HOLD,
-        &[
-            &is_not_device(MetaKey::INPUT_NAME, DOCKER_GATEWAY),
-            &[Expr::ACCEPT],
-        ],
-    );
-    table.rule(HOLD, &[&is_settled, &set_mark(0), &[Expr::ACCEPT]]);
-    table.rule(
-        HOLD,
-        &[&[R.meta(MetaKey::INPUT_NAME), R.is_in(HELD), Expr::DROP]],
-    );
+/// Accepts a packet that has a class.
+fn pass() -> Vec<Expr> {
+    [&set_priority([0; 4])[..], &[Expr::ACCEPT]].concat()
+}
+
+/// Accepts the packets within one of Docker's bridges, which only `br_netfilter` brings here.
+fn accept_bridged(table: &mut TableBuilder, direction: Direction) {
+    let chain = &direction.to_string();
+    for family in Family::ALL {
+        let second = Register::slot(family.address_len() / 4);
+        let (peer, route) = match direction {
+            Direction::From => (
+                second.source_address(family),
+                Expr::SourceRouteType { register: R },
+            ),
+            Direction::To => (
+                second.destination_address(family),
+                Expr::RouteType { register: R },
+            ),
+        };
+        let is_neighbour = [
+            own_address(direction, family),
+            peer,
+            R.is_in(&named(NEIGHBOURS, family)),
+            route,
+            R.is_not(&ROUTE_LOCAL.to_ne_bytes()),
+        ];
+        // The first condition does not match packets without a flow.
+        for is_direct in [
+            has_none(CtKey::STATUS, status::DESTINATION_NAT),
+            has_none(CtKey::STATE, state::NEW),
+        ] {
+            table.rule(
+                chain,
+                &[&is_family(family), &is_neighbour, &is_direct, &pass()],
+            );
+        }
+    }
+    // `add_input` checks the host's copy of these.
+    for kind in GROUP_ROUTES
+        .into_iter()
+        .filter(|_| direction == Direction::To)
+    {
+        table.rule(chain, &[&is_from_bridge(), &has_route(kind), &pass()]);
+    }
+}
+
+/// Among the packets from [`GATEWAYS`], matches those from Docker's other bridges.
+fn is_from_bridge() -> Vec<Expr> {
+    [HOST_END, DOCKER_GATEWAY]
+        .map(|name| is_not_device(MetaKey::INPUT_NAME, name))
+        .concat()
 }
 
 /// Adds a base chain that passes the new connections of restricted containers to a chain named after the direction.
-fn add_entry(
-    table: &mut TableBuilder,
-    direction: Direction,
-    passages: [Passage; 2],
-    refusal: &Expr,
-) {
+fn add_entry(table: &mut TableBuilder, direction: Direction, passages: &[Passage], refusal: &Expr) {
     const SYN: u8 = 0x02;
     let (base, hook, order, device) = match direction {
         // Before destination NAT, so that a published port counts as a port of the host.
@@ -158,15 +298,17 @@ fn add_entry(
     };
     let next = &direction.to_string();
     table.filter(base, hook, order);
-    // Every packet of the host meets this rule, including those of the tunnels.
-    let [own, of_docker] = [HOST_END, DOCKER_GATEWAY].map(|gateway| is_not_device(device, gateway));
-    table.rule(base, &[&own, &of_docker, &[Expr::ACCEPT]]);
+    // Every packet of the host meets these rules, including those of the tunnels.
     table.rule(
         base,
         &[
             &has_any(CtKey::STATE, state::ESTABLISHED | state::RELATED),
             &[Expr::ACCEPT],
         ],
+    );
+    table.rule(
+        base,
+        &[&[R.meta(device), R.is_not_in(GATEWAYS), Expr::ACCEPT]],
     );
     for family in Family::ALL {
         table.rule(
@@ -180,6 +322,7 @@ fn add_entry(
     }
     table.chain(next);
     table.accept_discovery(next);
+    accept_bridged(table, direction);
     table.rule(next, &[&has_none(CtKey::STATE, state::NEW), &[Expr::DROP]]);
     // The host would resume an ended connection, with either side as the client.
     let lacks_syn = [
@@ -199,25 +342,18 @@ fn add_entry(
                 &[&is_family(family), &passage.classify(family)],
             );
         }
-        let check = Check {
-            chain: passage.chain(),
-            direction,
-            tag: passage as u8,
-        };
-        table.check(&check, refusal);
+        table.check(&passage.check(), refusal);
     }
 }
 
 fn add_leaving(table: &mut TableBuilder) {
     const REJECT: &str = "reject-client";
-    let (direction, passages) = (Direction::To, [Passage::Egress, Passage::ToHost]);
-    add_entry(table, direction, passages, &Expr::goto(REJECT));
-    let chain = &direction.to_string();
-    for kind in ROUTES_TO_HOST {
-        let is_local = [Expr::RouteType { register: R }, R.is(&kind.to_ne_bytes())];
-        table.rule(chain, &[&is_local, &[Expr::goto(Passage::ToHost.chain())]]);
+    add_entry(table, Direction::To, &LEAVING, &Expr::goto(REJECT));
+    let chain = &Direction::To.to_string();
+    for kind in [ROUTE_LOCAL].into_iter().chain(GROUP_ROUTES) {
+        table.rule(chain, &[&has_route(kind), &Passage::ToHost.goto()]);
     }
-    table.rule(chain, &[&[Expr::goto(Passage::Egress.chain())]]);
+    table.rule(chain, &[&Passage::Egress.goto()]);
     table.chain(REJECT);
     for family in Family::ALL {
         // The client repeats its packet, which may pass once the container is identified.
@@ -227,7 +363,7 @@ fn add_leaving(table: &mut TableBuilder) {
             REJECT,
             &[
                 &is_family(family),
-                &[own_address(direction, family), R.is_in(&set), Expr::DROP],
+                &[R.source_address(family), R.is_in(&set), Expr::DROP],
             ],
         );
     }
@@ -236,107 +372,106 @@ fn add_leaving(table: &mut TableBuilder) {
 }
 
 fn add_entering(table: &mut TableBuilder) {
-    let (direction, passages) = (Direction::From, [Passage::Published, Passage::FromHost]);
-    add_entry(table, direction, passages, &Expr::DROP);
-    let (chain, published) = (
-        &direction.to_string(),
-        [Expr::goto(Passage::Published.chain())],
-    );
-    table.rule(
-        chain,
-        &[&has_any(CtKey::STATUS, status::DESTINATION_NAT), &published],
-    );
-    for family in Family::ALL {
-        let (set, after) = (named(RELAYED, family), family.address_len() / 4);
-        table.map(
-            &set,
-            &[KeyType::address(family), KeyType::PROTOCOL, KeyType::PORT],
-            MapTarget::Nothing,
-        );
-        let is_relayed = [
-            R.destination_address(family),
-            Register::slot(after).meta(MetaKey::L4PROTO),
-            Register::slot(after + 1).destination_port(),
-            R.is_in(&set),
-        ];
-        table.rule(chain, &[&is_family(family), &is_relayed, &published]);
-    }
+    add_entry(table, Direction::From, &ENTERING, &Expr::DROP);
+    let chain = &Direction::From.to_string();
     let is_own = [
         Expr::SourceRouteType { register: R },
         R.is(&ROUTE_LOCAL.to_ne_bytes()),
     ];
-    table.rule(chain, &[&is_own, &[Expr::goto(Passage::FromHost.chain())]]);
-    table.rule(chain, &[&published]);
-}
-
-/// Returns the table of family `bridge`; `None` if Docker's gateway needs none.
-pub fn bridge_table(interfaces: &GatewayInterfaces) -> Option<TableContent> {
-    const FRAMES: &str = "frames";
-    const BRIDGED: &str = "bridged";
-    if interfaces.docker_ports.is_empty() && interfaces.settled.is_none() {
-        return None;
-    }
-    let mut table = TableBuilder::new(is_frame_of);
-    let is_in = |device, set| [R.meta(device), R.is_in(set)];
-    table.filter(FRAMES, Hook::PREROUTING, priority::RAW);
-    table.filter(BRIDGED, Hook::FORWARD, priority::RAW);
-    for set in [SETTLED, PINNED] {
-        table.map(set, &[KeyType::DEVICE], MapTarget::Nothing);
-    }
-    table.rule(
-        FRAMES,
-        &[
-            &is_in(MetaKey::INPUT_NAME, SETTLED),
-            &set_mark(MARK_SETTLED),
-        ],
-    );
-    table.rule(
-        FRAMES,
-        &[&[
-            R.meta(MetaKey::INPUT_NAME),
-            R.is_not_in(PINNED),
-            Expr::ACCEPT,
-        ]],
-    );
+    let is_of_host = [
+        &has_none(CtKey::STATUS, status::DESTINATION_NAT)[..],
+        &is_own,
+    ]
+    .concat();
     for family in Family::ALL {
-        let set = named(SOURCES, family);
-        table.map(
-            &set,
-            &[KeyType::DEVICE, KeyType::address(family)],
-            MapTarget::Nothing,
-        );
-        let is_own = [
-            R.meta(MetaKey::INPUT_NAME),
-            Register::slot(4).source_address(family),
-            R.is_in(&set),
-        ];
-        table.rule(FRAMES, &[&is_frame_of(family), &is_own, &[Expr::ACCEPT]]);
-    }
-    table.rule(
-        FRAMES,
-        &[&[R.meta(MetaKey::PROTOCOL), R.is_not(&ARP), Expr::DROP]],
-    );
-    // Docker's gateway may also connect its containers, around their networks.
-    for device in [MetaKey::INPUT_NAME, MetaKey::OUTPUT_NAME] {
-        table.rule(BRIDGED, &[&is_in(device, PINNED), &[Expr::DROP]]);
-    }
-    for (port, addresses) in &interfaces.docker_ports {
-        table.element(PINNED, device_key(port), MapData::Other);
-        for address in addresses {
-            let key = [device_key(port), octets(*address)].concat();
-            table.element(&named(SOURCES, Family::of(*address)), key, MapData::Other);
+        for (set, rest) in [
+            (RELAYED, [is_of_host.clone(), pass()].concat()),
+            (MASKED, Passage::Masked.goto().into()),
+        ] {
+            let set = named(set, family);
+            table.map(&set, &server_type(family), MapTarget::Nothing);
+            table.rule(
+                chain,
+                &[&is_family(family), &server(family), &[R.is_in(&set)], &rest],
+            );
         }
     }
-    // The bridge's name keeps the set from being empty while ports are held.
-    let settled = interfaces.settled.iter();
-    for port in settled.flat_map(|ports| ports.iter().map(String::as_str).chain([DOCKER_GATEWAY])) {
-        table.element(SETTLED, device_key(port), MapData::Other);
-    }
-    Some(table.content)
+    table.rule(chain, &[&is_of_host, &Passage::FromHost.goto()]);
+    // Each entry node has a zone.
+    table.rule(
+        chain,
+        &[
+            &[R.ct_original(CtKey::ZONE), R.is_not(&[0; 2])],
+            &Passage::Meshed.goto(),
+        ],
+    );
+    table.rule(chain, &[&Passage::Published.goto()]);
 }
 
-/// Returns [`GatewayInterfaces::settled`] of a table of family `bridge`.
-pub fn settled_in(content: &TableContent) -> Option<BTreeSet<String>> {
-    let elements = content.elements.get(SETTLED).filter(|it| !it.is_empty())?;
-    Some(elements.keys().map(|key| device_name(key)).collect())
+/// Checks the clients of Docker's proxy, and the broadcasts from its bridges.
+fn add_input(table: &mut TableBuilder) {
+    const INPUT: &str = "local";
+    const GROUPS: &str = "groups";
+    table.filter(INPUT, Hook::INPUT, priority::MANGLE);
+    // The proxy could resume an ended connection, whose client would then seem to reply.
+    let is_request = [R.ct(CtKey::DIRECTION), R.is(&[CtDirection::ORIGINAL.0])];
+    table.rule(
+        INPUT,
+        &[
+            &has_any(CtKey::STATE, state::ESTABLISHED),
+            &is_request,
+            &[Expr::ACCEPT],
+        ],
+    );
+    let is_from_gateway = [R.meta(MetaKey::INPUT_NAME), R.is_in(GATEWAYS)];
+    let is_group = [
+        Expr::RouteType { register: R },
+        R.is_not(&ROUTE_LOCAL.to_ne_bytes()),
+    ];
+    table.rule(
+        INPUT,
+        &[
+            &has_any(CtKey::STATE, state::NEW),
+            &is_from_gateway,
+            &is_from_bridge(),
+            &is_group,
+            &[Expr::jump(GROUPS)],
+        ],
+    );
+    table.chain(GROUPS);
+    for family in Family::ALL {
+        table.rule(
+            GROUPS,
+            &[
+                &is_family(family),
+                &Passage::ToHost.classify(family),
+                &Passage::ToHost.goto(),
+            ],
+        );
+        let (key, port) = (
+            server_type(family),
+            [
+                R.meta(MetaKey::L4PROTO),
+                Register::slot(1).destination_port(),
+            ],
+        );
+        for (map, key, load) in [
+            (PROXIED_AT, &key[..], &server(family)[..]),
+            (PROXIED, &key[1..], &port),
+        ] {
+            let map = named(map, family);
+            table.map(&map, key, MapTarget::value(&[KeyType::CLASS_ID]));
+            let classify = [R.mapped(&map), R.set_meta(MetaKey::PRIORITY)];
+            table.rule(
+                INPUT,
+                &[
+                    &is_family(family),
+                    load,
+                    &classify,
+                    &Passage::Proxied.goto(),
+                ],
+            );
+        }
+    }
+    table.check(&Passage::Proxied.check(), &Expr::DROP);
 }

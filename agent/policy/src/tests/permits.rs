@@ -3,11 +3,15 @@ use std::net::IpAddr;
 use weft_model::{EndpointIndex, NodeId};
 
 use super::{identity, view};
+use crate::gateway::{Directories, Passage};
+use crate::lists::Assumption;
 use crate::permits::Permits;
 use crate::sandbox::SandboxPolicy;
 use crate::{Direction, Directory, Outcome, PolicySet, Port};
 
-const PEERS: [&str; 12] = [
+const PEERS: [&str; 14] = [
+    "internet",
+    "198.18.0.0/24",
     "containers",
     "service=s1",
     "label=tier",
@@ -29,7 +33,10 @@ const PORTS: [&str; 6] = [
     ",port=1-80,port=65535",
     ",port=80-65535",
 ];
-const ADDRESSES: [&str; 14] = [
+const ADDRESSES: [&str; 17] = [
+    "1.0.0.0",
+    "127.0.0.2",
+    "2001:db8::1",
     "0.0.0.0",
     "10.0.1.1",
     "10.0.1.2",
@@ -84,17 +91,20 @@ fn prefixes_agree_with_the_verdict() {
             .resolvers
             .extend(random.bool().then(|| IpAddr::from([198, 18, 0, 53])));
         let directory = if random.bool() {
-            Directory::beyond_host(&view)
+            let clients = Directories::new(&view, own.endpoint.node)
+                .with_local(["10.0.0.0/23".parse().unwrap()].into_iter());
+            clients.of(random.choice(Passage::ALL).unwrap()).clone()
         } else {
             Directory::of_network(
                 &view,
-                &own.network,
+                own.network.as_ref().unwrap(),
                 view.endpoints.values().map(AsRef::as_ref),
             )
         };
         let permits = Permits::new(&guard, Direction::To, &directory);
         for address in ADDRESSES.map(|it| it.parse().unwrap()) {
-            let rules = guard.towards(Direction::To, directory.peer(address));
+            let lists = guard.lists(Direction::To, Assumption::Worst);
+            let rules = lists.towards(directory.peer(address));
             for protocol in [1, 6, 17, 132] {
                 for port in [0, 53, 79, 80, 81, 65535].map(|number| Port { protocol, number }) {
                     let found = look_up(&permits, address, port);
@@ -113,7 +123,10 @@ fn prefixes_agree_with_the_verdict() {
 fn sandbox_has_rules_only_for_its_own_traffic() {
     let restricted = |policy| {
         let view = view(&[policy]);
-        let (index, network) = (EndpointIndex::of(&view), identity(&view, 2).network);
+        let (index, network) = (
+            EndpointIndex::of(&view),
+            identity(&view, 2).network.unwrap(),
+        );
         let sandbox = SandboxPolicy::new(
             (&view, &index),
             &PolicySet::of(&view),

@@ -4,6 +4,7 @@ use weft_model::{Change, Service, SourceMode, samples};
 
 use super::{put_service, row, view};
 use crate::review::{admit, review};
+use crate::survey::Surveys;
 
 #[test]
 fn dry_run_names_endpoints_idle_selectors_and_closed_ports() {
@@ -17,7 +18,13 @@ fn dry_run_names_endpoints_idle_selectors_and_closed_ports() {
         },
     );
     let row = row(0, "for:service=s1 for:name=e3 allow-from:service=typo");
-    let found = review(view, row.id.0, Some(Change::Policy(Arc::new(row)))).unwrap();
+    let found = review(
+        view,
+        &Surveys::default(),
+        row.id.0,
+        Some(Change::Policy(Arc::new(row))),
+    )
+    .unwrap();
     assert_eq!(found.policy.endpoints, ["e2.n1", "e3.n1"]);
     assert_eq!(found.nodes.len(), 2);
     let warnings = Vec::from_iter(found.policy.warnings.iter().map(|it| &it.message));
@@ -54,7 +61,7 @@ fn unenforceable_policy_is_refused() {
     for peer in ["192.0.2.0/24,port=81", "10.0.1.0/25", "outside"] {
         assert_eq!(admitted(&view, peer), Ok(()));
     }
-    view.cluster.as_mut().unwrap().protocol -= 1;
+    view.cluster.as_mut().unwrap().protocol = 12;
     assert!(
         admitted(&view, "outside")
             .unwrap_err()

@@ -6,9 +6,9 @@
 //! backends; the chosen node chooses among its own.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net};
 use weft_host::facts::MESH_IF;
 use weft_lb::ingress::{IngressSpec, PathsSpec};
 use weft_lb::relay::RelaySpec;
@@ -21,6 +21,7 @@ use weft_overlay::NetnsRef;
 use weft_overlay::fast::FastMode;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 pub use weft_overlay::gateway::layout::leg_key;
+use weft_overlay::gateway::layout::{MESH6, mesh6};
 use weft_overlay::gateway::{LegAddresses, NODE_MAX, SUBNET6, host_addresses};
 use weft_overlay::names::ENCRYPTED_MESH;
 
@@ -29,12 +30,6 @@ pub use self::mesh::{Mesh, encrypted_mesh, mesh, mesh_mtu, mesh_sandboxes, mesh_
 use super::index::identity;
 use super::{DownBackends, LocalNode, ServiceIndex};
 use crate::netns;
-
-/// Addresses of nodes on the ingress network over IPv6, with the node's IPv4 address in the low bits. A
-/// unique local prefix (RFC 4193) with one random identifier for all clusters, because the network is never
-/// routed beyond a cluster.
-const MESH6: Ipv6Net =
-    Ipv6Net::new_assert(Ipv6Addr::new(0xfd77, 0x6566, 0x7401, 0, 0, 0, 0, 0), 64);
 
 // `weft_lb` sets the marks that `weft_overlay` routes.
 const _: () = assert!(
@@ -270,6 +265,8 @@ fn rules(view: &View, index: &ServiceIndex, here: LocalNode<'_>, gateway4: Ipv4N
         gateway_if: GATEWAY_IF.to_owned(),
         mesh4: own,
         mesh6: own.map(mesh6),
+        returning4: view.returning_address(),
+        returning6: view.returning_address().map(mesh6),
         gateway4: Some(gateway4),
         gateway6: Some(SUBNET6),
         marks: needs_marks(view, index, here),
@@ -338,10 +335,6 @@ fn number(network: &Network, address: Ipv4Addr) -> Option<u16> {
     u16::try_from(place)
         .ok()
         .filter(|place| (1..=NODE_MAX).contains(place))
-}
-
-fn mesh6(address: Ipv4Addr) -> Ipv6Addr {
-    Ipv6Addr::from(u128::from(MESH6.addr()) | u128::from(u32::from(address)))
 }
 
 fn on_mesh(address: Ipv4Addr, family: Family) -> IpAddr {

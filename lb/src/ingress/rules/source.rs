@@ -49,7 +49,12 @@ pub(super) fn rules(spec: &IngressSpec) -> Vec<ChainRule> {
         let without_way_back = || [Some(loopback(family)), legs].into_iter().flatten();
         if let Some(address) = mesh {
             let source = SnatAddress::Address(address);
-            let peers = [in_peers(family), source.rewrite()].concat();
+            let returning = match family {
+                Family::V4 => spec.returning4.map(IpAddr::V4),
+                Family::V6 => spec.returning6.map(IpAddr::V6),
+            };
+            let returning = returning.map_or(source, SnatAddress::Address);
+            let peers = [in_peers(family), returning.rewrite()].concat();
             let prefixes = without_way_back().map(|prefix| from_prefix(prefix, source));
             let rewritten = [prefixes.collect(), vec![from_any(source), peers]].concat();
             rules.extend(rewritten.into_iter().map(|exprs| (TO_MESH, exprs)));

@@ -13,6 +13,7 @@ const PROTOCOL_INFO: u16 = 4;
 const TIMEOUT: u16 = 7;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
+const TUPLE_ZONE: u16 = 3;
 const FILTER: u16 = 25;
 /// `IPS_SEEN_REPLY`.
 const STATUS_REPLIED: u32 = 1 << 1;
@@ -40,6 +41,8 @@ pub struct Flow {
     pub reply: Tuple,
     /// Whether destination NAT applies.
     pub rewritten: bool,
+    /// Whether the original direction has its own zone.
+    pub has_zone: bool,
     /// Whether the server has sent a packet.
     pub replied: bool,
     /// Whether both sides have closed the connection (TCP); the entry remains for a while.
@@ -90,12 +93,14 @@ impl Flow {
     pub(super) fn read(attrs: Attrs<'_>) -> Result<Option<Self>, Malformed> {
         let (mut original, mut reply) = (None, None);
         let (mut status, mut ended, mut left_s) = (0, false, 0);
+        let mut has_zone = false;
         let mut name = AttrWriter::default();
         for attr in attrs {
             let attr = attr?;
             match attr.kind {
                 TUPLE_ORIGINAL => {
                     original = read_tuple(attr)?;
+                    has_zone = attr.nested().find(TUPLE_ZONE)?.is_some();
                     name.nested(TUPLE_ORIGINAL, |tuple| tuple.raw(attr.value));
                 }
                 TUPLE_REPLY => reply = read_tuple(attr)?,
@@ -114,6 +119,7 @@ impl Flow {
             original,
             reply,
             rewritten: status & STATUS_DESTINATION_NAT != 0,
+            has_zone,
             replied: status & STATUS_REPLIED != 0,
             ended,
             left_s,

@@ -29,8 +29,6 @@ pub(crate) const DOCKER_PREFIXES: [&str; 2] = ["docker+", "br-+"];
 const DOCKER: &str = "DOCKER";
 /// Chain with these jumps from Docker 28 on, which drops unpublished ports without the policy.
 const DOCKER_BRIDGE: &str = "DOCKER-BRIDGE";
-/// Digits of the network's ID in the default name of a bridge.
-const ID_DIGITS: usize = 12;
 
 /// A rule of weft. A device name that ends with `+` is a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,8 +204,9 @@ fn rules(spec: ChainSpec<'_>, protect: bool) -> Vec<DeviceRule> {
     let mut rules = Vec::new();
     // Bridges such as `br-lan` only look like Docker's.
     for link in spec.links {
-        let is_id = |id: &str| id.len() == ID_DIGITS && id.bytes().all(|b| b.is_ascii_hexdigit());
-        if link.strip_prefix("br-").is_some_and(|rest| !is_id(rest)) && !spec.bridges.contains(link)
+        if link.starts_with("br-")
+            && !crate::names::is_docker_bridge(link)
+            && !spec.bridges.contains(link)
         {
             rules.extend(
                 spec.devices

@@ -216,3 +216,6 @@ pub const CONTAINER: &str = "weft.container";
 /// Label of an endpoint: the container's name from which its own name derives. Until the container is renamed, the
 /// endpoint keeps its name, even one that an operator chose.
 pub const CONTAINER_NAME: &str = "weft.container-name";
+
+/// Label of an endpoint: the names of its container that others have, separated by spaces.
+pub const MISSING_NAMES: &str = "weft.missing-names";

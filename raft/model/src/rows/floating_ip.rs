@@ -37,6 +37,12 @@ pub struct NodeLinks {
         deserialize_with = "since::read::<14, _, _>"
     )]
     pub routed: BTreeSet<IpNet>,
+    /// Those of the node's addresses that are on its bridges for containers. They do not identify the host.
+    #[serde(
+        serialize_with = "since::write::<14, _, _>",
+        deserialize_with = "since::read::<14, _, _>"
+    )]
+    pub of_containers: BTreeSet<IpAddr>,
 }
 
 impl FloatingIp {
@@ -69,7 +75,7 @@ impl NodeLinks {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        (self.addresses.len() + self.routed.len()) * size_of::<IpNet>()
+        (self.addresses.len() + self.routed.len() + self.of_containers.len()) * size_of::<IpNet>()
             + self.macs.len() * size_of::<MacAddr>()
             + self.floating.len() * size_of::<IpAddr>()
     }

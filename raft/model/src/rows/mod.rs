@@ -37,7 +37,7 @@ pub use ca_digest::CaDigest;
 pub use driver::{Driver, Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
 pub use endpoint::{
     Attachment, CONTAINER, CONTAINER_NAME, Endpoint, EndpointKind, Hold, LABEL_LISTED,
-    LABEL_LISTENS, LABEL_TASK, POD_NAMESPACE, REPLICA_SET, pod_replicas,
+    LABEL_LISTENS, LABEL_TASK, MISSING_NAMES, POD_NAMESPACE, REPLICA_SET, pod_replicas,
 };
 pub use endpoint_index::EndpointIndex;
 pub use floating_ip::{FloatingIp, NodeLinks};
@@ -51,7 +51,8 @@ pub use network_settings::{FastPathMode, NetworkSettings, NetworkSettingsChange}
 pub use node::{Availability, Listener, Node, NodeCertificate, NodeStatus, Notice, Role};
 pub use numbers::{BackendNumbers, NumbersOf};
 pub use policy::{
-    COMPOSE_PROJECT, LABEL_DIGEST, LABEL_STACK, POLICY_LABELS, Policy, PolicyRules, shown_labels,
+    COMPOSE_PROJECT, HIDDEN_LABELS, LABEL_COVERS_BRIDGES, LABEL_DIGEST, LABEL_STACK, POLICY_LABELS,
+    Policy, PolicyRules, shown_labels,
 };
 pub use retired::{LABEL_RETIRED, retired_name};
 pub use route::Route;

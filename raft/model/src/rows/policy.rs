@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{Labels, PolicyId, Revision};
+use crate::codec::since;
 
 /// Labels of a service that make a policy for it: its four lists, then its mode.
 pub const POLICY_LABELS: [&str; 5] = [
@@ -16,6 +17,12 @@ pub const POLICY_LABELS: [&str; 5] = [
 
 /// Label of an endpoint or service: hashes of its labels in Docker, for selectors.
 pub const LABEL_DIGEST: &str = "weft.digest";
+
+/// Label of a service: [`Policy::covers_bridges`] for the policy of its labels.
+pub const LABEL_COVERS_BRIDGES: &str = "weft.covers-bridges";
+
+/// Labels that have no meaning for people.
+pub const HIDDEN_LABELS: [&str; 2] = [LABEL_DIGEST, LABEL_COVERS_BRIDGES];
 
 /// Label of a service, network, secret or config: the name of its stack.
 pub const LABEL_STACK: &str = "com.docker.stack.namespace";
@@ -34,10 +41,19 @@ pub struct Policy {
     pub rules: PolicyRules,
     /// Last change.
     pub revision: Revision,
+    /// Unset until the first change under [`BRIDGE_POLICIES`](crate::protocol::BRIDGE_POLICIES), so that an upgrade
+    /// neither closes Docker's bridges nor opens published ports to `hosts`.
+    #[serde(
+        default,
+        serialize_with = "since::write::<14, _, _>",
+        deserialize_with = "since::read::<14, _, _>"
+    )]
+    pub covers_bridges: bool,
 }
 
 /// The lists of a policy. A selector is `service=`, `stack=`, `network=`, `label=`, `name=` or `containers`. A peer is a
-/// selector, a subnet, `hosts`, `outside`, `metadata` or `none`, with optional ports: `service=api,port=5432`.
+/// selector, `own-stack`, a subnet, `hosts`, `outside`, `internet`, `metadata` or `none`, with optional ports:
+/// `service=api,port=5432`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PolicyRules {
@@ -68,9 +84,11 @@ impl PolicyRules {
     }
 }
 
-/// Returns labels without [`LABEL_DIGEST`], which has no meaning for people.
+/// Returns labels without the [`HIDDEN_LABELS`].
 pub fn shown_labels(labels: &Labels) -> Labels {
-    let shown = labels.iter().filter(|(key, _)| *key != LABEL_DIGEST);
+    let shown = labels
+        .iter()
+        .filter(|(key, _)| !HIDDEN_LABELS.contains(&key.as_str()));
     shown
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect()

@@ -143,6 +143,18 @@ impl View {
             .map(AsRef::as_ref)
     }
 
+    /// Returns the source address of a host's connections that return to it through another node. It is the gateway of the
+    /// ingress network, which no node has, so that policies can tell that host from the other node.
+    pub fn returning_address(&self) -> Option<std::net::Ipv4Addr> {
+        self.ingress()?
+            .subnets
+            .iter()
+            .find_map(|subnet| match subnet.gateway {
+                IpAddr::V4(address) => Some(address),
+                IpAddr::V6(_) => None,
+            })
+    }
+
     /// Whether a network exists and is encrypted.
     pub fn is_encrypted(&self, network: NetworkId) -> bool {
         self.networks

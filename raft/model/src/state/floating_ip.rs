@@ -189,6 +189,11 @@ pub(super) fn check_links(links: &NodeLinks) -> Result<(), Refusal> {
     let lists = [
         ("subnets", links.addresses.len(), NODE_ADDRESSES),
         ("routed subnets", links.routed.len(), NODE_ADDRESSES),
+        (
+            "addresses of bridges",
+            links.of_containers.len(),
+            NODE_ADDRESSES,
+        ),
         ("MAC addresses", links.macs.len(), NODE_ADDRESSES),
         ("floating IPs", links.floating.len(), FLOATING_IPS),
     ];

@@ -9,8 +9,8 @@ use super::{Change, CommandDecision, NetworkId, Object, Revision, State};
 use crate::command::Refusal;
 use crate::protocol::DEPLOYMENTS;
 use crate::rows::{
-    BackendState, Endpoint, EndpointKind, LABEL_DIGEST, LABEL_RETIRED, LABEL_STACK, LABEL_WORKLOAD,
-    Network, POLICY_LABELS, Service, ServiceId, retired_name,
+    BackendState, Endpoint, EndpointKind, HIDDEN_LABELS, LABEL_RETIRED, LABEL_STACK,
+    LABEL_WORKLOAD, Network, POLICY_LABELS, Service, ServiceId, retired_name,
 };
 
 impl State {
@@ -40,7 +40,8 @@ impl State {
         };
         // Policies keep selecting its tasks.
         let kept = [
-            &[LABEL_WORKLOAD, LABEL_DIGEST, LABEL_STACK][..],
+            &[LABEL_WORKLOAD, LABEL_STACK][..],
+            &HIDDEN_LABELS,
             &POLICY_LABELS,
         ]
         .concat();

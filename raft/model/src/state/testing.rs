@@ -189,6 +189,7 @@ pub fn floating_ip(address: &str) -> FloatingIp {
 
 pub fn policy(number: u8, name: &str) -> Policy {
     Policy {
+        covers_bridges: false,
         id: PolicyId::new([number; 10]),
         name: name.to_owned(),
         rules: PolicyRules {

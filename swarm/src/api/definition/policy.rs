@@ -1,8 +1,9 @@
 //! Gives a workload's service the labels that make its policy, and those that describe it to selectors.
 
 use weft_model::command::ServiceSpec;
-use weft_model::{PublishMode, View};
-use weft_policy::{Policy, Port, labels, review};
+use weft_model::protocol::BRIDGE_POLICIES;
+use weft_model::{Labels, PublishMode, View};
+use weft_policy::{Policy, Port, labels, mistakes, review};
 use weft_tasks::spec::Spec;
 
 /// Adds the labels, and returns warnings. `service` has its networks.
@@ -28,32 +29,31 @@ pub(super) fn add_labels(
     let Some(policy) = policy.map_err(refused)? else {
         return Ok(Vec::new());
     };
-    let targets = spec.task_template.networks.iter();
-    let rows = targets.map(|one| {
-        (
-            one,
-            one.target
-                .parse()
-                .ok()
-                .and_then(|id| view.networks.get(&id)),
-        )
-    });
-    let mut unfiltered = rows.filter(|(_, row)| row.is_none_or(|row| row.driver.is_shared()));
-    let unfiltered = unfiltered
-        .next()
-        .map(|(one, row)| row.map_or(&one.target, |row| &row.name));
-    let has_no_network = spec.task_template.networks.is_empty() && service.ports.is_empty();
-    if let Some(name) = unfiltered
-        .map(String::as_str)
-        .or(has_no_network.then_some("bridge"))
-    {
-        return Err(refused(format!(
-            "weft cannot enforce a policy on network {name}; use only overlay networks, or remove the labels"
-        )));
+    let old = view.services.get(&service.id).map(|row| &row.labels);
+    service.labels.extend(labels::coverage(
+        view,
+        old.unwrap_or(&Labels::new()),
+        &service.labels,
+    ));
+    let given = &spec.task_template.networks;
+    let default = (given.is_empty() && service.ports.is_empty()).then_some("bridge");
+    for target in given.iter().map(|one| one.target.as_str()).chain(default) {
+        let row = target.parse().ok().and_then(|id| view.networks.get(&id));
+        let is_filtered = match row {
+            Some(row) => !row.driver.is_shared(),
+            None => target == "bridge" && view.is_at(BRIDGE_POLICIES),
+        };
+        if !is_filtered {
+            let name = row.map_or(target, |row| &row.name);
+            return Err(refused(format!(
+                "weft cannot enforce a policy on network {name}; use only overlay networks, or remove the labels"
+            )));
+        }
     }
     let ports = [PublishMode::Ingress, PublishMode::Host]
         .into_iter()
         .flat_map(|mode| spec.ports(mode));
     let ports = ports.map(|port| Port::new(port.protocol.unwrap_or_default(), port.target_port));
-    Ok(review::ports_closed_by(policy, &service.name, ports))
+    let closed = mistakes::ports_closed_by(policy, &service.name, ports);
+    Ok(closed.iter().map(ToString::to_string).collect())
 }

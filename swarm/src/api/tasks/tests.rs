@@ -43,7 +43,11 @@ fn states_are_swarms() {
     ] {
         (task.plan.desired, task.status.state) = (desired, state);
         (task.plan.node, task.plan.reason) = (node, reason.to_owned());
-        assert_eq!(status(&cluster, &task)["State"], wanted, "{row:?}");
+        assert_eq!(
+            status(&cluster, &task, &Related::default())["State"],
+            wanted,
+            "{row:?}"
+        );
     }
 }
 
@@ -51,17 +55,20 @@ fn states_are_swarms() {
 fn derived_states_date_from_the_decision() {
     let (cluster, mut task) = cluster_and_task();
     (task.status.time_ms, task.stamp.updated_ms) = (1_000, 9_000);
-    let assigned = status(&cluster, &task);
+    let assigned = status(&cluster, &task, &Related::default());
     assert_eq!(assigned["Timestamp"], time(9_000), "{assigned}");
 
     task.status.state = TaskState::Running;
-    assert_eq!(status(&cluster, &task)["Timestamp"], time(1_000));
+    assert_eq!(
+        status(&cluster, &task, &Related::default())["Timestamp"],
+        time(1_000)
+    );
 
     task.plan.node = Some(node_id(2));
     task.plan.reason = "node h2 is down".to_owned();
     for desired in [Desired::Running, Desired::Shutdown] {
         task.plan.desired = desired;
-        let shown = status(&cluster, &task);
+        let shown = status(&cluster, &task, &Related::default());
         assert_eq!(shown["Timestamp"], time(9_000), "{shown}");
     }
 }
@@ -90,7 +97,7 @@ fn status_has_container_ports_and_error() {
     let (cluster, mut task) = cluster_and_task();
     let epoch = "1970-01-01T00:00:00.000000000Z";
     assert_eq!(
-        status(&cluster, &task),
+        status(&cluster, &task, &Related::default()),
         json!({"Timestamp": epoch, "State": "assigned", "Message": "assigned", "PortStatus": {},
             "ContainerStatus": {"ContainerID": "", "PID": 0, "ExitCode": 0}})
     );
@@ -99,7 +106,7 @@ fn status_has_container_ports_and_error() {
     task.status.ports = vec![(Protocol::Udp, 53, 5353)];
     task.plan.warning = "moved".to_owned();
     assert_eq!(
-        status(&cluster, &task),
+        status(&cluster, &task, &Related::default()),
         json!({
             "Timestamp": epoch, "State": "running", "Message": "started", "Err": "moved",
             "ContainerStatus": {"ContainerID": "c1", "PID": 42, "ExitCode": 0},
@@ -107,7 +114,10 @@ fn status_has_container_ports_and_error() {
         })
     );
     (task.status.state, task.status.error) = (TaskState::Failed, "exit 1".to_owned());
-    assert_eq!(status(&cluster, &task)["Err"], "exit 1");
+    assert_eq!(
+        status(&cluster, &task, &Related::default())["Err"],
+        "exit 1"
+    );
 }
 
 #[test]
@@ -145,7 +155,7 @@ fn task_shows_only_the_endpoints_on_its_node() {
             .endpoints
             .insert(row.id, Arc::new(row));
     }
-    let shown = describe(&cluster, &task, &related(&cluster)).unwrap();
+    let shown = describe(&cluster, &task, &related(&cluster, BTreeSet::new())).unwrap();
     let [own] = &shown["NetworksAttachments"].as_array().unwrap()[..] else {
         panic!("{shown}")
     };
@@ -168,7 +178,7 @@ fn retry_of_a_rejected_task_has_what_ansible_reads() {
         for task in [&last, &retry] {
             tasks.insert(task.id, Arc::new(task.clone()));
         }
-        let shown = describe(&cluster, &retry, &related(&cluster)).unwrap();
+        let shown = describe(&cluster, &retry, &related(&cluster, BTreeSet::new())).unwrap();
         assert_eq!(shown["NodeID"], node);
         assert_eq!(shown["Status"]["ContainerStatus"]["ContainerID"], "");
     }

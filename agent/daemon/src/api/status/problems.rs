@@ -1,11 +1,10 @@
 //! Lists the problems of this node.
 
 use weft_api::types::{Fault, Problem, Subject};
-use weft_model::{View, Vni};
+use weft_model::{MISSING_NAMES, View, Vni};
 use weft_raft::control::ControlStatus;
 
 use super::LocalState;
-use crate::api::runtime_containers::MISSING_NAMES;
 
 /// Collects the faults of all components.
 pub(super) fn problems(known: &LocalState<'_>, view: &View) -> Vec<Problem> {

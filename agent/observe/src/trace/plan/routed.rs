@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use weft_api::lookup;
 use weft_api::types::TraceOutcome;
-use weft_model::{Network, NodeId, PublishMode, SourceMode, View, has_address};
+use weft_model::{Network, NodeId, PublishMode, SourceMode, has_address};
 
 use super::{Stop, TracePlan};
-use crate::containers;
 use crate::place::Place;
 use crate::trace::origin::Origin;
+use crate::{Scope, containers};
 
 impl TracePlan {
     /// Adds the path to an address that no endpoint of the source's networks has.
     pub(super) fn add_routed(
         &mut self,
-        view: &View,
+        scope: &Scope,
         node: NodeId,
         networks: &[&Arc<Network>],
     ) -> Result<(), Stop> {
-        let ip = self.target.ip();
+        let (view, ip) = (&scope.view, self.target.ip());
         for network in networks {
             let is_inside = network.subnet_of(ip).is_some_and(|it| it.gateway != ip);
             // Addresses on a physical segment and on the ingress network need no endpoint.
@@ -62,7 +62,13 @@ impl TracePlan {
         if let Some(host) = hosts.min_by_key(|row| (row.id != node, view.is_down(row.id))) {
             self.explanation
                 .push(format!("{ip} is an address of node {}.", host.name));
-            self.add_published(view, &[host.id], Some(ip))?;
+            self.add_published(scope, &[host.id], Some(ip))?;
+        } else if let Some((row, _)) = scope.surveys.owner(view, node, ip) {
+            self.explanation.push(format!(
+                "{ip} is container {} on a bridge of its host.",
+                row.display_name()
+            ));
+            self.add_server(view, row, None);
         } else if !ip.is_loopback() {
             self.explanation.push(format!(
                 "{ip} is no address of a node, service or container."
@@ -74,7 +80,7 @@ impl TracePlan {
     /// Adds the path from entry nodes to the backends of their port. Returns whether the port is published.
     pub(super) fn add_published(
         &mut self,
-        view: &View,
+        scope: &Scope,
         entries: &[NodeId],
         ip: Option<IpAddr>,
     ) -> Result<bool, Stop> {
@@ -82,7 +88,8 @@ impl TracePlan {
         for node in entries {
             self.add(*node, Place::Host);
         }
-        self.add_host_ports(view, entries);
+        self.add_host_ports(scope, entries, ip);
+        let view = &scope.view;
         let mut ports = view
             .services
             .values()
@@ -134,7 +141,8 @@ impl TracePlan {
         Ok(true)
     }
 
-    fn add_host_ports(&mut self, view: &View, entries: &[NodeId]) {
+    fn add_host_ports(&mut self, scope: &Scope, entries: &[NodeId], ip: Option<IpAddr>) {
+        let view = &scope.view;
         let wanted = (self.target.port(), self.protocol);
         for row in view
             .endpoints
@@ -145,8 +153,16 @@ impl TracePlan {
                 .nodes
                 .get(&row.node)
                 .and_then(|node| node.task_ports.get(&(self.protocol, self.target.port())));
-            if let Some(port) = of_task.filter(|port| row.service == Some(port.service)) {
-                self.published = Some((port.target, SourceMode::Preserve));
+            let of_task = of_task.filter(|port| row.service == Some(port.service));
+            let mut surveyed = scope
+                .surveys
+                .ports(row)
+                .iter()
+                .filter(|port| ip.is_none_or(|ip| port.is_at(ip)));
+            let surveyed = surveyed.find(|port| (port.published, port.protocol) == wanted);
+            if let Some(target) = surveyed.map(|it| it.target).or(of_task.map(|it| it.target)) {
+                self.is_docker_port = true;
+                self.published = Some((target, SourceMode::Preserve));
                 self.add_server(view, row, None);
             }
             let mut ports = row.host_ports().flat_map(|range| range.each());

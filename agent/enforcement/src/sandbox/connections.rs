@@ -1,0 +1,82 @@
+//! Compares the open connections of a sandbox with its policies. Every function blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use weft_netns::Netns;
+use weft_netns::conntrack::Conntrack;
+use weft_policy::sandbox::{RestrictedEndpoint, SandboxPolicy};
+use weft_policy::{Outcome, Party};
+
+use crate::container;
+use crate::denials::{DenialLedger, Sighting};
+
+/// Tracks the permitted connections that a container has opened before, and aborts the forbidden ones.
+pub(super) fn adopt(
+    policy: &SandboxPolicy,
+    local: &RestrictedEndpoint,
+    conntrack: &mut Conntrack,
+) -> Result<()> {
+    let row = &local.identity.endpoint;
+    let Some(netns) = container::open(row) else {
+        return Ok(());
+    };
+    for connection in container::connections(&netns)? {
+        let (client, server) = (connection.client, connection.server);
+        if !row.addresses().any(|own| own == connection.local().ip()) || client.ip() == server.ip()
+        {
+            continue;
+        }
+        let sighting = Sighting::in_sandbox(policy, [client.ip(), server.ip()], connection.port());
+        if sighting.verdict.outcome != Outcome::Denied {
+            conntrack.adopt(client, server)?;
+        } else if !sighting.has_unknown_end() {
+            connection.abort(&netns);
+        }
+    }
+    Ok(())
+}
+
+/// Ends the tracked connections that the policies forbid, and records the audited ones. Returns whether all verdicts were
+/// final. A peer's identity may decide later without changing any rule.
+pub(super) fn revise(
+    policy: &SandboxPolicy,
+    netns: &Netns,
+    ledger: &mut DenialLedger,
+) -> Result<bool> {
+    let mut conntrack = Conntrack::open_in(netns)?;
+    let (mut forbidden, mut is_final) = (Vec::new(), true);
+    let mut by_endpoint = BTreeMap::<_, (_, BTreeSet<_>)>::new();
+    conntrack.flows(|flow| {
+        let (client, server) = container::ends(&flow.original);
+        let sighting = Sighting::in_sandbox(
+            policy,
+            [client.ip(), server.ip()],
+            container::port_of(&flow.original),
+        );
+        ledger.add_open(&flow, &sighting);
+        if sighting.verdict.outcome != Outcome::Denied {
+            is_final = is_final && (flow.ended || !sighting.is_provisional());
+            return;
+        }
+        // A peer that has ended may have left data to read.
+        for end in sighting
+            .ends
+            .iter()
+            .filter(|_| flow.is_open_tcp() && !sighting.has_unknown_end())
+        {
+            if let (Party::Container(identity), Some(_)) = (end.peer.party, end.guard) {
+                let row = &identity.endpoint;
+                let (_, connections) = by_endpoint.entry(row.id).or_insert((row, BTreeSet::new()));
+                connections.insert((client, server));
+            }
+        }
+        forbidden.push(flow);
+    })?;
+    // The resets pass while their connections are tracked.
+    for (row, connections) in by_endpoint.values() {
+        container::abort(container::open(row), connections);
+    }
+    conntrack.forget_flows(&forbidden)?;
+    Ok(is_final)
+}
