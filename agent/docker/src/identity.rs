@@ -269,6 +269,18 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn one_off_container_gets_no_name_of_another_project() {
+        let holder = |set| Endpoint {
+            aliases: vec!["web".to_owned()],
+            labels: labels(&[(weft_model::REPLICA_SET, set)]),
+            ..weft_model::samples::endpoint(2, 1, 1)
+        };
+        let owns = |rows: &[Endpoint]| of(&compose("True"), &[]).owns_service_name(rows.iter());
+        assert!(owns(&[]) && owns(&[holder("blog/web"), holder("shop/web")]));
+        assert!(!owns(&[holder("blog/web")]));
+    }
+
+    #[test]
     fn labels_of_the_image_have_no_effect() {
         let image = [
             (SERVICE, "db"),

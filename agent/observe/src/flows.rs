@@ -6,6 +6,7 @@
 mod counters;
 mod directory;
 mod gateways;
+mod key;
 mod ledger;
 mod locating;
 mod recorder;

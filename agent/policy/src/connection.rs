@@ -5,6 +5,9 @@ use std::fmt;
 use weft_model::Protocol;
 use weft_netns::nft::condition::{TCP, UDP};
 
+/// The IP protocols ICMP and ICMPv6.
+pub(crate) const ICMP: [u8; 2] = [1, 58];
+
 /// The kind of connections that a list covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
@@ -44,7 +47,6 @@ impl Port {
 
     /// Returns the name or number of its protocol.
     pub fn protocol_name(self) -> String {
-        const ICMP: [u8; 2] = [1, 58];
         match self.protocol {
             TCP => "tcp".to_owned(),
             UDP => "udp".to_owned(),

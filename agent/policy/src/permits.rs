@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use weft_netns::Family;
 use weft_netns::nft::condition::{TCP, UDP};
 
+use crate::connection::ICMP;
 use crate::lists::{Assumption, DNS_PORT, PeerRules};
 use crate::{Direction, Directory, Guard, Outcome, Peer, Port};
 
@@ -141,12 +142,18 @@ fn port_permits(rules: &PeerRules<'_, '_>) -> Vec<PortPermit> {
         );
     }
     let others = outcome(0, 0);
+    let icmp = ICMP.map(|it| (it..=it, EVERY_PORT.numbers, outcome(it, 0)));
+    cells.extend(icmp.into_iter().filter(|(.., outcome)| *outcome != others));
     if cells.iter().all(|(.., outcome)| *outcome == others) {
-        cells = vec![(EVERY_PORT.protocols, EVERY_PORT.numbers, others)];
-    } else {
-        let protocols = [0..=TCP - 1, TCP + 1..=UDP - 1, UDP + 1..=u8::MAX];
-        cells.extend(protocols.map(|it| (it, EVERY_PORT.numbers, others)));
+        cells.clear();
     }
+    // The remaining protocols lie between those with cells of their own.
+    let mut first = 0;
+    for own in BTreeSet::from_iter(cells.iter().map(|(protocols, ..)| *protocols.start())) {
+        cells.push((first..=own - 1, EVERY_PORT.numbers, others));
+        first = own + 1;
+    }
+    cells.push((first..=u8::MAX, EVERY_PORT.numbers, others));
     let passing = cells
         .into_iter()
         .filter(|(.., outcome)| *outcome != Outcome::Denied);

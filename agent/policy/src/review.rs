@@ -10,7 +10,7 @@ use weft_model::{Change, Id, Labels, NodeId, PublishedPort, View};
 use crate::gaps::{Unfiltered, advice, hidden_clients};
 use crate::mistakes::Reviewer;
 use crate::survey::{Surveys, is_foreign, is_on_host};
-use crate::syntax::{PeerPattern, Term};
+use crate::syntax::Term;
 use crate::{Identity, Policy, PolicySet};
 
 /// Endpoints that the description of a policy names.
@@ -146,9 +146,7 @@ fn refusal<'a>(
         .parsed
         .entries()
         .filter(|_| !view.is_at(BRIDGE_POLICIES));
-    if let Some(entry) =
-        entries.find(|it| it.names_own_stack() || it.pattern == PeerPattern::Internet)
-    {
+    if let Some(entry) = entries.find(|it| !it.has_original_syntax()) {
         return Some(advice(
             format!("peer `{}` needs weft 0.5.0 on all nodes", entry.text),
             UPGRADE,

@@ -20,6 +20,7 @@ const NAME_SERVERS_MAX: usize = 8;
 /// Flows that the warnings count.
 const UNCOVERED_MAX: usize = 1000;
 
+/// Number 0 stands for ping.
 type Ports = BTreeSet<(Protocol, u16)>;
 
 /// The ports of each peer.
@@ -68,7 +69,7 @@ impl Suggestions {
 
     /// Adds the flows that a server has answered, and datagrams that no policy has denied.
     pub fn add_flows(&mut self, flows: &[Flow], denials: &[Denial]) {
-        for flow in flows.iter().filter(|flow| flow.port > 0) {
+        for flow in flows.iter().filter(|flow| flow.port > 0 || flow.pings > 0) {
             let is_denied = |it: &Denial| {
                 !it.audited && (&it.from, &it.to, it.port) == (&flow.from, &flow.to, flow.port)
             };
@@ -78,7 +79,7 @@ impl Suggestions {
                 Protocol::Tcp => flow.connections == 0 && flow.returned_bytes > 0,
                 Protocol::Udp => flow.returned_bytes > 0 || !denials.iter().any(is_denied),
             };
-            if is_accepted || has_worked {
+            if is_accepted || has_worked || flow.pings > 0 {
                 self.add(flow);
             }
         }
@@ -223,7 +224,8 @@ fn entries(list: &List, short: &dyn Fn(&str) -> String) -> Vec<String> {
 
 /// Joins consecutive ports.
 fn ranges(ports: &Ports) -> Vec<String> {
-    let ports = Vec::from_iter(ports);
+    let (pings, ports): (Vec<&(Protocol, u16)>, Vec<_>) =
+        ports.iter().partition(|(_, number)| *number == 0);
     let runs = ports.chunk_by(|a, b| a.0 == b.0 && b.1 - a.1 == 1);
     let text = |run: &[&(Protocol, u16)]| {
         let (&(protocol, first), last) = (run[0], run[run.len() - 1].1);
@@ -239,5 +241,7 @@ fn ranges(ports: &Ports) -> Vec<String> {
         };
         format!("port={first}{range}{protocol}")
     };
-    runs.map(text).collect()
+    runs.map(text)
+        .chain(pings.first().map(|_| "port=icmp".to_owned()))
+        .collect()
 }

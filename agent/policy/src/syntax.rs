@@ -10,11 +10,12 @@ use weft_model::name::{ALIAS_FORM, NAME_FORM, is_alias, is_name};
 use weft_netns::nft::condition::{TCP, UDP};
 
 use crate::Port;
+use crate::connection::ICMP;
 use crate::labels::label_hash;
 
 const SELECTORS: &str =
     "service=NAME, stack=NAME, network=NAME, label=KEY[=VALUE], name=NAME or containers";
-const PEERS: &str = "own-stack, a subnet, hosts, outside, internet, metadata or none";
+const PEERS: &str = "a subnet, hosts, outside, internet, own-stack, metadata or none";
 
 /// Addresses of the clouds' metadata services.
 pub(crate) const METADATA: [IpNet; 2] = [
@@ -127,13 +128,18 @@ impl FromStr for PeerEntry {
         if pattern == PeerPattern::Nobody && !ports.is_empty() {
             return Err("none has no ports; write only none".to_owned());
         }
+        let mut ranges = Vec::new();
+        for part in ports {
+            if part == "port=icmp" {
+                ranges.extend(ICMP.map(|protocol| (protocol, 0..=u16::MAX)));
+            } else {
+                ranges.push(parse_ports(part)?);
+            }
+        }
         Ok(Self {
             text: text.to_owned(),
             pattern,
-            ports: ports
-                .into_iter()
-                .map(parse_ports)
-                .collect::<Result<_, _>>()?,
+            ports: ranges,
         })
     }
 }
@@ -172,6 +178,15 @@ impl Selector {
 }
 
 impl PeerEntry {
+    /// Whether release 0.4.0 can parse it.
+    pub(crate) fn has_original_syntax(&self) -> bool {
+        let names_icmp = self
+            .ports
+            .iter()
+            .any(|(protocol, _)| ICMP.contains(protocol));
+        !names_icmp && !self.names_own_stack() && self.pattern != PeerPattern::Internet
+    }
+
     pub(crate) fn names_own_stack(&self) -> bool {
         self.selector()
             .is_some_and(|it| it.terms.contains(&Term::OwnStack))
@@ -312,6 +327,6 @@ fn parse_ports(part: &str) -> Result<(u8, RangeInclusive<u16>), String> {
         (*range.start() > 0 && !range.is_empty()).then_some((protocol, range))
     };
     parsed().ok_or_else(|| {
-        format!("`{part}` is invalid; use ports from 1 to 65535, as in port=80, port=53/udp or port=8000-8099")
+        format!("`{part}` is invalid; use ports from 1 to 65535, as in port=80, port=53/udp or port=8000-8099, or port=icmp")
     })
 }

@@ -80,6 +80,13 @@ pub fn path() -> OsString {
 /// If `tests/docker` fails. [`trial`] then ignores the case, unless tools are required.
 pub fn current_docker() -> io::Result<String> {
     static FOUND: LazyLock<Result<String, String>> = LazyLock::new(|| {
+        // A virtual machine lacks the script.
+        if let Some(directory) = env::var("WEFT_DOCKER")
+            .ok()
+            .filter(|it| it.starts_with('/'))
+        {
+            return Ok(directory);
+        }
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker");
         let output = Command::new(script)
             .output()

@@ -67,6 +67,9 @@ pub struct Flow {
     /// Seconds since at least 5 % of the attempts failed; `null` if they never did.
     #[serde(default)]
     pub failed_s: Option<u64>,
+    /// Answered pings, in the flow with port 0. Only requests with `by_selector` get them.
+    #[serde(default)]
+    pub pings: u64,
     /// Bytes to the server, with IP headers.
     pub sent_bytes: u64,
     /// Bytes to the client, with IP headers.

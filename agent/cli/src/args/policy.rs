@@ -76,8 +76,8 @@ Examples:
 
 SELECTOR is service=NAME, stack=NAME, network=NAME, label=KEY[=VALUE], name=NAME or containers.
 PEER is a selector, own-stack, a subnet, hosts, outside, internet, metadata or none; append ports
-as in ,port=80 or ,port=53/udp or ,port=8000-8099. Commas mean 'and', repeated flags 'or'. The
-allow lists of all policies add up, deny wins, and both ends must permit a connection.")]
+as in ,port=80 or ,port=53/udp or ,port=8000-8099 or ,port=icmp. Commas mean 'and', repeated flags
+'or'. The allow lists of all policies add up, deny wins, and both ends must permit a connection.")]
 pub struct PolicyCreateArgs {
     /// 1 to 63 letters, digits, _ and -
     pub name: String,

@@ -21,12 +21,12 @@ pub(super) async fn run(
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
     let request = FlowsRequest {
-        by_selector: false,
         network: args.network,
         from: args.from,
         to: args.to,
         since_s: args.since.map(|since| since.as_secs().max(1)),
         by_endpoint: args.by == Grouping::Endpoint,
+        by_selector: false,
     };
     let mut reports = client.flows(&request).await?;
     let mut waiting = None;

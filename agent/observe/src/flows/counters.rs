@@ -9,7 +9,8 @@ use weft_netns::nft::{Expr, MapData};
 use weft_netns::{Family, NamespaceIdentity, Netns};
 use weft_overlay::names::FLOWS_TABLE;
 
-use super::rules::{self, Bridges, FlowKey, Tally};
+use super::key::{FlowKey, Tally};
+use super::rules::{self, Bridges};
 use crate::place::{Place, TemporaryTable};
 
 /// Time after which an idle element is deleted. With the kernel's timeouts, a new counter could not be told from

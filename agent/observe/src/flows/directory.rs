@@ -12,8 +12,8 @@ use weft_policy::Identity;
 use weft_policy::survey::is_foreign;
 
 use super::gateways::{Count, GatewayOwners};
+use super::key::{FlowKey, Tally};
 use super::ledger::{FlowId, Party};
-use super::rules::{FlowKey, Tally};
 use crate::containers;
 use crate::place::{self, Place};
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use weft_model::EndpointId;
 
+use super::key::{FlowKey, Tally};
 use super::ledger::ROWS_MAX;
-use super::rules::{FlowKey, Tally};
 
 /// Time for which a flow waits for the owner of its address.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ impl GatewayOwners {
             Tally::Sent | Tally::Returned => {
                 key.client.is_unspecified() == (*tally == Tally::Returned)
             }
-            _ => *tally == Tally::Opened,
+            _ => matches!(tally, Tally::Opened | Tally::Pinged),
         });
         let in_use = BTreeSet::from_iter(own.map(|((key, ..), _)| *key));
         done.retain(|((key, ..), owner)| owner.is_some() || in_use.contains(key));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use weft_api::types::{Flow, FlowPeer, PeerKind};
 use weft_model::{NetworkId, NodeId, Protocol};
 
-use super::rules::Tally;
+use super::key::Tally;
 use super::{FLOWS_MAX, FlowQuery, INTERVAL};
 
 pub(super) const RETENTION: Duration = Duration::from_secs(3600);
@@ -21,7 +21,7 @@ const FAILING_PERCENT: u64 = 5;
 pub(super) const ROWS_MAX: usize = 20_000;
 
 /// A flow, with the server's node if that is another one.
-pub(super) type SharedFlow = (Option<NodeId>, Flow);
+pub(crate) type SharedFlow = (Option<NodeId>, Flow);
 
 /// The owner of an address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,6 +93,7 @@ struct Totals {
     recent: u64,
     rate: u64,
     failures: Failures,
+    has_only_pings: bool,
 }
 
 /// Notices when a share of the attempts fails.
@@ -140,17 +141,19 @@ impl Ledger {
             recent: 0,
             rate: 0,
             failures: Failures::default(),
+            has_only_pings: true,
         });
         let current = row.minutes.pop_back_if(|(start, _)| now - *start < BUCKET);
         let (start, mut amounts) = current.unwrap_or((now, [0; _]));
         amounts[tally as usize] += amount;
         row.minutes.push_back((start, amounts));
         row.last = now;
+        row.has_only_pings &= tally == Tally::Pinged;
         match tally {
             Tally::Opened => row.failures.opened += amount,
             Tally::Accepted => row.failures.accepted += amount,
             Tally::Sent | Tally::Returned => row.recent += amount,
-            Tally::Refused | Tally::Sought => {}
+            Tally::Refused | Tally::Sought | Tally::Pinged => {}
         }
     }
 
@@ -188,6 +191,7 @@ impl Ledger {
             .min(RETENTION);
         let rows = self.rows.iter().filter(move |(id, row)| {
             now - row.last <= since
+                && (!row.has_only_pings || query.by_selector)
                 && id.is_of(|network| query.includes(*network))
                 && id.from.is(request.from.as_ref())
                 && id.to.is(request.to.as_ref())
@@ -197,13 +201,20 @@ impl Ledger {
                 .minutes
                 .iter()
                 .filter(|(start, _)| now - *start < since + BUCKET);
-            let [opened, accepted, refused, _, sent_bytes, returned_bytes]: [u64; _] = Tally::ALL
-                .map(|tally| {
-                    minutes
-                        .clone()
-                        .map(|(_, amounts)| amounts[tally as usize])
-                        .sum()
-                });
+            let [
+                opened,
+                accepted,
+                refused,
+                _,
+                sent_bytes,
+                returned_bytes,
+                pings,
+            ]: [u64; _] = Tally::ALL.map(|tally| {
+                minutes
+                    .clone()
+                    .map(|(_, amounts)| amounts[tally as usize])
+                    .sum()
+            });
             // Broadcasts have no server, so the client's node counts them.
             let counted_by = id.to.node.or(id.from.node);
             let unanswered = opened.saturating_sub(accepted + refused);
@@ -222,6 +233,7 @@ impl Ledger {
                 connections: opened - elsewhere,
                 unanswered: unanswered - elsewhere,
                 refused,
+                pings: if query.by_selector { pings } else { 0 },
                 failed_s: row.failures.at.map(|at| (now - at).as_secs()),
                 sent_bytes,
                 returned_bytes,
@@ -238,6 +250,7 @@ pub(super) fn only_unanswered(flow: &Flow) -> Option<Flow> {
     (flow.unanswered > 0).then(|| Flow {
         connections: flow.unanswered,
         refused: 0,
+        pings: 0,
         sent_bytes: 0,
         returned_bytes: 0,
         bytes_per_s: 0,
@@ -260,6 +273,7 @@ pub(super) fn merge(flows: impl Iterator<Item = SharedFlow>) -> (Vec<SharedFlow>
         let add = |(_, sum): &mut SharedFlow| {
             sum.connections = sum.connections.saturating_add(flow.connections);
             sum.unanswered = sum.unanswered.saturating_add(flow.unanswered);
+            sum.pings = sum.pings.saturating_add(flow.pings);
             sum.refused = sum.refused.saturating_add(flow.refused);
             sum.failed_s = sum.failed_s.into_iter().chain(flow.failed_s).min();
             sum.sent_bytes = sum.sent_bytes.saturating_add(flow.sent_bytes);

@@ -1,5 +1,7 @@
 //! Records a node's flows on the networks that have a watcher or `--flows`.
 
+mod watcher;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -7,12 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use futures_util::StreamExt;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_api::plugin::Inventory;
-use weft_api::types::{Denial, FlowsRequest};
 use weft_base::mutex::lock;
 use weft_enforcement::HostLinks;
 use weft_model::{Change, Endpoint, EndpointId, NetworkId, NodeId, Revision, View, WatchItem};
@@ -20,14 +20,15 @@ use weft_overlay::fast::FastPathPause;
 use weft_overlay::names::DOCKER_GATEWAY;
 use weft_policy::survey::{NO_NETWORK, stand_ins};
 
+pub(crate) use self::watcher::{NodeFlows, Watcher};
+use super::INTERVAL;
 use super::counters::FlowCounters;
 use super::directory::Directory;
 use super::gateways::Count;
-use super::ledger::{self, FlowId, Ledger, RETENTION, ROWS_MAX, SharedFlow};
-use super::merge_denials;
-use super::rules::{Bridges, SET_SIZE, Tally};
+use super::key::Tally;
+use super::ledger::{FlowId, Ledger, RETENTION, ROWS_MAX};
+use super::rules::{Bridges, SET_SIZE};
 use super::standing::StandingFlows;
-use super::{FlowQuery, INTERVAL};
 use crate::Observer;
 use crate::place::Place;
 
@@ -50,17 +51,6 @@ impl Recording {
     pub(super) fn is_on(&self) -> bool {
         lock(&self.changed).is_some()
     }
-}
-
-/// One node's report.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct NodeFlows {
-    pub(super) recorded_ms: u64,
-    pub(super) longest_ms: u64,
-    pub(super) warnings: Vec<String>,
-    pub(super) flows: Vec<SharedFlow>,
-    #[serde(default)]
-    pub(super) denials: Vec<Denial>,
 }
 
 impl Observer {
@@ -122,94 +112,6 @@ impl Observer {
                 .filter(|row| row.settings.flows || is_watched(row.id));
             rows.map(|row| row.id).collect()
         })
-    }
-}
-
-/// Keeps the recording on. All calls block.
-pub(crate) struct Watcher {
-    observer: Observer,
-    network: Option<NetworkId>,
-    since: Instant,
-    /// Later connections begin within the recording.
-    is_first_read: bool,
-}
-
-impl Watcher {
-    pub(crate) fn new(observer: &Observer, network: Option<NetworkId>) -> Self {
-        lock(&observer.state.recording.watchers).push(network);
-        observer.state.recording.watchers_changed.notify_one();
-        Self {
-            observer: observer.clone(),
-            network,
-            since: Instant::now(),
-            is_first_read: true,
-        }
-    }
-
-    pub(crate) fn read(&mut self, query: &FlowQuery) -> NodeFlows {
-        let enforcer = &self.observer.state.enforcer;
-        let request = FlowsRequest {
-            by_selector: query.by_selector,
-            ..query.request.clone()
-        };
-        let (mut denials, missing) = enforcer.denials(query.network, &request);
-        let shortened = merge_denials(&mut denials);
-        let mut recorder = lock(&self.observer.state.recording.recorder);
-        recorder.sample(&self.observer);
-        let now = Instant::now();
-        let is_first = std::mem::take(&mut self.is_first_read);
-        let standing = query
-            .by_selector
-            .then(|| recorder.standing(&self.observer, is_first, now));
-        let this = self.observer.plugin().local_node();
-        // Another node need not report them, so this one does.
-        let standing = standing
-            .iter()
-            .flat_map(|it| it.select(query, this, now))
-            .map(|(_, flow)| (None, flow));
-        let (flows, omitted) =
-            ledger::merge(recorder.ledger.select(query, this, now).chain(standing));
-        let ingress = self.observer.plugin().with_view(|view| {
-            view.networks
-                .values()
-                .find(|row| row.ingress)
-                .map(|row| row.id)
-        });
-        let selected = recorder
-            .started
-            .iter()
-            .filter(|(id, _)| self.network.map_or(Some(**id) != ingress, |it| it == **id));
-        // A newer network has been recorded since its creation.
-        let starts = selected.map(|(_, start)| self.since.min(*start));
-        let age = |start: Option<Instant>| {
-            (now - start.unwrap_or(self.since))
-                .min(RETENTION)
-                .as_millis() as u64
-        };
-        NodeFlows {
-            recorded_ms: age(starts.clone().max()),
-            longest_ms: age(starts.min()),
-            warnings: recorder
-                .warnings()
-                .into_iter()
-                .chain(missing)
-                .chain([omitted, shortened].into_iter().flatten())
-                .collect(),
-            flows,
-            denials,
-        }
-    }
-}
-
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        let recording = &self.observer.state.recording;
-        let mut watchers = lock(&recording.watchers);
-        if let Some(index) = watchers.iter().position(|it| *it == self.network) {
-            watchers.swap_remove(index);
-        }
-        drop(watchers);
-        lock(&recording.recorder).sample(&self.observer);
     }
 }
 

@@ -7,21 +7,21 @@
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use ipnet::IpNet;
-use weft_model::Protocol;
 use weft_netns::half_open::Signature;
 use weft_netns::nft::condition::{
-    ROUTE_LOCAL, TCP, UDP, destination_is, has_none, is_tcp, is_udp, source_is, status,
+    ROUTE_LOCAL, TCP, destination_is, has_none, is_tcp, is_udp, source_is, status,
 };
 use weft_netns::nft::{
     Chain, CompareOp, Counter, CtDirection, CtKey, Expr, Hook, KeyType, Map, MapData, MapTarget,
     MetaKey, PayloadBase, Register, Rule, TableContent, device_key, priority, set_elements,
 };
-use weft_netns::{Family, from_octets, octets};
+use weft_netns::{Family, octets};
 use weft_overlay::names::{DOCKER_GATEWAY, FLOWS_TABLE, HOST_END};
 
+use super::key::Tally;
 use crate::headers::{ACK, ACKNOWLEDGEMENT, FLAGS, RST, SEQUENCE, SYN};
 use crate::place::Place;
 
@@ -38,79 +38,6 @@ const GATEWAYS: &str = "gateways";
 
 /// Docker's bridges with their subnets.
 pub(super) type Bridges = BTreeMap<String, Vec<IpNet>>;
-
-/// A set with counters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tally {
-    /// Attempts to connect, and their answers.
-    Opened,
-    Accepted,
-    Refused,
-    /// Requests for a MAC address. Their key has no protocol and no port.
-    Sought,
-    Sent,
-    Returned,
-}
-
-impl Tally {
-    /// In the order of reading, so that an answer that arrives meanwhile is not missed.
-    pub(super) const ALL: [Self; 6] = [
-        Self::Opened,
-        Self::Accepted,
-        Self::Refused,
-        Self::Sought,
-        Self::Sent,
-        Self::Returned,
-    ];
-
-    /// Whether it counts bytes instead of packets.
-    pub(super) fn is_bytes(self) -> bool {
-        matches!(self, Self::Sent | Self::Returned)
-    }
-
-    fn is_reply(self) -> bool {
-        matches!(self, Self::Accepted | Self::Refused | Self::Returned)
-    }
-
-    pub(super) fn set(self, family: Family) -> String {
-        format!("{self:?}-{family}").to_lowercase()
-    }
-}
-
-/// An element's key. Clients of published ports have the unspecified address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct FlowKey {
-    pub(super) client: IpAddr,
-    pub(super) server: IpAddr,
-    pub(super) protocol: Protocol,
-    pub(super) port: u16,
-}
-
-impl FlowKey {
-    /// Returns the container's address in a key of the host.
-    pub(super) fn gateway(self) -> IpAddr {
-        if self.client.is_unspecified() {
-            self.server
-        } else {
-            self.client
-        }
-    }
-
-    pub(super) fn decode(key: &[u8]) -> Option<Self> {
-        let (addresses, &[protocol, _, _, _, high, low, _, _]) = key.split_last_chunk()?;
-        let (client, server) = addresses.split_at(addresses.len() / 2);
-        Some(Self {
-            client: from_octets(client)?,
-            server: from_octets(server)?,
-            protocol: if protocol == UDP {
-                Protocol::Udp
-            } else {
-                Protocol::Tcp
-            },
-            port: u16::from_be_bytes([high, low]),
-        })
-    }
-}
 
 /// `servers` are listening TCP sockets; they orient connections that are older than the table.
 pub(super) fn content(place: Place, servers: &[SocketAddr], bridges: &Bridges) -> TableContent {
@@ -160,6 +87,11 @@ pub(super) fn content(place: Place, servers: &[SocketAddr], bridges: &Bridges) -
             layout.resolution();
         } else {
             layout.host(bridges);
+            layout.pings(
+                "entering",
+                &[R.meta(MetaKey::OUTPUT_NAME), R.is_in(GATEWAYS)],
+                bridges,
+            );
         }
     }
     content
@@ -226,6 +158,7 @@ impl FlowRules<'_> {
         let (family, servers) = (self.family, self.name("servers"));
         let [orient, request, reply] = ["orient", "request", "reply"].map(|name| self.chain(name));
         self.dispatch("bridged", &[], &orient);
+        self.pings("bridged", &[], &Bridges::new());
         self.skip_probes(&orient);
         let syn = has_flags(SYN);
         self.rule(
@@ -394,6 +327,52 @@ impl FlowRules<'_> {
             timeout_ms: None,
         };
         self.rule("entering", &[&request, &[rest.constant([0; 8]), count]]);
+    }
+
+    /// Counts echo replies. Call it after [`Self::dispatch`], so that TCP and UDP do not meet its rule.
+    fn pings(&mut self, from: &str, condition: &[Expr], bridges: &Bridges) {
+        let (family, chain, slots) = (
+            self.family,
+            self.chain("pings"),
+            self.family.address_len() / 4,
+        );
+        let (protocol, kind) = match family {
+            Family::V4 => (
+                etherparse::IpNumber::ICMP,
+                etherparse::icmpv4::TYPE_ECHO_REPLY,
+            ),
+            Family::V6 => (
+                etherparse::IpNumber::IPV6_ICMP,
+                etherparse::icmpv6::TYPE_ECHO_REPLY,
+            ),
+        };
+        let is_reply = [
+            R.meta(MetaKey::L4PROTO),
+            R.is(&[protocol.0]),
+            R.payload(PayloadBase::TRANSPORT, 0, 1),
+            R.is(&[kind]),
+        ];
+        self.rule(
+            from,
+            &[
+                &self.place.has_family(family),
+                &is_reply,
+                condition,
+                &[Expr::goto(&chain)],
+            ],
+        );
+        self.skip_bridged(&chain, bridges, false);
+        let count = [
+            R.destination_address(family),
+            Register::slot(slots).source_address(family),
+            Register::slot(2 * slots).constant([0; 8]),
+            Expr::Insert {
+                set: Tally::Pinged.set(family),
+                register: R,
+                timeout_ms: None,
+            },
+        ];
+        self.rule(&chain, &[&count]);
     }
 
     /// Lets the packets of half-open probes pass uncounted. A segment with data never has their flags.

@@ -11,8 +11,8 @@ use weft_policy::Identity;
 use weft_policy::survey::NodeSurvey;
 
 use super::directory::Directory;
+use super::key::{FlowKey, Tally};
 use super::ledger::{FlowId, Ledger};
-use super::rules::{FlowKey, Tally};
 use crate::place::open_container;
 
 /// Collects them as flows with one accepted connection.

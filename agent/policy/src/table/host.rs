@@ -3,9 +3,9 @@
 //! Containers are identified by their gateway addresses. On weft's gateway, the source filter guarantees these. On Docker's
 //! bridges, [another table](super::docker) does. [`GatewayRules::crossings`] must choose the same passages.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
+mod elements;
 
+use weft_netns::Family;
 use weft_netns::nft::condition::{
     ROUTE_LOCAL, has_any, has_none, is_family, is_not_device, is_tcp, state, status,
 };
@@ -13,15 +13,12 @@ use weft_netns::nft::{
     CtDirection, CtKey, Expr, Hook, KeyType, MapData, MapTarget, MetaKey, PayloadBase, Register,
     TableContent, device_key, priority,
 };
-use weft_netns::{Family, octets};
 use weft_overlay::names::{DOCKER_GATEWAY, HOST_END};
 
 use super::docker::add_hold;
-use super::{
-    CLOSED, Check, Classes, R, Record, TableBuilder, classify, named, port_key, set_priority,
-};
-use crate::gateway::{GatewayRules, Owner, Passage};
-use crate::{Direction, Port};
+use super::{Check, R, Record, TableBuilder, classify, named, set_priority};
+use crate::Direction;
+use crate::gateway::{GatewayRules, Passage};
 
 /// Types of the further routes that reach the host's programs: `RTN_BROADCAST`, `RTN_ANYCAST` and `RTN_MULTICAST`.
 const GROUP_ROUTES: [u32; 3] = [3, 4, 5];
@@ -84,17 +81,7 @@ impl Passage {
 
 /// Returns the table of family `inet`.
 pub fn inet_table(rules: &GatewayRules) -> TableContent {
-    let mut elements = HostElements {
-        table: TableBuilder::new(is_family).with_shared_sets(),
-        rules,
-        classes: Classes::default(),
-        used: BTreeSet::new(),
-    };
-    for (address, owner) in &rules.owners {
-        elements.add_address(*address, owner.as_ref());
-    }
-    elements.add_docker_ports();
-    let mut table = elements.table;
+    let mut table = elements::of(rules);
     table.map(GATEWAYS, &[KeyType::DEVICE], MapTarget::Nothing);
     for name in rules.bridges.iter().map(String::as_str).chain([HOST_END]) {
         table.element(GATEWAYS, device_key(name), MapData::Other);
@@ -113,96 +100,11 @@ pub fn inet_table(rules: &GatewayRules) -> TableContent {
     table.content
 }
 
-/// Adds the elements of the table.
-struct HostElements<'a> {
-    table: TableBuilder,
-    rules: &'a GatewayRules,
-    classes: Classes,
-    used: BTreeSet<u32>,
-}
-
-impl HostElements<'_> {
-    fn class(&mut self, owner: &Owner, passage: Passage) -> u32 {
-        let guard = owner.container.guard_of(owner.interface);
-        if passage == Passage::FromHost && owner.awaits_ports && guard.filters(Direction::From) {
-            return CLOSED;
-        }
-        self.classes.add(
-            guard,
-            passage.direction(),
-            (passage as u8, self.rules.directories.of(passage)),
-        )
-    }
-
-    fn assign(&mut self, map: &str, key: Vec<u8>, class: u32) {
-        self.table.class_element(map, key, class);
-        if class != CLOSED && self.used.insert(class) {
-            self.table.permits(&self.classes, class);
-        }
-    }
-
-    fn add_address(&mut self, address: IpAddr, owner: Option<&Owner>) {
-        let (family, key) = (Family::of(address), octets(address));
-        for passage in LEAVING.into_iter().chain(ENTERING) {
-            let class = owner.map_or(CLOSED, |owner| self.class(owner, passage));
-            self.assign(&named(passage.chain(), family), key.clone(), class);
-        }
-        if owner.is_none_or(|owner| owner.container.guard.is_provisional()) {
-            self.table
-                .element(&named(PROVISIONAL, family), key.clone(), MapData::Other);
-        }
-        let Some(owner) = owner else {
-            return;
-        };
-        let masked = owner.container.masked_ports(owner.interface);
-        for (set, ports) in [(RELAYED, owner.relayed_ports().collect()), (MASKED, masked)] {
-            for port in ports {
-                self.table.element(
-                    &named(set, family),
-                    server_key(address, port),
-                    MapData::Other,
-                );
-            }
-        }
-        if let Some(subnet) = owner.neighbours {
-            let [first, last] =
-                [subnet.network(), subnet.broadcast()].map(|it| [key.clone(), octets(it)].concat());
-            self.table
-                .element(&named(NEIGHBOURS, family), first, MapData::RangeEnd(last));
-        }
-    }
-
-    fn add_docker_ports(&mut self) {
-        for (published, ports) in &self.rules.docker_ports {
-            for (port, owner) in ports {
-                // The packet has the host's port, and the lists name the container's.
-                let class = self.class(owner, Passage::Proxied);
-                let class = self
-                    .classes
-                    .add_for_port(class, Port::new(port.protocol, port.target));
-                let (map, key) = if port.address.is_unspecified() {
-                    (
-                        PROXIED,
-                        port_key(published.protocol, published.number).into(),
-                    )
-                } else {
-                    (PROXIED_AT, server_key(port.address, *published))
-                };
-                self.assign(&named(map, Family::of(port.address)), key, class);
-            }
-        }
-    }
-}
-
-fn server_key(address: IpAddr, port: Port) -> Vec<u8> {
-    [&octets(address)[..], &port_key(port.protocol, port.number)].concat()
-}
-
 fn server_type(family: Family) -> [KeyType; 3] {
     [KeyType::address(family), KeyType::PROTOCOL, KeyType::PORT]
 }
 
-/// Loads a [`server_key`].
+/// Loads a key of [`server_type`].
 fn server(family: Family) -> [Expr; 3] {
     let after = family.address_len() / 4;
     [

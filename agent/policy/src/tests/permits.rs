@@ -25,7 +25,8 @@ const PEERS: [&str; 14] = [
     "255.255.255.255",
     "fd00::/8",
 ];
-const PORTS: [&str; 6] = [
+const PORTS: [&str; 7] = [
+    ",port=icmp",
     "",
     "",
     ",port=80",
@@ -105,7 +106,7 @@ fn prefixes_agree_with_the_verdict() {
         for address in ADDRESSES.map(|it| it.parse().unwrap()) {
             let lists = guard.lists(Direction::To, Assumption::Worst);
             let rules = lists.towards(directory.peer(address));
-            for protocol in [1, 6, 17, 132] {
+            for protocol in [1, 2, 6, 17, 58, 132] {
                 for port in [0, 53, 79, 80, 81, 65535].map(|number| Port { protocol, number }) {
                     let found = look_up(&permits, address, port);
                     assert_eq!(

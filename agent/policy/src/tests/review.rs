@@ -1,8 +1,9 @@
 use std::sync::Arc;
 
-use weft_model::{Change, Service, SourceMode, samples};
+use weft_model::{Change, LABEL_STACK, Service, SourceMode, samples};
 
-use super::{put_service, row, view};
+use super::{labels, put_service, row, view};
+use crate::mistakes::Reviewer;
 use crate::review::{admit, review};
 use crate::survey::Surveys;
 
@@ -68,4 +69,73 @@ fn unenforceable_policy_is_refused() {
             .message
             .contains("0.4.0 on all nodes")
     );
+}
+
+#[test]
+fn selector_that_can_never_match_is_refused() {
+    let admitted = |peer: &str| {
+        admit(
+            &view(&[]),
+            &row(0, &format!("for:containers allow-from:{peer}")),
+        )
+    };
+    for peer in [
+        "service=a,service=b",
+        "stack=a,port=80,stack=b",
+        "network=a,network=b",
+        "label=k=a,label=k=b",
+    ] {
+        assert!(
+            admitted(peer)
+                .unwrap_err()
+                .message
+                .contains("can never match"),
+            "{peer}"
+        );
+    }
+    for peer in [
+        "service=a,service=A",
+        "name=a,name=b",
+        "label=k,label=k=b",
+        "own-stack,name=a",
+    ] {
+        assert_eq!(admitted(peer), Ok(()));
+    }
+}
+
+#[test]
+fn probable_mistakes_are_named() {
+    for (list, wanted) in [
+        (
+            "allow-from:service=traefik",
+            Some("the name is service=edge_traefik"),
+        ),
+        ("allow-from:name=e3,name=e4", Some("commas mean 'and'")),
+        ("allow-from:127.0.0.1", Some("write hosts")),
+        ("deny-to:10.0.0.0/8", Some("all containers on network n1")),
+        // The service has no container.
+        ("allow-from:service=edge_traefik", None),
+        ("deny-to:10.0.1.0/25", None),
+    ] {
+        let mut view = view(&[&format!("for:name=e3 {list}")]);
+        let (name, labels) = ("edge_traefik".to_owned(), labels(&[(LABEL_STACK, "edge")]));
+        put_service(
+            &mut view,
+            Service {
+                name,
+                labels,
+                ..samples::service(2, &[1])
+            },
+        );
+        let found = Reviewer::new(&view).of_cluster(&Surveys::default());
+        assert_eq!(
+            found.len(),
+            usize::from(wanted.is_some()),
+            "{list}: {found:?}"
+        );
+        assert!(
+            wanted.is_none_or(|text| found[0].to_string().contains(text)),
+            "{found:?}"
+        );
+    }
 }

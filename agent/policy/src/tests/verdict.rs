@@ -8,7 +8,7 @@ use crate::labels::{DIGEST_LABELS, digest, starting};
 use crate::{End, Outcome, Party, Peer, PolicySet, Port, verdict};
 
 /// Decides about a TCP connection between two endpoints.
-fn decide(view: &View, from: u8, to: u8, port: u16) -> (Outcome, Option<String>) {
+pub(super) fn decide(view: &View, from: u8, to: u8, port: u16) -> (Outcome, Option<String>) {
     let policies = PolicySet::of(view);
     let guards = [from, to].map(|it| policies.guard(&[identity(view, it)]));
     let parties = [from, to].map(|it| Party::Container(identity(view, it)));
@@ -110,7 +110,16 @@ fn missing_facts_never_open_anything() {
         ("for:label=app=pay allow-to:none", Some(&own), Denied),
         ("for:label=app=pay allow-to:none", Some(&other), Allowed),
         ("for:label=app=pay allow-to:none", Some(&truncated), Denied),
-        ("for:label=app=pay allow-to:containers", None, Denied),
+        (
+            "for:label=app=pay allow-to:containers;for:containers allow-to:none",
+            None,
+            Denied,
+        ),
+        (
+            "for:label=app=pay allow-to:containers;for:label=app allow-to:none",
+            None,
+            Denied,
+        ),
         ("for:name=e3 allow-from:label=app", None, Denied),
         ("for:name=e3 allow-from:label=app", Some(&own), Allowed),
         ("for:name=e3 deny-from:stack=shop", None, Denied),
@@ -121,7 +130,7 @@ fn missing_facts_never_open_anything() {
         ),
         ("for:name=alias allow-to:none", Some(&own), Allowed),
     ] {
-        let mut view = view(&[policy]);
+        let mut view = view(&Vec::from_iter(policy.split(';')));
         let row = Endpoint {
             kind: EndpointKind::Docker {
                 endpoint: "5".to_owned(),

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use tokio::signal::ctrl_c;
+use tokio::time::timeout;
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::name::{to_name, with_suffix};
@@ -77,7 +79,7 @@ pub(super) async fn run(
     let mut recording = Recording::new(suggestions);
     tokio::select! {
         recorded = recording.run(client, &subjects.networks, args.duration) => recorded?,
-        _ = tokio::signal::ctrl_c() => {}
+        () = interrupted() => {}
     }
     let mut lists = recording.suggestions.finish(|peer| {
         subjects
@@ -88,7 +90,7 @@ pub(super) async fn run(
     let length = duration::text(Duration::from_secs(recording.length.as_secs()));
     writeln!(
         out,
-        "# Recorded for {length}. These lists deny ping, and all connections that did not occur in that time."
+        "# Recorded for {length}. These lists deny all connections that did not occur in that time."
     )?;
     let passing = passing_names(&lists, &client.endpoints().await.unwrap_or(endpoints));
     for warning in recording
@@ -102,6 +104,13 @@ pub(super) async fn run(
         SubjectKind::Stack(_) => Ok(print_labels(&subjects, &lists, out)?),
         _ => Ok(print_commands(&lists, policies, out)?),
     }
+}
+
+/// Returns when the flows before Ctrl-C have been reported, or at a second one.
+async fn interrupted() {
+    const LAST_REPORT: Duration = Duration::from_secs(3);
+    let _ = ctrl_c().await;
+    let _ = timeout(LAST_REPORT, ctrl_c()).await;
 }
 
 impl Subjects {

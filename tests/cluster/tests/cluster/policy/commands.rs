@@ -6,7 +6,11 @@ use weft_cluster_tests::{disk, eventually};
 
 use super::world::manager_and_worker;
 
-cases![mistakes_are_refused_or_reported, denials_explain_themselves];
+cases![
+    mistakes_are_refused_or_reported,
+    denials_explain_themselves,
+    suggestion_permits_ping
+];
 
 /// Fails unless a command has this exit status and prints all words.
 fn prints(
@@ -218,4 +222,31 @@ fn denials_explain_themselves() -> Result<()> {
         ensure!(metrics.contains(&sample), "{metrics}");
     }
     Ok(())
+}
+
+fn suggestion_permits_ping() -> Result<()> {
+    let cluster = manager_and_worker()?;
+    cluster.weft(1, "network create app --ipv6 --flows")?;
+    cluster.backend(1, "app", "db", 80, "")?;
+    cluster.container(2, "app", "monitor")?;
+    cluster.weft(1, "flows --duration 1ms")?;
+    let ping = |to: &str| cluster.weft(2, &format!("exec monitor -- busybox ping -c 1 -w 20 {to}"));
+    let ping_all = || {
+        ["-4 db", "-6 db", "198.18.0.254"]
+            .into_iter()
+            .try_for_each(|to| ping(to).map(drop))
+    };
+    ping_all()?;
+    cluster.sh(
+        1,
+        &["sh", "-ec", "weft policy suggest --duration 1ms | sh -e"],
+    )?;
+    ping_all()?;
+    ensure!(
+        cluster
+            .client_in(2, "monitor")
+            .is_blocked(&cluster.address(1, "db")?, 80)?
+    );
+    // Firewalls read all tables with nft, which must not fail at these.
+    cluster.sh(2, &["nft", "list", "ruleset"]).map(drop)
 }

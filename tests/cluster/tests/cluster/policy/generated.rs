@@ -1,33 +1,22 @@
-//! Random policies and changes: real packets on all paths must agree with the verdict function.
+//! Random policies and changes: real packets on all paths must agree with the verdict function. Random traffic:
+//! its suggestion must break none of it.
 
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::random::{Random, SEED_VARIABLE, faults};
+use weft_cluster_tests::reach::Target;
 
-use super::world::{CONTAINERS, HOST_PORT, World};
+use super::docker_world::DockerWorld;
+use super::scene::{Clients, Expectations, HOST_PORT, Scene};
+use super::world::World;
 
-cases![packets_follow_the_verdict];
-
-const SELECTORS: [&str; 12] = [
-    "containers",
-    "service=web",
-    "service=shop",
-    "network=front",
-    "network=back",
-    "label=tier",
-    "label=tier=a",
-    "label=tier=b,network=front",
-    "name=api",
-    "name=api,network=back",
-    "name=db",
-    "name=batch",
+cases![
+    packets_follow_the_verdict,
+    docker_packets_follow_the_verdict
 ];
-const ADDRESSES: [&str; 5] = [
-    "hosts",
-    "outside",
-    "outside",
-    "10.70.0.0/30",
-    "10.71.0.0/24",
-];
+
+const OUTSIDE_ADDRESS: &str = "198.18.0.254";
+/// Clients of published ports: outside, each host, and all of them.
+const CLIENTS: [&str; 4] = [OUTSIDE_ADDRESS, "198.18.0.1", "198.18.0.2", "198.18.0.0/24"];
 const PORTS: [&str; 7] = [
     "",
     "",
@@ -51,59 +40,104 @@ enum Step {
     Update,
     Audit,
     Remove,
-    /// Names the outside client of a port with `source=preserve`.
+    /// Names a client of a port with `source=preserve`.
     Subnet,
     Label,
     Replace,
     Restart,
 }
 
-struct Generator {
+struct Generator<S> {
     random: Random,
-    world: World,
+    clients: Clients,
+    world: S,
     policies: Vec<String>,
 }
 
 fn packets_follow_the_verdict() -> Result<()> {
-    let seed = Random::seed()?;
-    let mut generator = Generator {
-        random: Random::new(seed),
-        world: World::up()?,
-        policies: Vec::new(),
-    };
-    let expectations = generator.world.expectations()?;
-    ensure!(expectations.values().flatten().all(|it| it.is_open));
-    generator
-        .world
-        .verify(&expectations)
-        .context("without policies")?;
-    let mut closed = 0;
-    for (round, step) in STEPS
-        .iter()
-        .cycle()
-        .take(STEPS.len().max(faults()?))
-        .enumerate()
-    {
-        closed += generator.round(*step, round).with_context(|| {
-            let policies = generator
-                .world
-                .cluster
-                .json(1, "policy ls")
-                .unwrap_or_default();
-            format!("{SEED_VARIABLE}={seed}, round {round}, {step:?}: {policies}")
-        })?;
-    }
-    ensure!(closed > 0, "{SEED_VARIABLE}={seed} has closed nothing");
-    while !generator.policies.is_empty() {
-        generator.remove_oldest()?;
-        generator.verify().context("while the policies go")?;
-    }
-    Ok(())
+    generate::<World>()
 }
 
-impl Generator {
+fn docker_packets_follow_the_verdict() -> Result<()> {
+    generate::<DockerWorld>()
+}
+
+fn generate<S: Scene>() -> Result<()> {
+    let (seed, world) = (Random::seed()?, S::up()?);
+    let mut generator = Generator {
+        random: Random::new(seed),
+        clients: world.clients()?,
+        world,
+        policies: Vec::new(),
+    };
+    let result = generator
+        .change_policies()
+        .and_then(|()| generator.follow_suggestion().context("with the suggestion"));
+    result.with_context(|| {
+        let policies = generator
+            .world
+            .cluster()
+            .weft(1, "policy ls")
+            .unwrap_or_default();
+        format!("{SEED_VARIABLE}={seed}: {policies}")
+    })
+}
+
+impl<S: Scene> Generator<S> {
+    fn change_policies(&mut self) -> Result<()> {
+        self.world.cluster().settle(1)?;
+        ensure!(self.verify().context("without policies")? == 0);
+        let mut closed = 0;
+        for (round, step) in STEPS
+            .iter()
+            .cycle()
+            .take(STEPS.len().max(faults()?))
+            .enumerate()
+        {
+            closed += self
+                .round(*step, round)
+                .with_context(|| format!("round {round}, {step:?}"))?;
+        }
+        ensure!(closed > 0, "nothing was closed");
+        while !self.policies.is_empty() {
+            self.remove_oldest()?;
+            self.verify().context("while the policies go")?;
+        }
+        Ok(())
+    }
+
+    /// Some connections are idle throughout the recording, and others begin and end within it.
+    fn follow_suggestion(&mut self) -> Result<()> {
+        let (idle, brief) = (
+            self.some_paths(|it| !it.is_udp)?,
+            self.some_paths(|_| true)?,
+        );
+        self.clients.verify(&idle)?;
+        for network in ["front", "back"] {
+            self.weft(&format!("network update {network} --flows"))?;
+        }
+        let cluster = self.world.cluster();
+        cluster.settle(1)?;
+        self.weft("flows --duration 1ms")?;
+        self.world.clients()?.verify(&brief)?;
+        let suggested = cluster.weft(1, "policy suggest --duration 1ms")?;
+        cluster.sh(1, &["sh", "-ec", &suggested])?;
+        self.clients.verify(&idle).context("idle connections")?;
+        self.clients.verify(&brief).context("brief connections")?;
+        ensure!(self.verify()? > 0, "it has closed nothing");
+        Ok(())
+    }
+
+    fn some_paths(&mut self, is_eligible: fn(&Target) -> bool) -> Result<Expectations> {
+        let mut paths = self.world.expectations()?;
+        for targets in paths.values_mut() {
+            targets.retain(|it| is_eligible(it) && self.random.below(6) == 0);
+        }
+        Ok(paths)
+    }
+
     fn weft(&self, command: &str) -> Result<()> {
-        self.world.cluster.weft(1, command).map(drop)
+        self.world.cluster().weft(1, command).map(drop)
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
@@ -111,17 +145,16 @@ impl Generator {
     }
 
     fn peer(&mut self, list: &str) -> String {
-        let outside = self.world.addresses[2];
         match self.random.below(10) {
             0 if list.starts_with("allow") => "none".to_owned(),
-            1 if list.ends_with("to") => format!("{outside},port={HOST_PORT}"),
-            2..=4 => format!("{}{}", self.pick(&ADDRESSES), self.pick(&PORTS)),
-            _ => format!("{}{}", self.pick(&SELECTORS), self.pick(&PORTS)),
+            1 if list.ends_with("to") => format!("{OUTSIDE_ADDRESS},port={HOST_PORT}"),
+            2..=4 => format!("{}{}", self.pick(S::PEERS), self.pick(&PORTS)),
+            _ => format!("{}{}", self.pick(S::SELECTORS), self.pick(&PORTS)),
         }
     }
 
     fn rules(&mut self) -> String {
-        let mut flags = format!("--for {}", self.pick(&SELECTORS));
+        let mut flags = format!("--for {}", self.pick(S::SELECTORS));
         for _ in 0..=self.random.below(2) {
             let list = self.pick(&[
                 "allow-from",
@@ -141,13 +174,13 @@ impl Generator {
     /// Returns the number of closed paths.
     fn round(&mut self, step: Step, round: usize) -> Result<usize> {
         let (rules, known) = (self.rules(), self.random.index(self.policies.len().max(1)));
-        let container = self.random.index(CONTAINERS.len());
-        let (name, host, networks, _) = CONTAINERS[container];
+
         match step {
             Step::Create | Step::Subnet => {
-                let client = self.world.addresses[2];
+                let client = self.pick(&CLIENTS);
                 let subnet = format!(
-                    "--for service=shop --{}-from {client}",
+                    "--for {} --{}-from {client}",
+                    S::PUBLISHED,
                     self.pick(&["allow", "deny"])
                 );
                 let rules = if matches!(step, Step::Subnet) {
@@ -176,21 +209,24 @@ impl Generator {
             }
             Step::Label => {
                 let tier = self.pick(&["a", "b", "c"]);
-                self.weft(&format!(
-                    "endpoint update {name}.{} --label-add tier={tier}",
-                    networks[0]
-                ))?;
-                self.world.cluster.settle(1)?;
+                self.world.relabel(&mut self.random, tier)?;
+                self.world.cluster().settle(1)?;
             }
-            Step::Replace => self.world.replace(container)?,
+            Step::Replace => {
+                self.clients = Clients::default();
+                self.world.replace(&mut self.random)?;
+                self.clients = self.world.clients()?;
+                self.world.cluster().settle(1)?;
+            }
             Step::Restart => {
+                let host = self.pick(&[1, 2]);
                 let expectations = self.world.expectations()?;
-                self.world.cluster.host(host)?.kill_agent()?;
-                self.world
+                self.world.cluster().host(host)?.kill_agent()?;
+                self.clients
                     .verify(&expectations)
                     .context("without the agent")?;
-                self.world.cluster.start_agent(host)?;
-                self.world.cluster.settle(host)?;
+                self.world.cluster().start_agent(host)?;
+                self.world.cluster().settle(host)?;
             }
         }
         self.verify()
@@ -205,7 +241,7 @@ impl Generator {
     /// Returns the number of closed paths.
     fn verify(&mut self) -> Result<usize> {
         let expectations = self.world.expectations()?;
-        self.world.verify(&expectations)?;
+        self.clients.verify(&expectations)?;
         Ok(expectations
             .values()
             .flatten()

@@ -1,9 +1,17 @@
 //! Network policy. `tasks::policy` covers stacks.
 
 mod commands;
+mod docker;
+mod docker_world;
 mod generated;
 mod lifecycle;
+mod scene;
 mod world;
 
 /// Test cases of this folder.
-pub(crate) const CASES: &[&[crate::Case]] = &[generated::CASES, lifecycle::CASES, commands::CASES];
+pub(crate) const CASES: &[&[crate::Case]] = &[
+    generated::CASES,
+    lifecycle::CASES,
+    commands::CASES,
+    docker::CASES,
+];

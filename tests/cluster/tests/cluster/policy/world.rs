@@ -1,19 +1,22 @@
 //! A manager, a worker and their containers, with every path between them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context, Result, ensure};
-use weft_api::types::{Endpoint, PolicyCheckRequest, PolicyOutcome};
+use anyhow::Result;
+use weft_api::types::Endpoint;
 use weft_cluster_tests::api::Api;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
 use weft_cluster_tests::eventually;
+use weft_cluster_tests::random::Random;
 use weft_cluster_tests::reach::Target;
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::weft::probe_exe;
 
+use super::scene::{Clients, Expectations, HOST_PORT, Scene, target};
+
 /// Name, host, networks and further options.
-pub(super) const CONTAINERS: [(&str, usize, &[&str], &str); 6] = [
+const CONTAINERS: [(&str, usize, &[&str], &str); 6] = [
     ("web1", 1, &["front"], "--service web -l tier=a"),
     ("web2", 2, &["front"], "--service web -l tier=b"),
     ("api", 2, &["front", "back"], "-l tier=a"),
@@ -21,8 +24,6 @@ pub(super) const CONTAINERS: [(&str, usize, &[&str], &str); 6] = [
     ("job", 2, &["back"], "--alias batch"),
     ("shop", 1, &["front"], "--service shop"),
 ];
-/// Port of the servers on the hosts and outside.
-pub(super) const HOST_PORT: u16 = 7000;
 /// Port of the hosts, whether it is UDP, and the containers' port.
 const PUBLISHED: [(u16, bool, u16); 4] = [
     (8080, false, 80),
@@ -53,43 +54,14 @@ pub(super) fn serve_on(cluster: &Cluster, host: usize, port: u16) -> Result<Talk
     Talk::start(cluster, host, &[], &["serve", "outside", &port.to_string()])
 }
 
-/// The targets of each client.
-pub(super) type Expectations = BTreeMap<&'static str, Vec<Target>>;
-
 pub(super) struct World {
-    clients: BTreeMap<&'static str, Talk>,
     _servers: Vec<Talk>,
-    pub(super) cluster: Cluster,
+    cluster: Cluster,
     /// Addresses of h1, h2 and the host outside.
-    pub(super) addresses: [IpAddr; 3],
+    addresses: [IpAddr; 3],
 }
 
 impl World {
-    pub(super) fn up() -> Result<Self> {
-        let cluster = manager_and_worker()?;
-        for command in [
-            "network create front --ipv6 --fast-path --subnet 10.70.0.0/24",
-            "network create back --encrypted --subnet 10.71.0.0/24",
-            "service create web --network front -p 8080:80 -p 8080:80/udp -p published=8081,target=81,source=snat \
-             -p published=8082,target=82,source=proxy-v2",
-            "service create shop --network front -p 9080:80",
-        ] {
-            cluster.weft(1, command)?;
-        }
-        let servers = [1, 2, OUTSIDE].map(|host| serve_on(&cluster, host, HOST_PORT));
-        let [h1, h2, outside] =
-            [1, 2, OUTSIDE].map(|host| cluster.host(host).map(|it| it.address().into()));
-        let mut world = Self {
-            clients: BTreeMap::new(),
-            _servers: servers.into_iter().collect::<Result<_>>()?,
-            addresses: [h1?, h2?, outside?],
-            cluster,
-        };
-        (0..CONTAINERS.len()).try_for_each(|index| world.start(index))?;
-        world.connect()?;
-        Ok(world)
-    }
-
     fn start(&self, index: usize) -> Result<()> {
         let (name, host, networks, options) = CONTAINERS[index];
         let options = format!(
@@ -106,36 +78,96 @@ impl World {
         })?;
         Ok(())
     }
+}
 
-    /// Replaces a container, which ends all open connections.
-    pub(super) fn replace(&mut self, index: usize) -> Result<()> {
+impl Scene for World {
+    const SELECTORS: &[&str] = &[
+        "containers",
+        "service=web",
+        "service=shop",
+        "network=front",
+        "network=back",
+        "label=tier",
+        "label=tier=a",
+        "label=tier=b,network=front",
+        "name=api",
+        "name=api,network=back",
+        "name=db",
+        "name=batch",
+    ];
+    const PEERS: &[&str] = &[
+        "hosts",
+        "outside",
+        "outside",
+        "10.70.0.0/30",
+        "10.71.0.0/24",
+    ];
+    const PUBLISHED: &str = "service=shop";
+
+    fn up() -> Result<Self> {
+        let cluster = manager_and_worker()?;
+        for command in [
+            "network create front --ipv6 --fast-path --subnet 10.70.0.0/24",
+            "network create back --encrypted --subnet 10.71.0.0/24",
+            "service create web --network front -p 8080:80 -p 8080:80/udp -p published=8081,target=81,source=snat \
+             -p published=8082,target=82,source=proxy-v2",
+            "service create shop --network front -p 9080:80",
+        ] {
+            cluster.weft(1, command)?;
+        }
+        let servers = [1, 2, OUTSIDE].map(|host| serve_on(&cluster, host, HOST_PORT));
+        let [h1, h2, outside] =
+            [1, 2, OUTSIDE].map(|host| cluster.host(host).map(|it| it.address().into()));
+        let world = Self {
+            _servers: servers.into_iter().collect::<Result<_>>()?,
+            addresses: [h1?, h2?, outside?],
+            cluster,
+        };
+        (0..CONTAINERS.len()).try_for_each(|index| world.start(index))?;
+
+        Ok(world)
+    }
+
+    fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    fn relabel(&self, random: &mut Random, tier: &str) -> Result<()> {
+        let (name, _, networks, _) = CONTAINERS[random.index(CONTAINERS.len())];
+        let command = format!(
+            "endpoint update {name}.{} --label-add tier={tier}",
+            networks[0]
+        );
+        self.cluster.weft(1, &command).map(drop)
+    }
+
+    fn replace(&mut self, random: &mut Random) -> Result<()> {
+        let index = random.index(CONTAINERS.len());
         let (name, host, networks, _) = CONTAINERS[index];
-        self.clients.clear();
         for network in networks {
             self.cluster
                 .weft(host, &format!("detach {name}.{network}"))?;
         }
-        self.start(index)?;
-        self.connect()
+        self.start(index)
     }
 
-    fn connect(&mut self) -> Result<()> {
+    fn clients(&self) -> Result<Clients> {
+        let mut clients = BTreeMap::new();
         for (name, host, networks, _) in CONTAINERS {
             let through = ["weft", "exec", &format!("{name}.{}", networks[0]), "--"];
-            self.clients.insert(
+            clients.insert(
                 name,
                 Talk::start(&self.cluster, host, &through, &["reach"])?,
             );
         }
-        self.clients.insert(
+        clients.insert(
             "outside",
             Talk::start(&self.cluster, OUTSIDE, &[], &["reach"])?,
         );
-        self.cluster.settle(1)
+        Ok(Clients(clients))
     }
 
-    /// Asks `weft policy check` about every path.
-    pub(super) fn expectations(&self) -> Result<Expectations> {
+    fn expectations(&self) -> Result<Expectations> {
         let api = self.cluster.api(1)?;
         let oracle = Oracle {
             endpoints: api.endpoints()?,
@@ -152,12 +184,22 @@ impl World {
             for (address, is_udp) in paths.filter(|path| *path != (self.addresses[host - 1], true))
             {
                 let address = SocketAddr::new(address, HOST_PORT);
-                targets.extend(oracle.target(name, (address, is_udp), &[address.to_string()])?);
+                targets.extend(target(
+                    &oracle.api,
+                    name,
+                    (address, is_udp),
+                    &[address.to_string()],
+                )?);
             }
             // Its only backend has one verdict.
             for address in self.addresses[..2].iter().filter(|_| name != "shop") {
                 let address = SocketAddr::new(*address, 9080);
-                targets.extend(oracle.target(name, (address, false), &[address.to_string()])?);
+                targets.extend(target(
+                    &oracle.api,
+                    name,
+                    (address, false),
+                    &[address.to_string()],
+                )?);
             }
             all.insert(name, targets);
         }
@@ -168,30 +210,22 @@ impl World {
         for host in &self.addresses[..2] {
             for (published, is_udp, port) in PUBLISHED {
                 let backends = ["web1", "web2"].map(|name| format!("{name}:{port}"));
-                targets.extend(oracle.target(
+                targets.extend(target(
+                    &oracle.api,
                     &client,
                     ((*host, published).into(), is_udp),
                     &backends,
                 )?);
             }
             let address = SocketAddr::new(*host, 9080);
-            targets.extend(oracle.target(&client, (address, false), &[address.to_string()])?);
+            targets.extend(target(
+                &oracle.api,
+                &client,
+                (address, false),
+                &[address.to_string()],
+            )?);
         }
         Ok(all)
-    }
-
-    /// Sends real packets on all paths, also through the sockets that have worked in the last round.
-    pub(super) fn verify(&mut self, expectations: &Expectations) -> Result<()> {
-        for (name, client) in &mut self.clients {
-            client.send(&serde_json::to_string(&expectations[name])?)?;
-        }
-        let mut surprises = Vec::new();
-        for (name, client) in &mut self.clients {
-            let found: Vec<String> = serde_json::from_str(&client.line()?)?;
-            surprises.extend(found.iter().map(|it| format!("{name}: {it}")));
-        }
-        ensure!(surprises.is_empty(), "{}", surprises.join("\n"));
-        Ok(())
     }
 }
 
@@ -201,35 +235,6 @@ struct Oracle {
 }
 
 impl Oracle {
-    /// Returns `None` if the verdicts on the possible servers differ.
-    fn target(
-        &self,
-        source: &str,
-        (address, is_udp): (SocketAddr, bool),
-        servers: &[String],
-    ) -> Result<Option<Target>> {
-        let mut verdicts = BTreeSet::new();
-        for server in servers {
-            let request = PolicyCheckRequest {
-                source: source.to_owned(),
-                destination: format!("{server}{}", if is_udp { "/udp" } else { "" }),
-                ipv6: false,
-            };
-            let check = self
-                .api
-                .ask(async |client| client.policy_check(&request).await);
-            verdicts.insert(
-                check.with_context(|| format!("{request:?}"))?.outcome != PolicyOutcome::Denied,
-            );
-        }
-        let is_open = verdicts.pop_first().filter(|_| verdicts.is_empty());
-        Ok(is_open.map(|is_open| Target {
-            address,
-            is_udp,
-            is_open,
-        }))
-    }
-
     /// Lists the addresses of the other containers, and the virtual IPs of `web`.
     fn within_networks(&self, source: &str) -> Result<Vec<Target>> {
         let (own, mut others): (Vec<_>, Vec<_>) =
@@ -267,7 +272,12 @@ impl Oracle {
                         .iter()
                         .map(|it| SocketAddr::new(*it, port).to_string()),
                 );
-                targets.extend(self.target(source, ((address, port).into(), is_udp), &servers)?);
+                targets.extend(target(
+                    &self.api,
+                    source,
+                    ((address, port).into(), is_udp),
+                    &servers,
+                )?);
             }
         }
         Ok(targets)

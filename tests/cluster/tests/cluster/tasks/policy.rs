@@ -147,7 +147,10 @@ fn wrong_labels_refuse_the_deployment(swarm: &Swarm) -> Result<()> {
             "--network host --label weft.allow-to=none",
             "cannot enforce a policy on network host",
         ),
-        ("--label weft.allow-to=none", "on network bridge"),
+        (
+            "--network app --label weft.allow-from=service=web,service=cron",
+            "can never match",
+        ),
     ] {
         swarm.fails(1, &format!("{CREATE} --name wrong {options} {IMAGE}"), word)?;
     }
@@ -173,6 +176,12 @@ fn containers_are_selected_by_their_labels(swarm: &Swarm) -> Result<()> {
     swarm.on(1, "weft policy update pay --allow-from outside,port=80")?;
     swarm.until_serves(2, "8090/", "pay")?;
     swarm.on(2, &format!("{ENGINE} network connect bridge pay"))?;
+    let out = format!("{ENGINE} exec pay wget -qO- http://198.18.0.1:8080/ 2>&1 || true");
+    swarm.until_says(2, &out, &["refused"])?;
+    swarm.on(
+        2,
+        &format!("{ENGINE} network create -d macvlan -o parent=eth0 lan; {ENGINE} network connect lan pay"),
+    )?;
     swarm.until_says(
         1,
         "weft policy inspect pay",

@@ -1,0 +1,113 @@
+//! The elements of the host's table: classes by address and by Docker's port.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use weft_netns::nft::MapData;
+use weft_netns::nft::condition::is_family;
+use weft_netns::{Family, octets};
+
+use super::{ENTERING, LEAVING, MASKED, NEIGHBOURS, PROVISIONAL, PROXIED, PROXIED_AT, RELAYED};
+use crate::classes::{CLOSED, Classes};
+use crate::gateway::{GatewayRules, Owner, Passage};
+use crate::table::{TableBuilder, named, port_key};
+use crate::{Direction, Port};
+
+/// Returns a table that lacks its chains.
+pub(super) fn of(rules: &GatewayRules) -> TableBuilder {
+    let mut elements = HostElements {
+        table: TableBuilder::new(is_family).with_shared_sets(),
+        rules,
+        classes: Classes::default(),
+        used: BTreeSet::new(),
+    };
+    for (address, owner) in &rules.owners {
+        elements.add_address(*address, owner.as_ref());
+    }
+    elements.add_docker_ports();
+    elements.table
+}
+
+struct HostElements<'a> {
+    table: TableBuilder,
+    rules: &'a GatewayRules,
+    classes: Classes,
+    used: BTreeSet<u32>,
+}
+
+impl HostElements<'_> {
+    fn class(&mut self, owner: &Owner, passage: Passage) -> u32 {
+        let guard = owner.container.guard_of(owner.interface);
+        if passage == Passage::FromHost && owner.awaits_ports && guard.filters(Direction::From) {
+            return CLOSED;
+        }
+        self.classes.add(
+            guard,
+            passage.direction(),
+            (passage as u8, self.rules.directories.of(passage)),
+        )
+    }
+
+    fn assign(&mut self, map: &str, key: Vec<u8>, class: u32) {
+        self.table.class_element(map, key, class);
+        if class != CLOSED && self.used.insert(class) {
+            self.table.permits(&self.classes, class);
+        }
+    }
+
+    fn add_address(&mut self, address: IpAddr, owner: Option<&Owner>) {
+        let (family, key) = (Family::of(address), octets(address));
+        for passage in LEAVING.into_iter().chain(ENTERING) {
+            let class = owner.map_or(CLOSED, |owner| self.class(owner, passage));
+            self.assign(&named(passage.chain(), family), key.clone(), class);
+        }
+        if owner.is_none_or(|owner| owner.container.guard.is_provisional()) {
+            self.table
+                .element(&named(PROVISIONAL, family), key.clone(), MapData::Other);
+        }
+        let Some(owner) = owner else {
+            return;
+        };
+        let masked = owner.container.masked_ports(owner.interface);
+        for (set, ports) in [(RELAYED, owner.relayed_ports().collect()), (MASKED, masked)] {
+            for port in ports {
+                self.table.element(
+                    &named(set, family),
+                    server_key(address, port),
+                    MapData::Other,
+                );
+            }
+        }
+        if let Some(subnet) = owner.neighbours {
+            let [first, last] =
+                [subnet.network(), subnet.broadcast()].map(|it| [key.clone(), octets(it)].concat());
+            self.table
+                .element(&named(NEIGHBOURS, family), first, MapData::RangeEnd(last));
+        }
+    }
+
+    fn add_docker_ports(&mut self) {
+        for (published, ports) in &self.rules.docker_ports {
+            for (port, owner) in ports {
+                // The packet has the host's port, and the lists name the container's.
+                let class = self.class(owner, Passage::Proxied);
+                let class = self
+                    .classes
+                    .add_for_port(class, Port::new(port.protocol, port.target));
+                let (map, key) = if port.address.is_unspecified() {
+                    (
+                        PROXIED,
+                        port_key(published.protocol, published.number).into(),
+                    )
+                } else {
+                    (PROXIED_AT, server_key(port.address, *published))
+                };
+                self.assign(&named(map, Family::of(port.address)), key, class);
+            }
+        }
+    }
+}
+
+fn server_key(address: IpAddr, port: Port) -> Vec<u8> {
+    [&octets(address)[..], &port_key(port.protocol, port.number)].concat()
+}

@@ -1,0 +1,357 @@
+//! Docker's own bridges, short jobs, and policies from before the upgrade.
+
+use anyhow::{Context, Result, ensure};
+use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
+use weft_cluster_tests::eventually;
+use weft_cluster_tests::talk::Talk;
+
+use super::docker_world::{CREATE, IMAGE, on, start_engines};
+use super::world::{manager_and_worker, serve_on};
+
+cases![
+    bridges_follow_the_policies,
+    earlier_policy_audits_on_bridges
+];
+
+const FAR: &str = "198.18.0.254";
+const WIKI: &str = "
+services:
+  app: {image: box, networks: [front, default]}
+  db: {image: box}
+networks: {front: {external: true}}";
+
+/// Waits until commands on a host print all words, whatever their status.
+fn says(cluster: &Cluster, host: usize, script: &str, words: &[&str]) -> Result<()> {
+    eventually(&format!("{script} says {words:?}"), || {
+        let said = on(cluster, host, &format!("{script} 2>&1 || true"))?;
+        let said = Vec::from_iter(said.split_whitespace()).join(" ");
+        ensure!(words.iter().all(|word| said.contains(word)), "{said}");
+        Ok(())
+    })
+}
+
+/// Returns a command that prints the answer of the server outside.
+fn ask(port: u16) -> String {
+    format!("sh -c 'echo who | busybox nc -w 20 {FAR} {port} || true'")
+}
+
+fn gets_out(cluster: &Cluster, container: &str) -> Result<bool> {
+    Ok(on(
+        cluster,
+        2,
+        &format!("docker exec $(docker ps -qf name=^{container}) {}", ask(80)),
+    )?
+    .contains("outside"))
+}
+
+fn run_job(cluster: &Cluster, name: &str, options: &str, command: &str) -> Result<()> {
+    on(
+        cluster,
+        1,
+        &format!(
+            "{CREATE} --name {name} --mode replicated-job --constraint node.hostname==h2 {options} {IMAGE} {command}"
+        ),
+    )?;
+    says(
+        cluster,
+        1,
+        &format!("docker -H unix:///run/weft/docker.sock service ps {name}"),
+        &["Complete Complete"],
+    )
+}
+
+/// Starts the project `wiki` and the service `lone` on h2.
+fn deploy(cluster: &mut Cluster) -> Result<()> {
+    start_engines(cluster)?;
+    on(
+        cluster,
+        2,
+        &format!("echo '{WIKI}' >compose.yaml; compose -p wiki up --detach"),
+    )?;
+    on(
+        cluster,
+        1,
+        &format!("{CREATE} --name lone --constraint node.hostname==h2 {IMAGE}"),
+    )?;
+    says(
+        cluster,
+        1,
+        &format!("weft policy check lone {FAR}:80"),
+        &["allowed"],
+    )
+}
+
+fn bridges_follow_the_policies() -> Result<()> {
+    let mut cluster = manager_and_worker()?;
+    deploy(&mut cluster)?;
+    let _servers = [80, 81, 82]
+        .into_iter()
+        .map(|port| serve_on(&cluster, OUTSIDE, port))
+        .collect::<Result<Vec<_>>>()?;
+    suggestion_has_short_jobs(&cluster).context("short jobs")?;
+    first_packet_meets_the_rules(&cluster).context("first packets")?;
+    open_connection_is_audited_and_kept(&cluster).context("open connection")?;
+    rest_is_reported(&cluster).context("reports")
+}
+
+/// The jobs reuse one another's addresses, and the recording's own agent restarts.
+fn suggestion_has_short_jobs(cluster: &Cluster) -> Result<()> {
+    let recording = cluster.spawn(
+        1,
+        &[
+            "sh",
+            "-c",
+            "echo $$ >/run/suggest.pid; exec weft policy suggest --duration 1h",
+        ],
+    )?;
+    says(cluster, 2, "nft list tables", &["weft-flows"])?;
+    for (name, options, port) in [
+        ("a", "", 80),
+        ("b", "", 81),
+        ("c", "--network front", 80),
+        ("d", "--network front", 81),
+    ] {
+        run_job(cluster, name, options, &ask(port))?;
+    }
+    on(
+        cluster,
+        2,
+        &format!("compose -p wiki run --rm -T app {}", ask(82)),
+    )?;
+    // The recording gets a report meanwhile too.
+    on(cluster, 1, "weft flows --watch --format json | head -n 3")?;
+    cluster.host(1)?.kill_agent()?;
+    cluster.start_agent(1)?;
+    says(cluster, 1, "nft list tables", &["weft-flows"])?;
+    on(cluster, 1, "kill -INT $(cat suggest.pid)")?;
+    let suggested = recording.wait()?.stdout;
+    for (selector, port) in [
+        ("service=a", 80),
+        ("service=b", 81),
+        ("service=c", 80),
+        ("service=d", 81),
+        ("stack=wiki,name=app", 82),
+    ] {
+        let line = format!("--for {selector} --allow-from none --allow-to internet,port={port}\n");
+        ensure!(suggested.contains(&line), "{selector}: {suggested}");
+    }
+    ensure!(suggested.contains("agent was away"), "{suggested}");
+    cluster.settle(1)
+}
+
+/// A lookup sends its datagram at once, and needs no answer.
+fn first_packet_meets_the_rules(cluster: &Cluster) -> Result<()> {
+    let mut ear = Talk::start(cluster, OUTSIDE, &[], &["hear", "9000"])?;
+    let send = |name: &str| format!("sh -c 'nslookup {name}. {FAR}:9000 & sleep 1'");
+    cluster.weft(1, "policy create jail --for name=app --allow-to none")?;
+    run_job(
+        cluster,
+        "jailed",
+        "--label weft.allow-to=none",
+        &send("jailed"),
+    )?;
+    run_job(
+        cluster,
+        "both",
+        "--label weft.allow-to=none --network front --network bridge",
+        &send("both"),
+    )?;
+    on(
+        cluster,
+        2,
+        &format!("compose -p wiki run --rm -T app {}", send("one-off")),
+    )?;
+    run_job(cluster, "free", "", &send("free"))?;
+    let first = ear.line()?;
+    ensure!(first.contains("free"), "{first:?}");
+    cluster.weft(1, "policy rm jail").map(drop)
+}
+
+fn open_connection_is_audited_and_kept(cluster: &Cluster) -> Result<()> {
+    let _server = Talk::begin(cluster, OUTSIDE, &[], &["push", "9001"])?;
+    cluster.weft(1, "network create back")?;
+    on(
+        cluster,
+        2,
+        "docker run --detach --name proxy --network front box",
+    )?;
+    let netns = on(
+        cluster,
+        2,
+        "docker inspect --format=--net={{.NetworkSettings.SandboxKey}} proxy",
+    )?;
+    let mut client = eventually("the server listens", || {
+        Talk::start(cluster, 2, &["nsenter", &netns], &["pull", FAR, "9001"])
+    })?;
+    cluster.weft(
+        1,
+        "policy create trial --for name=proxy --allow-to none --audit",
+    )?;
+    says(
+        cluster,
+        1,
+        "weft flows --duration 1ms",
+        &["9001/tcp - trial audited"],
+    )?;
+    cluster.weft(1, "policy create other --for name=other --allow-to none")?;
+    eventually("Docker offers the network", || {
+        on(cluster, 2, "docker network connect back proxy")
+    })?;
+    cluster.settle(2)?;
+    ensure!(client.ask()? == "alive");
+    cluster.weft(1, "policy update trial --audit=false")?;
+    ensure!(client.ask()? == "ended");
+    cluster.weft(1, "policy rm trial other").map(drop)
+}
+
+fn rest_is_reported(cluster: &Cluster) -> Result<()> {
+    on(
+        cluster,
+        1,
+        &format!("{CREATE} --name exporter --network host --constraint node.hostname==h1 {IMAGE}"),
+    )?;
+    on(
+        cluster,
+        1,
+        &format!(
+            "{CREATE} --name site --network front -p 8080:80 --label weft.allow-from=service=typo {IMAGE}"
+        ),
+    )?;
+    on(
+        cluster,
+        1,
+        &format!("{CREATE} --name idle --network front --replicas 0 {IMAGE}"),
+    )?;
+    cluster.weft(
+        1,
+        "policy create all --for containers --allow-to none --deny-to 10.0.0.0/8",
+    )?;
+    ensure!(
+        !gets_out(cluster, "lone")?
+            && !gets_out(cluster, "wiki-app")?
+            && gets_out(cluster, "wiki-db")?
+    );
+    let gaps = [
+        "the network host",
+        "on no weft network",
+        "within Docker's bridge",
+    ];
+    for (path, gap) in [
+        format!("exporter {FAR}:80"),
+        format!("wiki-db-1 {FAR}:80"),
+        "wiki-app-1 db:80".to_owned(),
+    ]
+    .iter()
+    .zip(gaps)
+    {
+        says(
+            cluster,
+            2,
+            &format!("weft policy check {path}"),
+            &["not enforced:", gap],
+        )?;
+        let check = cluster.json(1, &format!("policy check {path}"))?;
+        ensure!(
+            check["outcome"] == "allowed" && check["not_enforced"].is_string(),
+            "{check}"
+        );
+    }
+    says(
+        cluster,
+        1,
+        "weft policy check idle site:80",
+        &["denied: policy all"],
+    )?;
+    says(
+        cluster,
+        1,
+        &format!("weft trace lone {FAR}:80"),
+        &["does not reach", "policy all denies it"],
+    )?;
+    says(
+        cluster,
+        1,
+        "weft policy inspect all",
+        &[&gaps[..], &["lone.1.bridge"]].concat(),
+    )?;
+    let mistakes = [
+        "no client is allowed",
+        "service=typo matches no",
+        "10.0.0.0/8 also covers",
+    ];
+    says(
+        cluster,
+        1,
+        "docker -H unix:///run/weft/docker.sock service ps --no-trunc site",
+        &mistakes,
+    )?;
+    says(cluster, 1, "weft doctor", &[gaps, mistakes].concat())?;
+    // The next agent must keep the rules of a task that only Docker can describe.
+    let netns = on(
+        cluster,
+        2,
+        "docker inspect --format=--net={{.NetworkSettings.SandboxKey}} $(docker ps -qf name=^lone)",
+    )?;
+    cluster.host(2)?.kill_agent()?;
+    on(cluster, 2, "kill -STOP $(cat docker/pid)")?;
+    cluster.start_agent(2)?;
+    cluster.settle(2)?;
+    let answer = on(
+        cluster,
+        2,
+        &format!("nsenter {netns} {}; kill -CONT $(cat docker/pid)", ask(80)),
+    )?;
+    ensure!(answer.is_empty(), "{answer}");
+    Ok(())
+}
+
+fn earlier_policy_audits_on_bridges() -> Result<()> {
+    let mut options = options(2)?;
+    options.managers = 1;
+    options
+        .host_args
+        .insert("h1".to_owned(), vec!["--protocol=13".to_owned()]);
+    let mut cluster = Cluster::with(&options)?;
+    deploy(&mut cluster)?;
+    let _server = serve_on(&cluster, OUTSIDE, 80)?;
+    cluster.refused(
+        1,
+        "policy create new --for containers --deny-to internet",
+        1,
+        &["0.5.0 on all nodes"],
+    )?;
+    cluster.weft(
+        1,
+        "policy create old --for containers --allow-to containers",
+    )?;
+    cluster.host(1)?.kill_agent()?;
+    let _upgraded = cluster.spawn(1, &["sh", "-c", "exec weft agent >/run/agent.log 2>&1"])?;
+    eventually("the cluster has the new peers", || {
+        cluster.weft(
+            1,
+            "policy create new --for containers --deny-to internet,port=25",
+        )
+    })?;
+    ensure!(gets_out(&cluster, "lone")? && gets_out(&cluster, "wiki-app")?);
+    says(
+        &cluster,
+        1,
+        &format!("weft policy check lone {FAR}:80"),
+        &["audited:"],
+    )?;
+    says(
+        &cluster,
+        1,
+        "weft flows --duration 1ms --from lone",
+        &["old audited"],
+    )?;
+    says(
+        &cluster,
+        1,
+        "weft doctor",
+        &["policy old for lone.1, wiki-app-1", "only audits"],
+    )?;
+    cluster.weft(1, "policy update old --audit=false")?;
+    ensure!(!gets_out(&cluster, "lone")? && !gets_out(&cluster, "wiki-app")?);
+    Ok(())
+}
