@@ -267,7 +267,7 @@ impl<'a> Checker<'a> {
         if let Some(advice) = gap.map(Unfiltered::advice) {
             self.unfiltered.get_or_insert(PolicyCheck {
                 outcome: Outcome::Allowed,
-                reason: format!("policy {policy} is not enforced on this path: {advice}"),
+                reason: format!("policy {policy} is not enforced here, because {advice}"),
                 policy: Some(policy),
                 not_enforced: Some(advice.reason),
             });

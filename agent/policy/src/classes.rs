@@ -67,6 +67,25 @@ impl Classes {
         number
     }
 
+    /// Returns the class of the connections that pass all of these classes without a record.
+    pub(crate) fn add_common(&mut self, classes: &BTreeSet<u32>) -> u32 {
+        let Some(first) = classes.first() else {
+            return CLOSED;
+        };
+        let common = classes
+            .iter()
+            .fold(self.permits(*first).clone(), |all, class| {
+                all.common(self.permits(*class))
+            });
+        let number = self.numbers.of(classes
+            .iter()
+            .flat_map(|it| it.to_ne_bytes())
+            .chain(*b"common")
+            .collect());
+        self.permits.insert(number, common);
+        number
+    }
+
     pub(crate) fn permits(&self, class: u32) -> &Permits {
         &self.permits[&class]
     }

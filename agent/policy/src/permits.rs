@@ -72,6 +72,27 @@ impl Permits {
         permits
     }
 
+    /// Returns the connections that pass both without a record.
+    pub(crate) fn common(&self, other: &Self) -> Self {
+        let common = self.0.keys().chain(other.0.keys()).map(|prefix| {
+            let pairs = self
+                .of(*prefix)
+                .iter()
+                .flat_map(|one| other.of(*prefix).iter().map(move |other| (one, other)));
+            let ports = pairs
+                .filter(|(one, other)| !one.is_audited && !other.is_audited)
+                .filter_map(|(one, other)| {
+                    Some(PortPermit {
+                        protocols: overlap(&one.protocols, &other.protocols)?,
+                        numbers: overlap(&one.numbers, &other.numbers)?,
+                        is_audited: false,
+                    })
+                });
+            (*prefix, ports.collect())
+        });
+        Self(common.collect())
+    }
+
     /// Gives all ports the verdicts of one.
     pub(crate) fn as_for(&self, port: Port) -> Self {
         let reduced = self.0.iter().map(|(prefix, ports)| {
@@ -117,6 +138,13 @@ impl Guard {
     pub(crate) fn is_open_to(&self, direction: Direction, peer: Peer<'_>) -> bool {
         port_permits(&self.lists(direction, Assumption::Best).towards(peer)) == [EVERY_PORT]
     }
+}
+
+fn overlap<T: Copy + Ord>(
+    one: &RangeInclusive<T>,
+    other: &RangeInclusive<T>,
+) -> Option<RangeInclusive<T>> {
+    Some(*one.start().max(other.start())..=*one.end().min(other.end())).filter(|it| !it.is_empty())
 }
 
 fn port_permits(rules: &PeerRules<'_, '_>) -> Vec<PortPermit> {

@@ -22,7 +22,7 @@ use weft_model::EndpointId;
 use weft_overlay::gateway::layout;
 use weft_overlay::names::DOCKER_GATEWAY;
 use weft_policy::Identity;
-use weft_policy::gateway::{GatewayPolicy, GatewayRules, GuardedContainer, Interface};
+use weft_policy::gateway::{GatewayPolicy, GatewayRules, GuardedContainer, Interface, Owner};
 use weft_policy::survey::{ContainerLink, LinkKind};
 
 pub(crate) use self::plan::GatewayPlan;
@@ -191,7 +191,14 @@ impl GatewayMachine {
             plan.add_leg(container, host);
             plan.add_docker_links(container, &known.links, known.is_starting(container, now));
             plan.add_announced(container, host);
-            awaited = awaited.max(known.awaited(container, now));
+            let own = known.awaited(container, now);
+            if own != Awaited::Nothing {
+                // Its policies are strictest there.
+                plan.rules
+                    .starting
+                    .push(Owner::new(container, Interface::DockerGateway));
+            }
+            awaited = awaited.max(own);
         }
         plan.hold(awaited, host, settled);
         for container in policy

@@ -106,6 +106,8 @@ pub struct GatewayRules {
     pub pinned: BTreeMap<String, DockerLink>,
     /// While a restricted container awaits an interface: the bridges whose new ports are held, and their other ports.
     pub settled: BTreeSet<String>,
+    /// The containers to which a held port may belong. It may open the connections that all of them may.
+    pub starting: Vec<Owner>,
     /// Addresses of starting tasks that have their rules, and therefore pass although their port is held.
     pub announced: BTreeSet<IpAddr>,
 }
@@ -159,6 +161,7 @@ impl GatewayRules {
             docker_ports: BTreeMap::new(),
             pinned: BTreeMap::new(),
             settled: BTreeSet::new(),
+            starting: Vec::new(),
             announced: BTreeSet::new(),
         }
     }

@@ -7,18 +7,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_netns::nft::condition::{is_family, is_frame_of};
 use weft_netns::nft::{
-    Expr, Hook, KeyType, MapData, MapTarget, MetaKey, Register, TableContent, device_key,
-    device_name, priority,
+    CtDirection, CtKey, Expr, Hook, KeyType, MapData, MapTarget, MetaKey, Register, TableContent,
+    Verdict, device_key, device_name, priority,
 };
 use weft_netns::{Family, octets};
 
-use super::host::GATEWAYS;
+use super::host::{GATEWAYS, has_route};
 use super::sandbox::set_mark;
-use super::{ARP, R, TableBuilder, named};
+use super::{ARP, Check, R, TableBuilder, classify, named, set_priority};
+use crate::Direction;
 use crate::gateway::{DockerLink, GatewayRules, Interface};
 
 /// Mark of the frames that may enter the host while new ports are held.
 const MARK_SETTLED: u32 = 0x0784;
+/// Priority of a packet from a held port.
+const IS_HELD: [u8; 4] = (MARK_SETTLED << 16).to_ne_bytes();
+/// The classes of the held ports of each bridge.
+pub(super) const HELD: &str = "held-egress";
+pub(super) const HELD_TO_HOST: &str = "held-to-host";
+const STARTING: &str = "starting";
 const SETTLED: &str = "settled";
 /// Pinned ports: those of Docker's gateway, and those of its other bridges.
 const ON_GATEWAY: &str = "pinned";
@@ -32,9 +39,7 @@ fn is_in(device: MetaKey, set: &str) -> [Expr; 2] {
 /// Adds the hold to the host's table. It runs before all other chains, so that none sees the mark.
 pub(super) fn add_hold(table: &mut TableBuilder, rules: &GatewayRules) {
     const HOLD: &str = "hold";
-    const HELD: &str = "held";
     const ANNOUNCED: &str = "announced";
-    table.map(HELD, &[KeyType::DEVICE], MapTarget::Nothing);
     table.filter(HOLD, Hook::PREROUTING, priority::RAW - 200);
     let is_settled = [R.meta(MetaKey::MARK), R.is(&MARK_SETTLED.to_ne_bytes())];
     table.rule(
@@ -48,24 +53,24 @@ pub(super) fn add_hold(table: &mut TableBuilder, rules: &GatewayRules) {
     );
     table.rule(
         HOLD,
-        &[&[R.meta(MetaKey::INPUT_NAME), R.is_not_in(HELD), Expr::ACCEPT]],
+        &[
+            &classify(R.meta(MetaKey::INPUT_NAME), HELD),
+            &set_priority(IS_HELD),
+        ],
     );
+    table.rule(STARTING, &[&set_priority([0; 4])]);
     for family in Family::ALL {
         let set = named(ANNOUNCED, family);
         table.map(&set, &[KeyType::address(family)], MapTarget::Nothing);
+        let is_announced = [R.source_address(family), R.is_in(&set)];
         table.rule(
-            HOLD,
+            STARTING,
             &[
                 &is_family(family),
-                &[R.source_address(family), R.is_in(&set), Expr::ACCEPT],
+                &is_announced,
+                &[Expr::Verdict(Verdict::Return)],
             ],
         );
-    }
-    // Docker verifies and announces a new address before the container runs.
-    table.accept_discovery(HOLD);
-    table.rule(HOLD, &[&[Expr::DROP]]);
-    for bridge in rules.bridges.intersection(&rules.settled) {
-        table.element(HELD, device_key(bridge), MapData::Other);
     }
     for address in &rules.announced {
         table.element(
@@ -74,6 +79,47 @@ pub(super) fn add_hold(table: &mut TableBuilder, rules: &GatewayRules) {
             MapData::Other,
         );
     }
+    add_held_check(table);
+}
+
+/// Returns the rule that checks the packets of held ports, once they have a flow.
+pub(super) fn check_held() -> [Expr; 3] {
+    [
+        R.meta(MetaKey::PRIORITY),
+        R.is(&IS_HELD),
+        Expr::jump(STARTING),
+    ]
+}
+
+/// Drops what any starting container may not send. The others lose no packet to most policies.
+fn add_held_check(table: &mut TableBuilder) {
+    const ROUTE_UNICAST: u32 = 1;
+    table.chain(STARTING);
+    table.accept_discovery(STARTING);
+    // Nothing has checked the clients of a held port, so it may not reply.
+    let is_request = [R.ct(CtKey::DIRECTION), R.is(&[CtDirection::ORIGINAL.0])];
+    for (map, route) in [(HELD, &has_route(ROUTE_UNICAST)[..]), (HELD_TO_HOST, &[])] {
+        table.class_map(map, KeyType::DEVICE);
+        table.rule(
+            STARTING,
+            &[
+                &is_request,
+                route,
+                &classify(R.meta(MetaKey::INPUT_NAME), map),
+                &[Expr::goto(HELD)],
+            ],
+        );
+    }
+    table.rule(STARTING, &[&[Expr::DROP]]);
+    // No passage has this number. The client repeats its packet, which is then recorded under its own name.
+    table.check(
+        &Check {
+            chain: HELD,
+            direction: Direction::To,
+            tag: u8::MAX,
+        },
+        &Expr::DROP,
+    );
 }
 
 /// Returns the table of family `bridge` for these fields of [`GatewayRules`]; `None` if they need none.

@@ -15,7 +15,7 @@ use weft_netns::nft::{
 };
 use weft_overlay::names::{DOCKER_GATEWAY, HOST_END};
 
-use super::docker::add_hold;
+use super::docker::{add_hold, check_held};
 use super::{Check, R, Record, TableBuilder, classify, named, set_priority};
 use crate::Direction;
 use crate::gateway::{GatewayRules, Passage};
@@ -121,7 +121,7 @@ fn own_address(direction: Direction, family: Family) -> Expr {
     }
 }
 
-fn has_route(kind: u32) -> [Expr; 2] {
+pub(super) fn has_route(kind: u32) -> [Expr; 2] {
     [Expr::RouteType { register: R }, R.is(&kind.to_ne_bytes())]
 }
 
@@ -201,6 +201,9 @@ fn add_entry(table: &mut TableBuilder, direction: Direction, passages: &[Passage
     let next = &direction.to_string();
     table.filter(base, hook, order);
     // Every packet of the host meets these rules, including those of the tunnels.
+    if direction == Direction::To {
+        table.rule(base, &[&check_held()]);
+    }
     table.rule(
         base,
         &[

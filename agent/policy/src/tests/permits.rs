@@ -143,3 +143,28 @@ fn sandbox_has_rules_only_for_its_own_traffic() {
     assert_eq!(restricted("for:name=e3 allow-from:none"), None);
     assert_eq!(restricted("for:label=tier allow-from:none"), Some(1));
 }
+
+#[test]
+fn held_port_has_what_all_starting_containers_have() {
+    let mut random = fastrand::Rng::with_seed(2);
+    for _ in 0..100 {
+        let texts = [(); 2].map(|()| random_policy(&mut random));
+        let both = texts.each_ref().map(|text| {
+            let view = view(&[text]);
+            let guard = PolicySet::of(&view).guard(&[identity(&view, 2)]);
+            Permits::new(&guard, Direction::To, &Directory::beyond_host(&view))
+        });
+        let common = both[0].common(&both[1]);
+        for address in ADDRESSES.map(|it| it.parse().unwrap()) {
+            for (protocol, number) in [(1, 0), (6, 79), (6, 80), (6, 81), (17, 53)] {
+                let outcome = |permits| look_up(permits, address, Port { protocol, number });
+                let passes = both.iter().all(|it| outcome(it) == Outcome::Allowed);
+                assert_eq!(
+                    outcome(&common) != Outcome::Denied,
+                    passes,
+                    "{texts:?} {address}"
+                );
+            }
+        }
+    }
+}

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use weft_netns::nft::MapData;
 use weft_netns::nft::condition::is_family;
+use weft_netns::nft::{MapData, device_key};
 use weft_netns::{Family, octets};
 
 use super::{ENTERING, LEAVING, MASKED, NEIGHBOURS, PROVISIONAL, PROXIED, PROXIED_AT, RELAYED};
 use crate::classes::{CLOSED, Classes};
 use crate::gateway::{GatewayRules, Owner, Passage};
+use crate::table::docker::{HELD, HELD_TO_HOST};
 use crate::table::{TableBuilder, named, port_key};
 use crate::{Direction, Port};
 
@@ -25,6 +26,7 @@ pub(super) fn of(rules: &GatewayRules) -> TableBuilder {
         elements.add_address(*address, owner.as_ref());
     }
     elements.add_docker_ports();
+    elements.add_held();
     elements.table
 }
 
@@ -83,6 +85,21 @@ impl HostElements<'_> {
                 [subnet.network(), subnet.broadcast()].map(|it| [key.clone(), octets(it)].concat());
             self.table
                 .element(&named(NEIGHBOURS, family), first, MapData::RangeEnd(last));
+        }
+    }
+
+    fn add_held(&mut self) {
+        for (map, passage) in [(HELD, Passage::Egress), (HELD_TO_HOST, Passage::ToHost)] {
+            let classes = self
+                .rules
+                .starting
+                .iter()
+                .map(|owner| self.class(owner, passage))
+                .collect();
+            let class = self.classes.add_common(&classes);
+            for bridge in self.rules.bridges.intersection(&self.rules.settled) {
+                self.assign(map, device_key(bridge), class);
+            }
         }
     }
 

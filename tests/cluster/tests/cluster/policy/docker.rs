@@ -161,7 +161,13 @@ fn first_packet_meets_the_rules(cluster: &Cluster) -> Result<()> {
         2,
         &format!("compose -p wiki run --rm -T app {}", send("one-off")),
     )?;
-    run_job(cluster, "free", "", &send("free"))?;
+    // It ends before it would repeat a datagram that the hold has dropped.
+    run_job(
+        cluster,
+        "free",
+        "--label weft.deny-to=metadata",
+        &send("free"),
+    )?;
     let first = ear.line()?;
     ensure!(first.contains("free"), "{first:?}");
     cluster.weft(1, "policy rm jail").map(drop)
