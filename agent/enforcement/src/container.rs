@@ -8,8 +8,8 @@ use anyhow::Result;
 use tracing::debug;
 use weft_model::Endpoint;
 use weft_netns::connections::{self, TcpConnection};
-use weft_netns::conntrack::{Conntrack, Tuple};
-use weft_netns::listeners::{IPPROTO_TCP, listeners};
+use weft_netns::conntrack::{Conntrack, Flow, Tuple};
+use weft_netns::listeners::{IPPROTO_TCP, IPPROTO_UDP, listeners};
 use weft_netns::{NamespaceIdentity, Netns};
 use weft_policy::Port;
 
@@ -109,9 +109,9 @@ pub fn connections(netns: &Netns) -> Result<Vec<Connection>> {
     Ok(sockets.into_iter().map(describe).collect())
 }
 
-/// Aborts the connections of a namespace that have these clients and servers.
-pub(crate) fn abort(netns: Option<Netns>, forbidden: &BTreeSet<(SocketAddr, SocketAddr)>) {
-    let Some(netns) = netns.filter(|_| !forbidden.is_empty()) else {
+/// Aborts the connections of an endpoint's container that have these clients and servers.
+pub(crate) fn abort(row: &Endpoint, forbidden: &BTreeSet<(SocketAddr, SocketAddr)>) {
+    let Some(netns) = open(row).filter(|_| !forbidden.is_empty()) else {
         return;
     };
     match connections(&netns) {
@@ -125,7 +125,7 @@ pub(crate) fn abort(netns: Option<Netns>, forbidden: &BTreeSet<(SocketAddr, Sock
                 .filter(is_forbidden)
                 .for_each(|it| it.abort(&netns));
         }
-        Err(error) => debug!(%error, "cannot read the sockets of forbidden connections"),
+        Err(error) => debug!(endpoint = row.name, %error, "cannot read the sockets of a container"),
     }
 }
 
@@ -142,4 +142,11 @@ pub(crate) fn port_of(tuple: &Tuple) -> Port {
         protocol: tuple.protocol,
         number: tuple.destination.port,
     }
+}
+
+/// Whether a flow may still carry data. The entries of protocols other than TCP and UDP only outlast their packets.
+pub(crate) fn is_in_use(flow: &Flow) -> bool {
+    /// The entry of a mere attempt to connect expires within this time.
+    const ATTEMPT_TIMEOUT_S: u32 = 120;
+    flow.original.protocol == IPPROTO_UDP || flow.is_open_tcp() && flow.left_s > ATTEMPT_TIMEOUT_S
 }

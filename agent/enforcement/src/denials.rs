@@ -6,18 +6,14 @@ use std::time::{Duration, Instant};
 
 use weft_api::types::{Denial, FlowPeer, FlowsRequest, PeerKind};
 use weft_model::{Network, NetworkId};
-use weft_netns::conntrack::Flow;
-use weft_netns::nft::condition::UDP;
 use weft_netns::nft::{Counter, MapData, OwnedTable};
 use weft_policy::gateway::Crossing;
 use weft_policy::sandbox::SandboxPolicy;
 use weft_policy::table::{RECORDS_MAX, Record, TABLE, record_sets};
-use weft_policy::{End, Outcome, Party, Peer, Port, Verdict, verdict};
+use weft_policy::{End, Outcome, Party, Peer, Port, Verdict, likely_verdict, verdict};
 
 /// Time after its last packet for which a denial remains.
 const RETENTION: Duration = Duration::from_secs(3600);
-/// The entry of a mere attempt to connect expires within this time.
-const ESTABLISHED_MIN_S: u32 = 120;
 const ROWS_MAX: usize = 10_000;
 
 /// The last counts of one table's records.
@@ -57,9 +53,11 @@ impl RecordReader {
                 .filter(|last| *last <= packets)
                 .unwrap_or(0);
             if let Some(record) = Record::decode(&element.key).filter(|_| packets > last)
-                && let Some(sighting) = explain(&record)
+                && let Some(mut sighting) = explain(&record)
             {
                 let expected = if record.is_audited {
+                    sighting.verdict =
+                        likely_verdict(sighting.ends[0], sighting.ends[1], sighting.port);
                     Outcome::Audited
                 } else {
                     Outcome::Denied
@@ -166,11 +164,8 @@ pub(crate) struct DenialLedger {
 
 impl DenialLedger {
     /// Keeps an audited connection listed while it is open. The kernel records only first packets.
-    pub(crate) fn add_open(&mut self, flow: &Flow, sighting: &Sighting<'_>) {
-        // Entries of other protocols outlast their use, and may be those of an address's former owner.
-        let is_open =
-            flow.original.protocol == UDP || flow.is_open_tcp() && flow.left_s > ESTABLISHED_MIN_S;
-        if is_open && sighting.verdict.outcome == Outcome::Audited && !sighting.has_unknown_end() {
+    pub(crate) fn add_open(&mut self, sighting: &Sighting<'_>) {
+        if sighting.verdict.outcome == Outcome::Audited && !sighting.has_unknown_end() {
             self.add(sighting, 0);
         }
     }

@@ -79,6 +79,11 @@ impl Enforcer {
                 closed.insert(connection_text(crossing.ends, crossing.port));
             }
         })?;
+        for (_, crossing) in connections::of_proxy(&rules)? {
+            if crossing.verdict().outcome == Outcome::Denied {
+                closed.insert(connection_text(crossing.ends, crossing.port));
+            }
+        }
         for network in index
             .networks_of(node)
             .filter_map(|id| view.networks.get(&id))

@@ -142,9 +142,17 @@ pub(crate) fn label_hash(key: &str, value: Option<&str>) -> String {
 /// Whether a key is one of [`POLICY_LABELS`], or probably a misspelt one.
 pub fn is_policy_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
-    ["weft.allow", "weft.deny", "weft.polic"]
+    let Some(rest) = key
+        .strip_prefix("weft")
+        .and_then(|it| it.strip_prefix(['.', '-', '_']))
+    else {
+        return false;
+    };
+    ["allow", "deny", "polic"]
         .iter()
-        .any(|start| key.starts_with(start))
+        .any(|start| rest.starts_with(start))
+        || rest.ends_with("-from")
+        || rest.ends_with("-to")
 }
 
 /// Returns the labels of a workload's service that describe it to selectors.

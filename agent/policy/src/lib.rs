@@ -40,4 +40,4 @@ pub use identity::Identity;
 pub use peer::{Party, Peer};
 pub use policy::{Policy, PolicySet, has_policies};
 pub use syntax::{PeerEntry, Selector};
-pub use verdict::{End, Outcome, Verdict, final_verdict, verdict};
+pub use verdict::{End, Outcome, Verdict, final_verdict, likely_verdict, verdict};

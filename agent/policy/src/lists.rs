@@ -19,6 +19,8 @@ pub(crate) enum Assumption {
     Worst,
     /// In its favour.
     Best,
+    /// As if they were false.
+    Absent,
 }
 
 impl Assumption {
@@ -27,7 +29,7 @@ impl Assumption {
     }
 
     fn restricts(self, found: Match) -> bool {
-        found != Match::No && (found, self) != (Match::Pending, Self::Best)
+        found > Match::Pending || (found, self) == (Match::Pending, Self::Worst)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::sync::Arc;
 
 use weft_api::types::Advice;
@@ -188,7 +189,11 @@ impl<'a> Reviewer<'a> {
             BTreeSet::from_iter(selector.terms.iter().flat_map(|term| self.in_stacks(term)));
         let remedy = if !similar.is_empty() {
             format!("in a stack, the name is {}", some_of(&similar))
-        } else if selector.terms.len() > 1 {
+        } else if selector
+            .terms
+            .windows(2)
+            .any(|it| discriminant(&it[0]) == discriminant(&it[1]))
+        {
             "commas mean 'and', so write each alternative as a separate entry".to_owned()
         } else {
             "correct it, unless that container starts later".to_owned()

@@ -91,6 +91,11 @@ pub fn final_verdict<'a>(source: End<'a>, destination: End<'a>, port: Port) -> V
     decide(source, destination, port, Assumption::Best)
 }
 
+/// Decides by the facts that have arrived. A short job may end before the others do.
+pub fn likely_verdict<'a>(source: End<'a>, destination: End<'a>, port: Port) -> Verdict<'a> {
+    decide(source, destination, port, Assumption::Absent)
+}
+
 fn decide<'a>(
     source: End<'a>,
     destination: End<'a>,

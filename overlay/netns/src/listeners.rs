@@ -3,6 +3,7 @@
 //! The kernel filters by state before it walks its tables. `/proc/net/tcp` also walks the table of
 //! connections, which has hundreds of thousands of buckets on a large host.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -53,6 +54,17 @@ pub fn listeners(protocol: u8) -> io::Result<Vec<ListeningSocket>> {
         }
     });
     Ok(sockets.collect())
+}
+
+/// Returns the local ports of all sockets of a protocol.
+///
+/// # Errors
+/// As for [`listeners`].
+pub fn used_ports(protocol: u8) -> io::Result<BTreeSet<u16>> {
+    let sockets = dump(protocol, StateFlags::all())?.into_iter();
+    Ok(sockets
+        .map(|socket| socket.header.socket_id.source_port)
+        .collect())
 }
 
 /// Lists the sockets of both IP versions that are in one of these states.

@@ -54,7 +54,9 @@ pub(super) fn revise(
             [client.ip(), server.ip()],
             container::port_of(&flow.original),
         );
-        ledger.add_open(&flow, &sighting);
+        if container::is_in_use(&flow) {
+            ledger.add_open(&sighting);
+        }
         if sighting.verdict.outcome != Outcome::Denied {
             is_final = is_final && (flow.ended || !sighting.is_provisional());
             return;
@@ -75,7 +77,7 @@ pub(super) fn revise(
     })?;
     // The resets pass while their connections are tracked.
     for (row, connections) in by_endpoint.values() {
-        container::abort(container::open(row), connections);
+        container::abort(row, connections);
     }
     conntrack.forget_flows(&forbidden)?;
     Ok(is_final)

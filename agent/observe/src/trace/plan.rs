@@ -78,6 +78,8 @@ pub(super) struct TracePlan {
     published: Option<(u16, SourceMode)>,
     /// Whether Docker publishes that port.
     is_docker_port: bool,
+    /// Whether the destination's name means several services or containers on one network.
+    is_ambiguous: bool,
 }
 
 impl TracePlan {
@@ -181,6 +183,7 @@ impl TracePlan {
             encrypted: false,
             published: None,
             is_docker_port: false,
+            is_ambiguous: false,
         }
     }
 

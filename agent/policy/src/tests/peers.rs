@@ -10,7 +10,9 @@ use super::{identity, labels, put_endpoint, view};
 use crate::Outcome::{Allowed, Denied};
 use crate::gateway::{Directories, GuardedContainer, Interface, Passage};
 use crate::labels::{Claim, container_digest, digest, starting, with_claims};
-use crate::{Direction, Outcome, PolicySet, Port, final_verdict, verdict};
+use crate::{
+    Direction, Outcome, Party, Peer, PolicySet, Port, final_verdict, likely_verdict, verdict,
+};
 
 fn label(view: &mut View, number: u8, pairs: &[(&str, &str)]) {
     put_endpoint(
@@ -205,13 +207,33 @@ fn pod_accepts_the_probes_of_its_own_node() {
         passes(&view, Passage::FromHost, "198.18.0.1")
             && !passes(&view, Passage::Published, "198.18.0.1")
     );
-    let other = crate::Peer {
-        party: &crate::Party::Host("h2".to_owned()),
+    let other = Peer {
+        party: &Party::Host("h2".to_owned()),
         address: None,
     };
     assert!(
         !PolicySet::of(&view)
             .guard(&[identity(&view, 4)])
             .is_open_to(Direction::From, other)
+    );
+}
+
+#[test]
+fn audit_does_not_wait_for_a_name_that_could_permit() {
+    let mut view = view(&[
+        "for:containers allow-to:none audit",
+        "for:name=db allow-to:outside",
+    ]);
+    label(&mut view, 4, &[(LABEL_DIGEST, &starting(""))]);
+    let container =
+        GuardedContainer::new(&PolicySet::of(&view), vec![identity(&view, 4)], &[]).unwrap();
+    let outside = Peer {
+        party: &Party::Outside,
+        address: None,
+    };
+    let [client, server] = container.ends(Interface::Leg, Direction::To, outside);
+    assert_eq!(
+        likely_verdict(client, server, Port::new(Protocol::Tcp, 80)).outcome,
+        Outcome::Audited
     );
 }

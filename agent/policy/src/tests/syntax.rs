@@ -41,6 +41,8 @@ fn labels_are_checked_and_joined_on_one_line() {
     );
     for (label, words) in [
         (("weft.Allow-From", "none"), "is unknown"),
+        (("weft-allow-from", "none"), "is unknown"),
+        (("weft.alow-to", "none"), "is unknown"),
         (("weft.allow-to", " "), "is empty"),
         (("weft.policy", "on"), "audit or enforce"),
         (

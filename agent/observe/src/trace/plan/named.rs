@@ -117,6 +117,7 @@ impl TracePlan {
         for found in meanings {
             let (meaning, on) = (found.meaning(), &found.network.name);
             if found.network.id == network {
+                self.is_ambiguous = true;
                 sentences.push(format!(
                     "{name} is also {meaning} on network {on}, and clients get its address too."
                 ));

@@ -17,6 +17,9 @@ impl TracePlan {
     /// Returns the verdict of the policies. `resolvers` are the hosts' name servers.
     pub(in crate::trace) fn check(&self, scope: &Scope, resolvers: &[IpAddr]) -> PolicyCheck {
         let name = Destination::parse(&self.destination).map_or("", |to| to.name);
+        // The lists are those of the container behind a published port.
+        let server = self.servers.first().filter(|_| self.published.is_some());
+        let name = server.map_or(name, |(row, _)| row.display_name());
         let mut checker = Checker::new(&scope.view, &scope.surveys, [&self.source, name]);
         let (target, port) = (
             self.target.ip(),
@@ -41,7 +44,13 @@ impl TracePlan {
                 checker.add_published(row, client, Port { number, ..port }, self.is_docker_port);
             }
         }
-        checker.finish()
+        let mut check = checker.finish();
+        if self.is_ambiguous && check.outcome != Outcome::Allowed {
+            check.reason += &format!(
+                "; {name} has several meanings on this network, and others may be allowed"
+            );
+        }
+        check
     }
 
     /// Returns whether the path stays on one of the source's networks.
@@ -56,7 +65,12 @@ impl TracePlan {
         let directory = Directory::of_network(view, network, index.endpoints(network.id));
         let client = self.own.iter().find(|row| row.network == network.id);
         let client = client.and_then(|row| Some((&**row, address(row)?)));
-        for (row, _) in &self.servers {
+        for row in self
+            .servers
+            .iter()
+            .map(|(row, _)| row)
+            .chain(&self.backends)
+        {
             // A router receives the destination's address, and a backend its own.
             let to = network
                 .subnet_of(target)

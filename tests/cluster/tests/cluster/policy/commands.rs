@@ -9,6 +9,7 @@ use super::world::manager_and_worker;
 cases![
     mistakes_are_refused_or_reported,
     denials_explain_themselves,
+    shared_name_gets_the_strictest_verdict,
     suggestion_permits_ping
 ];
 
@@ -249,4 +250,32 @@ fn suggestion_permits_ping() -> Result<()> {
     );
     // Firewalls read all tables with nft, which must not fail at these.
     cluster.sh(2, &["nft", "list", "ruleset"]).map(drop)
+}
+
+fn shared_name_gets_the_strictest_verdict() -> Result<()> {
+    let cluster = manager_and_worker()?;
+    cluster.weft(1, "network create app")?;
+    for stack in ["a", "b"] {
+        for role in ["web", "db"] {
+            let options = format!("--alias {role} -l com.docker.stack.namespace={stack}");
+            cluster.backend(1, "app", &format!("{stack}-{role}"), 80, &options)?;
+        }
+    }
+    cluster.weft(
+        1,
+        "policy create apps --for network=app --allow-from own-stack",
+    )?;
+    for (own, other) in [("a", "b"), ("b", "a")] {
+        let client = cluster.client_in(1, &format!("{own}-web"));
+        client.tcp(&cluster.address(1, &format!("{own}-db"))?, 80, 1)?;
+        ensure!(client.is_blocked(&cluster.address(1, &format!("{other}-db"))?, 80)?);
+        prints(
+            &cluster,
+            1,
+            &format!("policy check {own}-web db:80"),
+            1,
+            &["several meanings"],
+        )?;
+    }
+    Ok(())
 }

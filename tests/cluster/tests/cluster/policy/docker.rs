@@ -35,6 +35,16 @@ fn ask(port: u16) -> String {
     format!("sh -c 'echo who | busybox nc -w 20 {FAR} {port} || true'")
 }
 
+/// Returns the option of `nsenter` for a container on h2.
+fn netns(cluster: &Cluster, container: &str) -> Result<String> {
+    let inspect = "docker inspect --format=--net={{.NetworkSettings.SandboxKey}}";
+    on(
+        cluster,
+        2,
+        &format!("{inspect} $(docker ps -qf name=^{container})"),
+    )
+}
+
 fn gets_out(cluster: &Cluster, container: &str) -> Result<bool> {
     Ok(on(
         cluster,
@@ -88,10 +98,59 @@ fn bridges_follow_the_policies() -> Result<()> {
         .into_iter()
         .map(|port| serve_on(&cluster, OUTSIDE, port))
         .collect::<Result<Vec<_>>>()?;
+    client_of_the_proxy_is_listed(&cluster).context("IPv6 client")?;
     suggestion_has_short_jobs(&cluster).context("short jobs")?;
     first_packet_meets_the_rules(&cluster).context("first packets")?;
     open_connection_is_audited_and_kept(&cluster).context("open connection")?;
+    audit_lacks_the_former_owner(&cluster).context("reused address")?;
     rest_is_reported(&cluster).context("reports")
+}
+
+/// It runs first, while the host tracks no IPv6.
+fn client_of_the_proxy_is_listed(cluster: &Cluster) -> Result<()> {
+    on(
+        cluster,
+        2,
+        "ip address add 2001:db8::2/64 dev eth0 nodad; docker run -d --name feed --network front -p 9002:9002 box",
+    )?;
+    on(
+        cluster,
+        OUTSIDE,
+        "ip address add 2001:db8::9/64 dev eth0 nodad",
+    )?;
+    let _server = Talk::start(
+        cluster,
+        2,
+        &["nsenter", &netns(cluster, "feed")?],
+        &["serve", "feed", "9002"],
+    )?;
+    let _idle = Talk::start(cluster, OUTSIDE, &[], &["pull", "2001:db8::2", "9002"])?;
+    let create = "weft policy create feed --for name=feed --allow-from 172.16.0.0/12";
+    says(
+        cluster,
+        1,
+        &format!("{create} --dry-run"),
+        &["would end: 1 2001:db8::9 to feed"],
+    )?;
+    on(cluster, 2, "docker rm --force feed").map(drop)
+}
+
+fn audit_lacks_the_former_owner(cluster: &Cluster) -> Result<()> {
+    let run = "docker run --network front";
+    on(
+        cluster,
+        2,
+        &format!("{run} --rm box sh -c 'nslookup a. {FAR}:9003 & sleep 1'"),
+    )?;
+    cluster.weft(
+        1,
+        "policy create quiet --for name=quiet --allow-to none --audit",
+    )?;
+    on(cluster, 2, &format!("{run} --detach --name quiet box"))?;
+    cluster.settle(2)?;
+    let audited = cluster.weft(1, "flows --duration 1ms --from quiet")?;
+    ensure!(!audited.contains("9003"), "{audited}");
+    cluster.weft(1, "policy rm quiet").map(drop)
 }
 
 /// The jobs reuse one another's addresses, and the recording's own agent restarts.
@@ -181,11 +240,7 @@ fn open_connection_is_audited_and_kept(cluster: &Cluster) -> Result<()> {
         2,
         "docker run --detach --name proxy --network front box",
     )?;
-    let netns = on(
-        cluster,
-        2,
-        "docker inspect --format=--net={{.NetworkSettings.SandboxKey}} proxy",
-    )?;
+    let netns = netns(cluster, "proxy")?;
     let mut client = eventually("the server listens", || {
         Talk::start(cluster, 2, &["nsenter", &netns], &["pull", FAR, "9001"])
     })?;
@@ -293,11 +348,7 @@ fn rest_is_reported(cluster: &Cluster) -> Result<()> {
     )?;
     says(cluster, 1, "weft doctor", &[gaps, mistakes].concat())?;
     // The next agent must keep the rules of a task that only Docker can describe.
-    let netns = on(
-        cluster,
-        2,
-        "docker inspect --format=--net={{.NetworkSettings.SandboxKey}} $(docker ps -qf name=^lone)",
-    )?;
+    let netns = netns(cluster, "lone")?;
     cluster.host(2)?.kill_agent()?;
     on(cluster, 2, "kill -STOP $(cat docker/pid)")?;
     cluster.start_agent(2)?;
