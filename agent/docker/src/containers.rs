@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use serde_json::Value;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 use weft_engine::messages::{blames_weft, lacks_namespace};
 use weft_engine::objects::{Container, Listed, Network};
 use weft_engine::{EngineError, REQUESTS, TIMEOUT};
@@ -108,13 +107,8 @@ impl Containers {
 
     /// Whether a user has stopped the container since its last start. Only Docker's own record has this fact.
     async fn was_stopped(&self, id: &str) -> bool {
-        let Some(dir) = self.driver.containers_dir() else {
-            return false;
-        };
-        let record = tokio::fs::read(dir.join(id).join("config.v2.json")).await;
-        let record = record.inspect_err(|error| debug!(id, %error, "cannot read Docker's record"));
-        let record = serde_json::from_slice::<Value>(&record.unwrap_or_default());
-        record.is_ok_and(|record| record["HasBeenManuallyStopped"] == true)
+        let record = self.driver.record(id).await;
+        record.is_some_and(|record| record["HasBeenManuallyStopped"] == true)
     }
 }
 

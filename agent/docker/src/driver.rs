@@ -17,7 +17,7 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
-use tracing::warn;
+use tracing::{debug, warn};
 use weft_api::lookup;
 use weft_api::plugin::{ContainerNames, PluginBackend, is_refusal};
 use weft_api::types::{ApiError, AttachRequest, ErrorCode, NetworkCreateRequest};
@@ -189,6 +189,13 @@ impl Driver {
     /// Returns the directory that has a directory for each of Docker's containers, if it is known.
     pub(super) fn containers_dir(&self) -> Option<PathBuf> {
         lock(&self.containers_dir).clone()
+    }
+
+    /// Reads Docker's own record of a container, for facts that its API lacks or withholds during a start.
+    pub(super) async fn record(&self, id: &str) -> Option<Value> {
+        let record = tokio::fs::read(self.containers_dir()?.join(id).join("config.v2.json")).await;
+        let record = record.inspect_err(|error| debug!(id, %error, "cannot read Docker's record"));
+        serde_json::from_slice(&record.ok()?).ok()
     }
 
     pub(super) fn set_containers_dir(&self, dir: Option<PathBuf>) {

@@ -18,7 +18,7 @@ use tracing::{debug, warn};
 use weft_api::lookup;
 use weft_api::types::ApiError;
 use weft_base::mutex::lock;
-use weft_engine::objects::{Listed, RequestedAddresses};
+use weft_engine::objects::{Listed, Network, RequestedAddresses};
 use weft_engine::{DURING_CALL, EngineError};
 use weft_model::{Endpoint, Hold, Labels, NetworkId};
 use weft_netns::IFNAME_MAX;
@@ -59,6 +59,8 @@ struct Newcomer {
     /// Docker's name of the network.
     network: String,
     requested: RequestedAddresses,
+    /// Its host name and its aliases on the network, if Docker's record has them.
+    aliases: Option<Vec<String>>,
     /// Its other weft networks.
     networks: BTreeSet<NetworkId>,
 }
@@ -97,7 +99,8 @@ impl Driver {
         if let Some(newcomer) = newcomer.as_ref().filter(|_| !row.is_of_task()) {
             self.admit(&row, newcomer).await?;
         }
-        self.daemon.programmed(&row).await?;
+        // With its names, so that it starts under its own policies.
+        self.daemon.programmed(&self.daemon.row(row.id)?).await?;
         let ((finished, done), stop) = (oneshot::channel(), CancellationToken::new());
         let mut all = lock(&self.joining);
         let joining = all.entry(join.endpoint).or_default();
@@ -139,9 +142,15 @@ impl Driver {
             };
             applicant.join().await?;
         }
-        let mut names = self.names(row, &newcomer.identity, &[]);
-        // Docker reveals the aliases only after the start.
-        names.digest = names.digest.as_deref().map(weft_policy::labels::starting);
+        let mut names = self.names(
+            row,
+            &newcomer.identity,
+            newcomer.aliases.as_deref().unwrap_or_default(),
+        );
+        if newcomer.aliases.is_none() {
+            // Docker's API reveals them only after the start. Until then, every `name=` policy restricts the container.
+            names.digest = names.digest.as_deref().map(weft_policy::labels::starting);
+        }
         self.daemon.name(row.id, &names).await.map(drop)
     }
 
@@ -174,7 +183,13 @@ impl Driver {
         };
         let mut connections = container.network_settings.networks.into_iter();
         let connection = connections.find(|(key, _)| network.is_called(key));
+        // Docker records the new network of a running container only afterwards.
+        let record = self
+            .record(&container.id)
+            .await
+            .filter(|_| !matches!(container.state.as_str(), "running" | "paused"));
         Ok(Some(Newcomer {
+            aliases: record.and_then(|record| recorded_aliases(&record, &network)),
             id: container.id,
             identity,
             network: network.name,
@@ -240,6 +255,23 @@ impl Driver {
             self.correct_hosts(dir.join(container).join("hosts")).await;
         }
     }
+}
+
+/// Returns `None` unless the record has the expected form.
+fn recorded_aliases(record: &Value, network: &Network) -> Option<Vec<String>> {
+    let connections = record["NetworkSettings"]["Networks"].as_object()?;
+    let mut own = connections
+        .iter()
+        .filter(|(key, _)| network.is_called(key))
+        .peekable();
+    own.peek()?;
+    let mut names = vec![record["Config"]["Hostname"].as_str()?.to_owned()];
+    for (_, connection) in own {
+        let aliases: Option<Vec<String>> =
+            serde_json::from_value(connection.get("Aliases")?.clone()).ok()?;
+        names.extend(aliases.unwrap_or_default());
+    }
+    Some(names)
 }
 
 /// Returns the start of an interface's name, to which Docker can append a digit.

@@ -229,6 +229,17 @@ fn first_packet_meets_the_rules(cluster: &Cluster) -> Result<()> {
     )?;
     let first = ear.line()?;
     ensure!(first.contains("free"), "{first:?}");
+    let mut ear = Talk::start(cluster, OUTSIDE, &[], &["hear", "9004"])?;
+    for (alias, wait) in [("app", ""), ("other", ""), ("late", "sleep 2;")] {
+        let send = format!("{wait} nslookup {alias}. {FAR}:9004 & sleep 1");
+        on(
+            cluster,
+            2,
+            &format!("docker run --rm --network front --network-alias {alias} box sh -c '{send}'"),
+        )?;
+    }
+    let first = ear.line()?;
+    ensure!(first.contains("other"), "{first:?}");
     cluster.weft(1, "policy rm jail").map(drop)
 }
 
