@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use weft_api::lookup;
 use weft_api::types::{ApiError, Denial, FlowReport, FlowsRequest, Warning};
+use weft_model::protocol::BRIDGE_POLICIES;
 use weft_model::{NetworkId, NodeId, View};
 use weft_policy::survey::NO_NETWORK;
 
@@ -210,10 +211,22 @@ impl Gathering {
                 row.driver.name()
             )
         });
+        let older = scope
+            .view
+            .nodes
+            .values()
+            .filter(|row| self.query.by_selector && row.protocol < BRIDGE_POLICIES);
+        let older = older.map(|row| {
+            format!(
+                "{} misses idle connections and short jobs; upgrade it",
+                row.name
+            )
+        });
         let all = is_partial
             .then(|| scope.restriction())
             .into_iter()
-            .chain(segments);
+            .chain(segments)
+            .chain(older);
         all.map(|message| Warning::new(None, message)).collect()
     }
 }

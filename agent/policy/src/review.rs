@@ -108,7 +108,7 @@ pub fn admit(view: &View, row: &weft_model::Policy) -> Result<(), ApiError> {
         .filter_map(|it| it.service);
     let services = Vec::from_iter(services);
     let refusal = refusal(view, &policy, services.iter().flat_map(|it| &it.ports));
-    refusal.map_or(Ok(()), |advice| {
+    contradiction(&policy).or(refusal).map_or(Ok(()), |advice| {
         Err(ApiError::advised(ErrorCode::Invalid, advice))
     })
 }
@@ -126,7 +126,15 @@ pub fn admit_labels(
     let Some(policy) = Policy::of_labels(service, &Policy::checked_labels(labels)?) else {
         return Ok(None);
     };
-    match refusal(view, &policy, ports.iter()) {
+    // A service that has such labels already must still scale and get new images.
+    let stored = view
+        .services
+        .values()
+        .find(|row| row.name == service)
+        .and_then(Policy::of_service);
+    let mistake =
+        contradiction(&policy).filter(|_| stored.is_none_or(|it| it.rules != policy.rules));
+    match mistake.or_else(|| refusal(view, &policy, ports.iter())) {
         Some(advice) => Err(advice.to_string()),
         None => Ok(Some(policy)),
     }
@@ -152,16 +160,6 @@ fn refusal<'a>(
             UPGRADE,
         ));
     }
-    // The parser accepts these, because earlier releases have stored them.
-    if let Some((key, text)) = policy
-        .all_selectors()
-        .find_map(|it| Some((it.contradiction()?, &it.text)))
-    {
-        return Some(advice(
-            format!("`{text}` can never match: commas mean 'and', and an endpoint has one {key}"),
-            "separate alternatives with a space in a label, or repeat the flag",
-        ));
-    }
     let mut terms = policy.all_selectors().flat_map(|selector| &selector.terms);
     let shared = terms.find_map(|term| {
         let mut networks = view.networks.values().filter(|row| row.driver.is_shared());
@@ -170,4 +168,15 @@ fn refusal<'a>(
     });
     let shared = shared.map(|row| Unfiltered::Segment(row).advice());
     shared.or_else(|| ports.find_map(|port| hidden_clients(view, policy, port)))
+}
+
+/// Describes a selector that can never match. The parser accepts it, because earlier releases have stored such.
+fn contradiction(policy: &Policy) -> Option<Advice> {
+    let (key, text) = policy
+        .all_selectors()
+        .find_map(|it| Some((it.contradiction()?, &it.text)))?;
+    Some(advice(
+        format!("`{text}` can never match: commas mean 'and', and an endpoint has one {key}"),
+        "separate alternatives with a space in a label, or repeat the flag",
+    ))
 }

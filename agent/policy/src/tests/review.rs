@@ -4,7 +4,7 @@ use weft_model::{Change, LABEL_STACK, Service, SourceMode, samples};
 
 use super::{labels, put_service, row, view};
 use crate::mistakes::Reviewer;
-use crate::review::{admit, review};
+use crate::review::{admit, admit_labels, review};
 use crate::survey::Surveys;
 
 #[test]
@@ -138,4 +138,21 @@ fn probable_mistakes_are_named() {
             "{found:?}"
         );
     }
+}
+
+#[test]
+fn service_may_keep_the_labels_that_an_earlier_release_has_accepted() {
+    let (mut view, labels) = (
+        view(&[]),
+        labels(&[("weft.allow-from", "service=a,service=b")]),
+    );
+    assert!(admit_labels(&view, "s1", &labels, &[]).is_err());
+    put_service(
+        &mut view,
+        Service {
+            labels: labels.clone(),
+            ..samples::service(1, &[1])
+        },
+    );
+    assert!(admit_labels(&view, "s1", &labels, &[]).is_ok());
 }
