@@ -228,7 +228,7 @@ impl GatewayEnforcer {
         };
         if let Ok(table) = self.inet.open() {
             self.records.read(table, ledger, |record| {
-                rules.recorded(record).map(Sighting::at_gateway)
+                record.crossing(rules).map(Sighting::at_gateway)
             });
         }
     }

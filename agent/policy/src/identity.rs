@@ -35,6 +35,27 @@ impl Match {
     }
 }
 
+/// How to count the facts that are [pending](Match::Pending).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Assumption {
+    /// Against the connection.
+    Worst,
+    /// In its favour.
+    Best,
+    /// As if they were false.
+    Absent,
+}
+
+impl Assumption {
+    pub(crate) fn permits(self, found: Match) -> bool {
+        found == Match::Yes || (found, self) == (Match::Pending, Self::Best)
+    }
+
+    pub(crate) fn restricts(self, found: Match) -> bool {
+        found > Match::Pending || (found, self) == (Match::Pending, Self::Worst)
+    }
+}
+
 /// The stack or Compose project of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stack {

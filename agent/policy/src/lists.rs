@@ -6,32 +6,11 @@ use ipnet::IpNet;
 use weft_netns::Family;
 use weft_netns::nft::condition::{TCP, UDP};
 
-use crate::identity::Match;
+use crate::identity::{Assumption, Match};
 use crate::syntax::{PRIVATE, PeerPattern};
 use crate::{Direction, Guard, Outcome, Party, Peer, PeerEntry, Policy, Port, Verdict};
 
 pub(crate) const DNS_PORT: u16 = 53;
-
-/// How to count the facts that are [pending](Match::Pending).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Assumption {
-    /// Against the connection.
-    Worst,
-    /// In its favour.
-    Best,
-    /// As if they were false.
-    Absent,
-}
-
-impl Assumption {
-    fn permits(self, found: Match) -> bool {
-        found == Match::Yes || (found, self) == (Match::Pending, Self::Best)
-    }
-
-    fn restricts(self, found: Match) -> bool {
-        found > Match::Pending || (found, self) == (Match::Pending, Self::Worst)
-    }
-}
 
 /// An entry of a guard's lists.
 #[derive(Clone, Copy)]

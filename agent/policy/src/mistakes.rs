@@ -10,9 +10,8 @@ use weft_model::{Id, LABEL_DIGEST, LABEL_STACK, Labels, NodeId, Service, View};
 
 use crate::gaps::{advice, some_of};
 use crate::gateway::{GuardedContainer, Interface, containers};
-use crate::identity::{Match, Stack};
+use crate::identity::{Assumption, Match, Stack};
 use crate::labels::{digest, ports_of_docker};
-use crate::lists::Assumption;
 use crate::survey::{Surveys, service_stand_ins, set_on_host};
 use crate::syntax::Term;
 use crate::{Direction, Guard, Identity, Outcome, Party, Policy, PolicySet, Port, Selector};

@@ -9,7 +9,8 @@ use weft_netns::Family;
 use weft_netns::nft::condition::{TCP, UDP};
 
 use crate::connection::ICMP;
-use crate::lists::{Assumption, DNS_PORT, PeerRules};
+use crate::identity::Assumption;
+use crate::lists::{DNS_PORT, PeerRules};
 use crate::{Direction, Directory, Guard, Outcome, Peer, Port};
 
 /// Protocols and ports that pass.

@@ -2,7 +2,7 @@
 
 pub use weft_api::types::PolicyOutcome as Outcome;
 
-use crate::lists::Assumption;
+use crate::identity::Assumption;
 use crate::{Direction, Guard, Peer, PeerEntry, Policy, Port};
 
 /// One end of a connection.

@@ -9,7 +9,6 @@ use weft_api::plugin::DockerPort;
 
 use super::{Directories, GuardedContainer, Passage};
 use crate::survey::{ContainerLink, LinkKind};
-use crate::table::Record;
 use crate::{Direction, End, Port, Verdict, final_verdict};
 
 /// The kind of a gateway interface.
@@ -191,15 +190,13 @@ impl GatewayRules {
         .flatten()
     }
 
-    /// Returns the check that has made a record.
-    pub fn recorded(&self, record: &Record) -> Option<Crossing<'_>> {
-        let Record {
-            client,
-            server,
-            port,
-            ..
-        } = *record;
-        let passage = Passage::of(record)?;
+    /// Returns the check of a packet on a known passage.
+    pub(crate) fn on(
+        &self,
+        passage: Passage,
+        [client, server]: [IpAddr; 2],
+        port: Port,
+    ) -> Option<Crossing<'_>> {
         match passage.direction() {
             _ if passage == Passage::Proxied => self.proxied(client, server, port),
             Direction::From => Some(self.crossing(self.owner(server)?, passage, client, port)),

@@ -18,7 +18,7 @@ use weft_overlay::names::{DOCKER_GATEWAY, HOST_END};
 use super::docker::{add_hold, check_held};
 use super::{Check, R, Record, TableBuilder, classify, named, set_priority};
 use crate::Direction;
-use crate::gateway::{GatewayRules, Passage};
+use crate::gateway::{Crossing, GatewayRules, Passage};
 
 /// Types of the further routes that reach the host's programs: `RTN_BROADCAST`, `RTN_ANYCAST` and `RTN_MULTICAST`.
 const GROUP_ROUTES: [u32; 3] = [3, 4, 5];
@@ -54,11 +54,6 @@ impl Passage {
         }
     }
 
-    /// Returns the passage of a record of the host's table.
-    pub(crate) fn of(record: &Record) -> Option<Self> {
-        Self::ALL.get(usize::from(record.tag)).copied()
-    }
-
     fn classify(self, family: Family) -> [Expr; 3] {
         classify(
             own_address(self.direction(), family),
@@ -76,6 +71,17 @@ impl Passage {
 
     fn goto(self) -> [Expr; 1] {
         [Expr::goto(self.chain())]
+    }
+}
+
+impl Record {
+    /// Returns the check that has made a record of the host's table.
+    pub fn crossing<'a>(&self, rules: &'a GatewayRules) -> Option<Crossing<'a>> {
+        rules.on(
+            *Passage::ALL.get(usize::from(self.tag))?,
+            [self.client, self.server],
+            self.port,
+        )
     }
 }
 

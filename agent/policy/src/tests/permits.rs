@@ -4,7 +4,7 @@ use weft_model::{EndpointIndex, NodeId};
 
 use super::{identity, view};
 use crate::gateway::{Directories, Passage};
-use crate::lists::Assumption;
+use crate::identity::Assumption;
 use crate::permits::Permits;
 use crate::sandbox::SandboxPolicy;
 use crate::{Direction, Directory, Outcome, PolicySet, Port};
