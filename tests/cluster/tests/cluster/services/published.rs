@@ -76,8 +76,10 @@ fn every_node_answers_every_client() -> Result<()> {
                 let [plain, snat] = both(&client, &to).with_context(way)?;
                 let mut all = plain.iter().chain(&snat);
                 ensure!(all.all(|answer| answer.name == "b"), "{}: {plain:?}", way());
-                // Requests of a host to its own backend come from an address of the host.
+                // Requests of a host to its own backend come from an address of the host. Through another
+                // host, they come from the gateway of the ingress network.
                 let seen = |answer: &WebAnswer| match from {
+                    2 if entry != 2 => answer.peer == IpAddr::from([10, 0, 0, 1]),
                     2 => of_a_host(answer.peer),
                     _ => answer.peer == own,
                 };
