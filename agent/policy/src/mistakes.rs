@@ -326,7 +326,10 @@ pub fn ports_closed_by(
 
 fn describe_closed(name: &str, ports: impl Iterator<Item = Port>) -> Option<Advice> {
     let ports = BTreeSet::from_iter(ports.map(|port| port.to_string()));
-    let remedy = format!("add outside,port={} to allow-from", ports.first()?);
+    let remedy = match (ports.first()?, ports.len()) {
+        (port, 1) => format!("add outside,port={port} to allow-from"),
+        _ => "add outside with these ports to allow-from".to_owned(),
+    };
     Some(advice(
         format!(
             "port {} of {name} is published, but no client is allowed",

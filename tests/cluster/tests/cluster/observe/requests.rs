@@ -73,10 +73,12 @@ fn probes_leave_no_trace() -> Result<()> {
     );
     mesh.weft(1, "policy create closed --for service=db --allow-from none")?;
     mesh.settle(1)?;
+    let report = mesh.weft(1, "doctor")?;
     says(
-        &mesh.weft(1, "doctor")?,
-        &["No problems found", "a policy does not permit"],
+        &report,
+        &["no client is allowed", "a policy does not permit"],
     )?;
+    ensure!(report.matches("remedy:").count() == 1, "{report}");
     says(
         &mesh.on(OUTSIDE, "nft list table inet seen")?,
         &["packets 0 "],
