@@ -41,16 +41,16 @@ pub(super) fn add_hold(table: &mut TableBuilder, rules: &GatewayRules) {
     const HOLD: &str = "hold";
     const ANNOUNCED: &str = "announced";
     table.filter(HOLD, Hook::PREROUTING, priority::RAW - 200);
-    let is_settled = [R.meta(MetaKey::MARK), R.is(&MARK_SETTLED.to_ne_bytes())];
     table.rule(
         HOLD,
-        &[
-            &is_settled,
-            &is_in(MetaKey::INPUT_NAME, GATEWAYS),
-            &set_mark(0),
-            &[Expr::ACCEPT],
-        ],
+        &[&[
+            R.meta(MetaKey::INPUT_NAME),
+            R.is_not_in(GATEWAYS),
+            Expr::ACCEPT,
+        ]],
     );
+    let is_settled = [R.meta(MetaKey::MARK), R.is(&MARK_SETTLED.to_ne_bytes())];
+    table.rule(HOLD, &[&is_settled, &set_mark(0), &[Expr::ACCEPT]]);
     table.rule(
         HOLD,
         &[

@@ -32,6 +32,8 @@ const PROVISIONAL: &str = "provisional";
 /// Docker's ports on all addresses of the host, and those on one.
 const PROXIED: &str = "proxied";
 const PROXIED_AT: &str = "proxied-at";
+/// The ports of both.
+const DOCKER_PORTS: &str = "docker-ports";
 
 const LEAVING: [Passage; 2] = [Passage::Egress, Passage::ToHost];
 const ENTERING: [Passage; 4] = [
@@ -206,7 +208,11 @@ fn add_entry(table: &mut TableBuilder, direction: Direction, passages: &[Passage
     };
     let next = &direction.to_string();
     table.filter(base, hook, order);
-    // Every packet of the host meets these rules, including those of the tunnels.
+    // Every packet of the host meets this rule, including those of the tunnels.
+    table.rule(
+        base,
+        &[&[R.meta(device), R.is_not_in(GATEWAYS), Expr::ACCEPT]],
+    );
     if direction == Direction::To {
         table.rule(base, &[&check_held()]);
     }
@@ -217,10 +223,7 @@ fn add_entry(table: &mut TableBuilder, direction: Direction, passages: &[Passage
             &[Expr::ACCEPT],
         ],
     );
-    table.rule(
-        base,
-        &[&[R.meta(device), R.is_not_in(GATEWAYS), Expr::ACCEPT]],
-    );
+
     for family in Family::ALL {
         table.rule(
             base,
@@ -321,9 +324,24 @@ fn add_entering(table: &mut TableBuilder) {
 
 /// Checks the clients of Docker's proxy, and the broadcasts from its bridges.
 fn add_input(table: &mut TableBuilder) {
+    const BASE: &str = "arriving";
     const INPUT: &str = "local";
     const GROUPS: &str = "groups";
-    table.filter(INPUT, Hook::INPUT, priority::MANGLE);
+    table.filter(BASE, Hook::INPUT, priority::MANGLE);
+    // The tunnels' packets meet only these two rules.
+    let port = [
+        R.meta(MetaKey::L4PROTO),
+        Register::slot(1).destination_port(),
+    ];
+    let is_from_gateway = [R.meta(MetaKey::INPUT_NAME), R.is_in(GATEWAYS)];
+    table.map(
+        DOCKER_PORTS,
+        &[KeyType::PROTOCOL, KeyType::PORT],
+        MapTarget::Nothing,
+    );
+    table.rule(BASE, &[&port, &[R.is_in(DOCKER_PORTS), Expr::goto(INPUT)]]);
+    table.rule(BASE, &[&is_from_gateway, &[Expr::goto(INPUT)]]);
+    table.chain(INPUT);
     // The proxy could resume an ended connection, whose client would then seem to reply.
     let is_request = [R.ct(CtKey::DIRECTION), R.is(&[CtDirection::ORIGINAL.0])];
     table.rule(
@@ -334,7 +352,6 @@ fn add_input(table: &mut TableBuilder) {
             &[Expr::ACCEPT],
         ],
     );
-    let is_from_gateway = [R.meta(MetaKey::INPUT_NAME), R.is_in(GATEWAYS)];
     let is_group = [
         Expr::RouteType { register: R },
         R.is_not(&ROUTE_LOCAL.to_ne_bytes()),
@@ -359,13 +376,7 @@ fn add_input(table: &mut TableBuilder) {
                 &Passage::ToHost.goto(),
             ],
         );
-        let (key, port) = (
-            server_type(family),
-            [
-                R.meta(MetaKey::L4PROTO),
-                Register::slot(1).destination_port(),
-            ],
-        );
+        let key = server_type(family);
         for (map, key, load) in [
             (PROXIED_AT, &key[..], &server(family)[..]),
             (PROXIED, &key[1..], &port),

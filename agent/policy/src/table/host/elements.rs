@@ -7,7 +7,9 @@ use weft_netns::nft::condition::is_family;
 use weft_netns::nft::{MapData, device_key};
 use weft_netns::{Family, octets};
 
-use super::{ENTERING, LEAVING, MASKED, NEIGHBOURS, PROVISIONAL, PROXIED, PROXIED_AT, RELAYED};
+use super::{
+    DOCKER_PORTS, ENTERING, LEAVING, MASKED, NEIGHBOURS, PROVISIONAL, PROXIED, PROXIED_AT, RELAYED,
+};
 use crate::classes::{CLOSED, Classes};
 use crate::gateway::{GatewayRules, Owner, Passage};
 use crate::table::docker::{HELD, HELD_TO_HOST};
@@ -105,6 +107,9 @@ impl HostElements<'_> {
 
     fn add_docker_ports(&mut self) {
         for (published, ports) in &self.rules.docker_ports {
+            let number = port_key(published.protocol, published.number);
+            self.table
+                .element(DOCKER_PORTS, number.into(), MapData::Other);
             for (port, owner) in ports {
                 // The packet has the host's port, and the lists name the container's.
                 let class = self.class(owner, Passage::Proxied);
@@ -112,10 +117,7 @@ impl HostElements<'_> {
                     .classes
                     .add_for_port(class, Port::new(port.protocol, port.target));
                 let (map, key) = if port.address.is_unspecified() {
-                    (
-                        PROXIED,
-                        port_key(published.protocol, published.number).into(),
-                    )
+                    (PROXIED, number.into())
                 } else {
                     (PROXIED_AT, server_key(port.address, *published))
                 };
