@@ -228,10 +228,8 @@ impl Follower {
             }
             inspected => inspected,
         };
-        if let Some((container, _)) = self
-            .known
-            .as_ref()
-            .filter(|_| self.connections().is_empty())
+        if let Some((container, _)) = &self.known
+            && self.connections().is_empty()
         {
             self.seen = self.revisions();
             // A container on no weft network lacks nothing. After a failure, the next pass follows it anew.

@@ -146,34 +146,35 @@ pub(super) fn identity(container: Settings<'_>) -> Identity {
         replica_set: replica_set.clone(),
     };
     let has_wish = own(SERVICE).is_some() || !wish.ports.is_empty();
-    let one_off = of_compose
-        .zip(replica_set.clone())
-        .filter(|_| is_one_off)
-        .map(|(name, replica_set)| OneOff {
-            name: name.clone(),
-            replica_set,
-            services: wish
-                .in_project
-                .iter()
-                .chain([&wish.name])
-                .filter(|_| has_wish)
-                .cloned()
-                .collect(),
-        });
+    let (alias, replica_set, one_off) = match (of_compose, replica_set) {
+        (Some(name), Some(replica_set)) if is_one_off => {
+            let mut services = Vec::new();
+            if has_wish {
+                services.extend(wish.in_project.iter().chain([&wish.name]).cloned());
+            }
+            (
+                None,
+                None,
+                Some(OneOff {
+                    name: name.clone(),
+                    replica_set,
+                    services,
+                }),
+            )
+        }
+        _ if is_one_off => (None, None, None),
+        (name, replica_set) => (name.map(String::as_str), replica_set, None),
+    };
     let is_own = |key: &str| {
         !is_inherited(key)
             || [COMPOSE_PROJECT, COMPOSE_SERVICE].contains(&key) && own(COMPOSE_ONE_OFF).is_some()
     };
     let short_id = container.id.get(..SHORT_ID);
-    let aliases = [
-        of_compose.filter(|_| !is_one_off).map(String::as_str),
-        short_id,
-        Some(container.hostname),
-    ];
+    let aliases = [alias, short_id, Some(container.hostname)];
     Identity {
         name,
         aliases: aliases.into_iter().flatten().map(str::to_owned).collect(),
-        replica_set: replica_set.filter(|_| !is_one_off),
+        replica_set,
         one_off,
         service: (has_wish && !is_one_off).then(|| check(wish, own(SERVICE))),
         digest: container_digest(labels, is_own),

@@ -111,7 +111,7 @@ pub fn connections(netns: &Netns) -> Result<Vec<Connection>> {
 
 /// Aborts the connections of an endpoint's container that have these clients and servers.
 pub(crate) fn abort(row: &Endpoint, forbidden: &BTreeSet<(SocketAddr, SocketAddr)>) {
-    let Some(netns) = open(row).filter(|_| !forbidden.is_empty()) else {
+    let Some(netns) = open(row) else {
         return;
     };
     match connections(&netns) {

@@ -52,7 +52,8 @@ impl RecordReader {
                 .copied()
                 .filter(|last| *last <= packets)
                 .unwrap_or(0);
-            if let Some(record) = Record::decode(&element.key).filter(|_| packets > last)
+            if packets > last
+                && let Some(record) = Record::decode(&element.key)
                 && let Some(mut sighting) = explain(&record)
             {
                 let expected = if record.is_audited {

@@ -7,6 +7,7 @@ use anyhow::{Error, Result};
 use ipnet::IpNet;
 use netlink_packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 use weft_netns::engine::LinkView;
+use weft_netns::objects::is_link_local;
 use weft_netns::rtnl::Rtnl;
 use weft_netns::{Family, Netns};
 use weft_overlay::gateway::layout::LEG;
@@ -151,10 +152,6 @@ fn source_towards(address: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Family::of(address).unspecified(), 0)).ok()?;
     socket.connect((address, DISCARD)).ok()?;
     Some(socket.local_addr().ok()?.ip())
-}
-
-fn is_link_local(address: &IpNet) -> bool {
-    matches!(address.addr(), IpAddr::V6(address) if address.is_unicast_link_local())
 }
 
 /// Returns one address of each kind. The container may have added further ones, which must not pass.

@@ -254,16 +254,17 @@ impl SandboxEnforcer {
             let within =
                 |policy| Sighting::in_sandbox(policy, [record.client, record.server], record.port);
             let sighting = within(&policy);
-            Some(
-                next.filter(|_| sighting.has_unknown_end())
-                    .map_or(sighting, within),
-            )
+            match next {
+                Some(next) if sighting.has_unknown_end() => Some(within(next)),
+                _ => Some(sighting),
+            }
         });
     }
 
     /// Adds the open connections that are audited to the ledger.
     pub(crate) fn audit(&self, ledger: &mut DenialLedger) -> Result<()> {
-        if let Some(policy) = self.wanted.policy.as_ref().filter(|_| !self.is_outdated)
+        if !self.is_outdated
+            && let Some(policy) = &self.wanted.policy
             && policy.restricted.values().any(|it| it.guard.audits())
             && let Some(netns) = self.open()?
         {

@@ -50,9 +50,10 @@ impl<'a> Checker<'a> {
 
     /// Returns the result for the whole path.
     pub fn finish(self) -> PolicyCheck {
-        self.unfiltered
-            .filter(|_| self.filtered.outcome != Outcome::Denied)
-            .unwrap_or(self.filtered)
+        match self.unfiltered {
+            Some(unfiltered) if self.filtered.outcome != Outcome::Denied => unfiltered,
+            _ => self.filtered,
+        }
     }
 
     /// Adds the passage of a network between two of its endpoints.

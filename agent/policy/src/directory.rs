@@ -42,16 +42,11 @@ impl Directory {
     pub fn of_clients(view: &View) -> Self {
         let mut directory = Self::all(Party::Outside);
         for node in view.nodes.values() {
-            let floating = node
-                .links
-                .floating
-                .iter()
-                .copied()
-                .filter(|_| !view.is_down(node.id));
-            directory.assign(
-                lasting_addresses(view, node).chain(floating),
-                &Party::client(view, node),
-            );
+            let client = Party::client(view, node);
+            directory.assign(lasting_addresses(view, node), &client);
+            if !view.is_down(node.id) {
+                directory.assign(node.links.floating.iter().copied(), &client);
+            }
         }
         directory
     }

@@ -126,8 +126,10 @@ impl GuardedContainer {
                 .collect();
         }
         // The clients of Docker's proxy are judged at the host's ports, as soon as those are known.
-        let rows = self.rows().filter(|_| self.docker.is_none());
-        let ports = rows.flat_map(|row| ports_of_docker(&row.labels));
+        if self.docker.is_some() {
+            return BTreeSet::new();
+        }
+        let ports = self.rows().flat_map(|row| ports_of_docker(&row.labels));
         ports
             .map(|(protocol, number)| Port::new(protocol, number))
             .collect()

@@ -1,4 +1,4 @@
-//! Finds valid policies that probably do not mean what they say.
+//! Finds probable mistakes in valid policies.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -132,8 +132,10 @@ pub fn admit_labels(
         .values()
         .find(|row| row.name == service)
         .and_then(Policy::of_service);
-    let mistake =
-        contradiction(&policy).filter(|_| stored.is_none_or(|it| it.rules != policy.rules));
+    let mistake = match stored {
+        Some(stored) if stored.rules == policy.rules => None,
+        _ => contradiction(&policy),
+    };
     match mistake.or_else(|| refusal(view, &policy, ports.iter())) {
         Some(advice) => Err(advice.to_string()),
         None => Ok(Some(policy)),
@@ -150,11 +152,9 @@ fn refusal<'a>(
     if !view.is_at(POLICIES) {
         return Some(advice("policies need weft 0.4.0 on all nodes", UPGRADE));
     }
-    let mut entries = policy
-        .parsed
-        .entries()
-        .filter(|_| !view.is_at(BRIDGE_POLICIES));
-    if let Some(entry) = entries.find(|it| !it.has_original_syntax()) {
+    if !view.is_at(BRIDGE_POLICIES)
+        && let Some(entry) = policy.parsed.entries().find(|it| !it.has_original_syntax())
+    {
         return Some(advice(
             format!("peer `{}` needs weft 0.5.0 on all nodes", entry.text),
             UPGRADE,

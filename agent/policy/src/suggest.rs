@@ -165,10 +165,10 @@ impl Suggestions {
 }
 
 fn address(peer: &FlowPeer) -> Option<IpAddr> {
-    peer.name
-        .parse()
-        .ok()
-        .filter(|_| peer.kind == PeerKind::Address)
+    match peer.kind {
+        PeerKind::Address => peer.name.parse().ok(),
+        _ => None,
+    }
 }
 
 /// Returns `None` unless the peer is a service or container whose selector needs no quotes in a shell.

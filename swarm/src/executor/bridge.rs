@@ -25,10 +25,10 @@ const POLLS_PER_PAUSE: u32 = 100;
 pub(super) async fn start(shared: &Shared, container: &Container) -> Step {
     let (plugin, id) = (shared.plugin(), &container.id);
     let start = async { shared.engine.start(id).await.map_err(Fault::from) };
-    let described = starting_task(&shared.config.run_dir, container);
-    let Some(described) =
-        described.filter(|_| container.network_settings.networks.contains_key(BRIDGE))
-    else {
+    if !container.network_settings.networks.contains_key(BRIDGE) {
+        return start.await;
+    }
+    let Some(described) = starting_task(&shared.config.run_dir, container) else {
         return start.await;
     };
     plugin.update_container(id, |_| Some(described.clone()));

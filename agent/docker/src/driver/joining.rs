@@ -184,10 +184,10 @@ impl Driver {
         let mut connections = container.network_settings.networks.into_iter();
         let connection = connections.find(|(key, _)| network.is_called(key));
         // Docker records the new network of a running container only afterwards.
-        let record = self
-            .record(&container.id)
-            .await
-            .filter(|_| !matches!(container.state.as_str(), "running" | "paused"));
+        let record = match container.state.as_str() {
+            "running" | "paused" => None,
+            _ => self.record(&container.id).await,
+        };
         Ok(Some(Newcomer {
             aliases: record.and_then(|record| recorded_aliases(&record, &network)),
             id: container.id,

@@ -87,10 +87,12 @@ pub(super) fn revise(rules: &GatewayRules, ledger: &mut DenialLedger) -> Result<
             }
             Outcome::Denied => {
                 forbidden.push(flow.clone());
-                let (_, sockets) = of_containers
-                    .entry(row.id)
-                    .or_insert((row, BTreeSet::new()));
-                sockets.extend(flow.is_open_tcp().then_some(socket));
+                if flow.is_open_tcp() {
+                    let (_, sockets) = of_containers
+                        .entry(row.id)
+                        .or_insert((row, BTreeSet::new()));
+                    sockets.insert(socket);
+                }
             }
             _ => {}
         }

@@ -62,12 +62,11 @@ pub(super) fn revise(
             return;
         }
         // A peer that has ended may have left data to read.
-        for end in sighting
-            .ends
-            .iter()
-            .filter(|_| flow.is_open_tcp() && !sighting.has_unknown_end())
-        {
-            if let (Party::Container(identity), Some(_)) = (end.peer.party, end.guard) {
+        let needs_reset = flow.is_open_tcp() && !sighting.has_unknown_end();
+        for end in sighting.ends {
+            if needs_reset
+                && let (Party::Container(identity), Some(_)) = (end.peer.party, end.guard)
+            {
                 let row = &identity.endpoint;
                 let (_, connections) = by_endpoint.entry(row.id).or_insert((row, BTreeSet::new()));
                 connections.insert((client, server));

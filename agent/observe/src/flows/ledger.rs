@@ -51,7 +51,9 @@ impl Party {
     }
 
     fn shown(&self, query: &FlowQuery) -> FlowPeer {
-        if let Some(peer) = self.by_selector.as_ref().filter(|_| query.by_selector) {
+        if query.by_selector
+            && let Some(peer) = &self.by_selector
+        {
             return peer.clone();
         }
 

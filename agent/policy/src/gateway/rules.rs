@@ -70,12 +70,14 @@ impl Owner {
 
     /// Returns the ports to which Docker's proxy connects, for clients that have passed [`Passage::Proxied`].
     pub(crate) fn relayed_ports(&self) -> impl Iterator<Item = Port> {
-        let ports = self
-            .container
-            .docker_ports()
+        let ports = if self.interface == Interface::Leg {
+            &[]
+        } else {
+            self.container.docker_ports()
+        };
+        ports
             .iter()
-            .filter(|_| self.interface != Interface::Leg);
-        ports.map(|port| Port::new(port.protocol, port.target))
+            .map(|port| Port::new(port.protocol, port.target))
     }
 }
 
@@ -205,10 +207,10 @@ impl GatewayRules {
     }
 
     fn leaving(&self, flow: TrackedFlow, port: Port) -> Option<Crossing<'_>> {
-        let (owner, target) = (
-            self.owner(flow.client.ip()).filter(|_| !flow.is_meshed)?,
-            flow.target.ip(),
-        );
+        if flow.is_meshed {
+            return None;
+        }
+        let (owner, target) = (self.owner(flow.client.ip())?, flow.target.ip());
         let passage = if target.is_multicast() || self.is_local(target) {
             Passage::ToHost
         } else if owner.neighbours.is_some_and(|it| it.contains(&target)) {

@@ -91,7 +91,7 @@ pub(super) fn check_held() -> [Expr; 3] {
     ]
 }
 
-/// Drops what any starting container may not send. The others lose no packet to most policies.
+/// Accepts a packet from a held port only if the policies of all starting containers permit it.
 fn add_held_check(table: &mut TableBuilder) {
     const ROUTE_UNICAST: u32 = 1;
     table.chain(STARTING);

@@ -172,11 +172,10 @@ fn accept_bridged(table: &mut TableBuilder, direction: Direction) {
         }
     }
     // `add_input` checks the host's copy of these.
-    for kind in GROUP_ROUTES
-        .into_iter()
-        .filter(|_| direction == Direction::To)
-    {
-        table.rule(chain, &[&is_from_bridge(), &has_route(kind), &pass()]);
+    if direction == Direction::To {
+        for kind in GROUP_ROUTES {
+            table.rule(chain, &[&is_from_bridge(), &has_route(kind), &pass()]);
+        }
     }
 }
 

@@ -144,7 +144,7 @@ impl View {
     }
 
     /// Returns the source address of a host's connections that return to it through another node. It is the gateway of the
-    /// ingress network, which no node has, so that policies can tell that host from the other node.
+    /// ingress network, which no node has, so that policies can distinguish that host from the other node.
     pub fn returning_address(&self) -> Option<std::net::Ipv4Addr> {
         self.ingress()?
             .subnets

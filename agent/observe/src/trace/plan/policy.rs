@@ -18,8 +18,10 @@ impl TracePlan {
     pub(in crate::trace) fn check(&self, scope: &Scope, resolvers: &[IpAddr]) -> PolicyCheck {
         let name = Destination::parse(&self.destination).map_or("", |to| to.name);
         // The lists are those of the container behind a published port.
-        let server = self.servers.first().filter(|_| self.published.is_some());
-        let name = server.map_or(name, |(row, _)| row.display_name());
+        let name = match self.servers.first() {
+            Some((row, _)) if self.published.is_some() => row.display_name(),
+            _ => name,
+        };
         let mut checker = Checker::new(&scope.view, &scope.surveys, [&self.source, name]);
         let (target, port) = (
             self.target.ip(),

@@ -106,7 +106,7 @@ impl<S: Scene> Generator<S> {
         Ok(())
     }
 
-    /// Some connections are idle throughout the recording, and others begin and end within it.
+    /// Records idle and short-lived connections, applies the suggestion, and verifies both.
     fn follow_suggestion(&mut self) -> Result<()> {
         let (idle, brief) = (
             self.some_paths(|it| !it.is_udp)?,
