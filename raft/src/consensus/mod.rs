@@ -4,6 +4,7 @@ mod compaction;
 mod group;
 pub(crate) mod history;
 mod machine;
+mod membership;
 mod network;
 mod reversion;
 mod timers;
