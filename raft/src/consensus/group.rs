@@ -7,25 +7,28 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use openraft::network::RPCOption;
+use openraft::raft::AppendError;
 use openraft::{
     Instant as _, RaftMetrics, RaftNetworkFactory as _, RaftNetworkV2 as _, ReadPolicy,
 };
+use tokio::sync::watch;
 use weft_model::command::{Outcome, Proposal};
 use weft_model::timing::Timing;
 use weft_model::{NodeId, Revision, codec};
 
+use super::elections::{self, Election};
 use super::machine::{Machine, Replica, Snapshot};
 use super::network::RaftTransport;
 use super::reversion::ReversionChecks;
 use super::timers::settings;
 use super::{Compaction, StoreStatus};
-use crate::log::{AppendResponse, Payload, RaftId, RaftMember, TypeConfig, VoteRequest, frozen};
+use crate::log::{Payload, RaftId, RaftMember, TypeConfig, VoteRequest, frozen};
 use crate::store::{FlushTimes, Store};
 use crate::transport::Transport;
 use crate::watch::WatchHub;
 use crate::wire::{Failure, Request, Response, SnapshotPiece};
 
-type Raft = openraft::Raft<TypeConfig, Machine>;
+pub(super) type Raft = openraft::Raft<TypeConfig, Machine>;
 pub(super) type Metrics = RaftMetrics<TypeConfig>;
 
 /// Error of a manager that was left behind when the cluster was recovered without it.
@@ -36,6 +39,8 @@ pub(crate) const LEFT_BEHIND: &str = "the cluster was recovered without this man
 /// One manager's membership of the Raft group.
 pub(crate) struct RaftGroup {
     pub(super) raft: Raft,
+    /// See [`elections::watch`].
+    pub(super) elections: watch::Receiver<Election>,
     replica: Replica,
     store: Store,
     pub(super) network: RaftTransport,
@@ -105,6 +110,7 @@ impl RaftGroup {
             }
         };
         let group = Self {
+            elections: elections::watch(&raft),
             raft,
             replica,
             store,
@@ -116,14 +122,6 @@ impl RaftGroup {
             checks: ReversionChecks::default(),
         };
         group.renew_checkpoint();
-        let metrics = group.metrics();
-        if metrics.membership_config.voter_ids().eq([id]) {
-            // There is no other voter to wait for.
-            if let Err(error) = group.raft.trigger().elect(false).await {
-                group.stop().await;
-                return Err(error.to_string());
-            }
-        }
         Ok(group)
     }
 
@@ -147,7 +145,7 @@ impl RaftGroup {
     pub(crate) async fn stop(&self) {
         // openraft logs an error for each request after its end.
         self.stopping.store(true, Ordering::Relaxed);
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(%error, "Raft did not shut down cleanly");
         }
         self.store.close().await;
@@ -211,15 +209,12 @@ impl RaftGroup {
 
     /// Resolves when the leader differs from `known`, or there is none.
     pub(crate) async fn leader_other_than(&self, known: Option<RaftId>) {
-        let mut metrics = self.raft.server_metrics();
-        loop {
-            if metrics.borrow_watched().current_leader != known {
-                return;
-            }
-            if metrics.changed().await.is_err() {
-                // openraft has stopped, so the leader will never change.
-                return std::future::pending().await;
-            }
+        let (mut elections, metrics) = (self.elections.clone(), self.raft.server_metrics());
+        // The metrics are ahead of the channel, and `known` may be as well.
+        let differs = |_: &Election| metrics.borrow_watched().current_leader != known;
+        if elections.wait_for(differs).await.is_err() {
+            // openraft has stopped, so the leader will never change.
+            std::future::pending().await
         }
     }
 
@@ -303,7 +298,7 @@ impl RaftGroup {
             Ok(response) => response,
             Err(error) => return other(error),
         };
-        if !matches!(response, AppendResponse::HigherVote(_)) {
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.replica.note_contact();
         }
         Response::Append(response.into())
@@ -380,10 +375,9 @@ impl RaftGroup {
 
     /// Resolves when openraft has stopped.
     pub(crate) async fn failed(&self) {
-        // These metrics rarely change, and their channel closes with openraft.
-        let mut metrics = self.raft.server_metrics();
-        while metrics.changed().await.is_ok() {}
-        // It publishes the reason of every end except a panic.
+        let mut elections = self.elections.clone();
+        while elections.changed().await.is_ok() {}
+        // openraft publishes the reason of every end except a panic.
         if self.metrics().running_state.is_ok() {
             weft_base::task::TaskFailure::ended("Raft").report();
         }

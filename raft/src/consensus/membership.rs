@@ -18,7 +18,7 @@ const CAUGHT_UP: u64 = 64;
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which the leader asks whether a new manager has started.
 const START_POLL: Duration = Duration::from_millis(10);
-/// Timeout for a membership change, which takes two writes to the quorum's disks.
+/// Timeout for a membership change, which takes up to two writes to the quorum's disks.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a new manager checks whether it is a voter.
 const VOTING_POLL: Duration = Duration::from_millis(10);
@@ -28,7 +28,7 @@ impl RaftGroup {
     pub(crate) async fn voting(&self) {
         loop {
             let metrics = self.metrics();
-            let config = &metrics.membership_config;
+            let config = &metrics.committed_membership_config;
             let settled = config.get_joint_config().len() == 1;
             if settled && config.voter_ids().any(|voter| voter == self.id()) {
                 return;

@@ -1,6 +1,7 @@
 //! Raft consensus among the managers: connects openraft with storage, transport and state machine.
 
 mod compaction;
+mod elections;
 mod group;
 pub(crate) mod history;
 mod machine;

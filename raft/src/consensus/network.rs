@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption};
-use openraft::raft::{SnapshotResponse, TransferLeaderResponse};
+use openraft::network::RPCOption;
+use openraft::raft::{AppendError, SnapshotResponse, TransferLeaderResponse};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use weft_model::codec;
 use weft_model::timing::Timing;
 
 use super::machine::{Replica, Snapshot};
 use crate::log::{
-    AppendRequest, AppendResponse, LogId, RaftId, RaftMember, TransferLeaderRequest, TypeConfig,
+    AppendRequest, AppendResult, LogId, RaftId, RaftMember, TransferLeaderRequest, TypeConfig,
     Vote, VoteRequest, VoteResponse, frozen,
 };
 use crate::transport::{CallError, Transport};
@@ -26,8 +26,6 @@ const BYTE_TIME: Duration = Duration::from_micros(8);
 const SNAPSHOT_PIECE: usize = 1 << 20;
 /// Time limit per piece; the last one includes installing the snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pauses between attempts to reach an unresponsive follower; the last one repeats.
-const BACKOFF_MS: [u64; 4] = [10, 25, 50, 100];
 
 /// Sends openraft's messages over the transport.
 #[derive(Clone)]
@@ -107,15 +105,10 @@ impl RaftClient {
     }
 
     /// Logs a follower that lacks entries which it has confirmed.
-    fn check_reversion(
-        &mut self,
-        previous: Option<LogId>,
-        last: Option<LogId>,
-        response: &AppendResponse,
-    ) {
-        match response {
-            AppendResponse::Success => self.acknowledged = last,
-            AppendResponse::Conflict if previous <= self.acknowledged => {
+    fn check_reversion(&mut self, result: &AppendResult) {
+        match *result {
+            Ok(stored) => self.acknowledged = stored,
+            Err(AppendError::Conflict { log_id, .. }) if Some(log_id) <= self.acknowledged => {
                 self.acknowledged = None;
                 tracing::warn!(
                     node = %self.peer.node,
@@ -164,7 +157,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         &mut self,
         request: AppendRequest,
         option: RPCOption,
-    ) -> Result<AppendResponse, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult, RPCError<TypeConfig>> {
         let timeout = if request.entries.is_empty() {
             option.hard_ttl()
         } else {
@@ -176,14 +169,14 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             .last()
             .map(|entry| entry.log_id)
             .or(previous);
-        match self.ask(&Request::Append(request.into()), timeout).await? {
-            Response::Append(response) => {
-                let response = response.into();
-                self.check_reversion(previous, last, &response);
-                Ok(response)
-            }
-            other => Err(Failed::unexpected(&other).into()),
-        }
+        let response = self.ask(&Request::Append(request.into()), timeout).await?;
+        let result = match &response {
+            Response::Append(response) => response.to_result(previous, last),
+            _ => None,
+        };
+        let result = result.ok_or_else(|| Failed::unexpected(&response))?;
+        self.check_reversion(&result);
+        Ok(result)
     }
 
     async fn vote(
@@ -240,12 +233,6 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             Response::Done => Ok(Ok(())),
             other => Err(Failed::unexpected(&other).into()),
         }
-    }
-
-    fn backoff(&self) -> Option<Backoff> {
-        let last = BACKOFF_MS.last().copied().unwrap_or(100);
-        let pauses = BACKOFF_MS.into_iter().chain(std::iter::repeat(last));
-        Some(Backoff::new(pauses.map(Duration::from_millis)))
     }
 }
 

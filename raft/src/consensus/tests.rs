@@ -5,12 +5,13 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use openraft::EntryPayload;
+use openraft::raft::{AppendError, ConflictHint};
 use serde::Serialize;
 use weft_model::command::{Command, Proposal};
 use weft_model::{NodeId, codec};
 
 use crate::log::{
-    AppendRequest, AppendResponse, Entry, LogId, Membership, Payload, RaftMember, SnapshotMeta,
+    AppendRequest, AppendResult, Entry, LogId, Membership, Payload, RaftMember, SnapshotMeta,
     StoredMembership, TransferLeaderRequest, Vote, VoteRequest, VoteResponse, frozen,
 };
 use crate::wire::{Blob, Request, Response, SnapshotPiece};
@@ -76,9 +77,9 @@ fn requests() -> Vec<(&'static str, Request)> {
         };
         request.into()
     };
-    let ask = |leadership_transfer| {
+    let ask = |is_transfer: bool| {
         let request = VoteRequest {
-            leadership_transfer,
+            leadership_transfer_from: is_transfer.then_some(vote),
             ..VoteRequest::new(Vote::new(301, 70_000), Some(log_id(253)))
         };
         request.into()
@@ -104,20 +105,24 @@ fn requests() -> Vec<(&'static str, Request)> {
 
 fn responses() -> Vec<(&'static str, Response)> {
     let vote = Vote::new(301, 70_000);
-    let append = |response: AppendResponse| Response::Append(response.into());
+    let append = |result: AppendResult| Response::Append(result.into());
     let answer = |granted| {
         let response = VoteResponse::new(vote, Some(log_id(253)), granted);
         Response::Vote(response.into())
     };
-    let stored = Some(log_id(252));
+    let stored = Some(log_id(252).into());
+    let conflict = AppendError::Conflict {
+        log_id: log_id(250),
+        hint: Some(ConflictHint::new(vec![log_id(249)])),
+    };
     vec![
-        ("Success", append(AppendResponse::Success)),
+        ("Success", append(Ok(Some(log_id(253))))),
         (
             "PartialSuccess",
-            append(AppendResponse::PartialSuccess(stored)),
+            Response::Append(frozen::AppendResponse::PartialSuccess(stored)),
         ),
-        ("Conflict", append(AppendResponse::Conflict)),
-        ("HigherVote", append(AppendResponse::HigherVote(vote))),
+        ("Conflict", append(Err(conflict))),
+        ("HigherVote", append(Err(AppendError::HigherVote(vote)))),
         ("Granted", answer(true)),
         ("Denied", answer(false)),
         (
@@ -187,7 +192,6 @@ fn raft_messages_round_trip() {
         assert_eq!(codec::encode(&request).unwrap(), bytes, "{name}");
     }
     let received = |response| match response {
-        Response::Append(response) => Response::Append(AppendResponse::from(response).into()),
         Response::Vote(response) => Response::Vote(VoteResponse::from(response).into()),
         other => other,
     };
@@ -210,4 +214,53 @@ fn voter_without_address_is_rejected() {
         matches!(refused, codec::CodecError::Malformed(_)),
         "{refused}"
     );
+}
+
+#[test]
+fn append_responses_refer_to_their_request() {
+    use frozen::AppendResponse::{Conflict, HigherVote, PartialSuccess, Success};
+    let (previous, last) = (log_id(250), log_id(253));
+    let partial = |index| PartialSuccess(Some(log_id(index).into()));
+    let conflict = AppendError::Conflict {
+        log_id: previous,
+        hint: None,
+    };
+    let vote = Vote::new(301, 70_000);
+    for (response, expected) in [
+        (Success, Some(Ok(Some(last)))),
+        (partial(252), Some(Ok(Some(log_id(252))))),
+        (partial(249), None),
+        (partial(254), None),
+        (Conflict, Some(Err(conflict))),
+        (
+            HigherVote(vote.into()),
+            Some(Err(AppendError::HigherVote(vote))),
+        ),
+    ] {
+        let result = response.to_result(Some(previous), Some(last));
+        assert_eq!(result, expected, "{response:?}");
+    }
+    // The start of a log cannot conflict.
+    assert_eq!(Conflict.to_result(None, Some(last)), None);
+}
+
+#[test]
+fn vote_request_names_the_leader_that_hands_over() {
+    for leadership_transfer_from in [None, Some(Vote::new_committed(300, 2))] {
+        let sent = VoteRequest {
+            leadership_transfer_from,
+            ..VoteRequest::new(Vote::new(301, 70_000), Some(log_id(253)))
+        };
+        let encoded = frozen::VoteRequest::from(sent.clone());
+        assert_eq!(VoteRequest::from(encoded), sent);
+    }
+}
+
+#[test]
+fn silent_follower_is_tried_ten_times_per_second() {
+    let config = super::timers::settings(&Default::default(), &Default::default()).unwrap();
+    let pauses = config.build_backoff().map(|pause| pause.as_millis());
+    let pauses: Vec<_> = pauses.take(100_000).collect();
+    assert_eq!(pauses[..3], [10, 25, 50]);
+    assert_eq!(pauses[5..], [100; 99_995]);
 }

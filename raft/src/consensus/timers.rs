@@ -1,9 +1,9 @@
 //! Heartbeat and election timers, and openraft's settings.
 //!
-//! openraft uses its heartbeat interval as the timeout of a heartbeat, and its shortest election timeout as that
-//! of a vote. Its election timer starts only after the leader's lease. Values that suit slow links and disks
-//! would therefore delay every failover. So openraft gets long timeouts, and [`RaftGroup::keep_time`] triggers
-//! the heartbeats and the first election. openraft's own timer repeats elections that fail.
+//! openraft's election timer starts only after the leader's lease, so values that suit slow links and disks would
+//! delay every failover. Its heartbeat interval is fixed at the start, while weft's follows the cluster's protocol. So
+//! [`RaftGroup::keep_time`] triggers the heartbeats and the first election after a silence. openraft's own timer elects
+//! an only voter, repeats elections that fail, and ends a hand-over that fails.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
@@ -17,10 +17,9 @@ use super::{Compaction, RaftGroup};
 
 /// Maximum number of log entries per replication request; the log limits their bytes.
 const ENTRIES_PER_REQUEST: u64 = 512;
-/// Lag after which a follower receives a snapshot instead of log entries, in multiples of the snapshot
-/// interval.
-const LAG_SNAPSHOTS: u64 = 2;
-/// Leases for which a leader without a quorum pauses its heartbeats.
+/// Pauses between attempts to reach an unresponsive follower, and their limit.
+const BACKOFF: &str = "10ms 25ms 50ms ...100ms";
+/// Leases for which a leader without a quorum sends nothing.
 const PAUSE_LEASES: u32 = 4;
 
 impl RaftGroup {
@@ -29,6 +28,7 @@ impl RaftGroup {
         let started = Instant::now();
         // Start of the silence that has already caused an election.
         let mut handled = None;
+        let mut elections = self.elections.clone();
         loop {
             let server = self.raft.server_metrics().borrow_watched().clone();
             let (wait, is_silent) = if server.state.is_leader() {
@@ -48,15 +48,27 @@ impl RaftGroup {
                     }
                 }
             };
-            // openraft's timer would wake an idle manager nine times per second.
-            self.raft.runtime_config().tick(is_silent);
-            let changed = self.leader_other_than(server.current_leader);
-            let _ = tokio::time::timeout(wait, changed).await;
+            // After a start, the other managers first get the time to report a longer log.
+            let is_alone = server.membership_config.voter_ids().eq([server.id]);
+            self.allow_elections(is_silent || is_alone || self.replica().last_contact().is_some());
+            tokio::select! {
+                Ok(()) = elections.changed() => {}
+                () = tokio::time::sleep(wait) => {}
+            }
+        }
+    }
+
+    /// Switches openraft's election timer.
+    fn allow_elections(&self, allowed: bool) {
+        let config = self.raft.runtime_config();
+        // Each switch wakes openraft.
+        if config.is_elect_enabled() != allowed {
+            config.elect(allowed);
         }
     }
 
     /// Whether this manager leaves the first election to one with more committed entries. It waits longer than a
-    /// leader pauses its heartbeats, but not for ever: the other one may be unable to win.
+    /// leader without a quorum pauses, but not for ever: the other one may be unable to win.
     fn defers_to_longer_log(&self, started: Instant) -> bool {
         self.replica().last_contact().is_none()
             && started.elapsed() < self.timing().election_min * PAUSE_LEASES * 3
@@ -89,24 +101,24 @@ pub(super) fn settings(timing: &Timing, compaction: &Compaction) -> Result<Confi
     let config = Config {
         cluster_name: "weft".to_owned(),
         enable_heartbeat: false,
+        enable_elect: false,
+        // Without its own heartbeats, openraft passes this on as their timeout.
         heartbeat_interval: millis(timing.acknowledgement()),
         election_timeout_min: millis(lease * 7 / 8),
         election_timeout_max: millis(lease),
         enable_pre_vote: Some(true),
-        // A leader without a quorum pauses its heartbeats, or it would keep the followers that it still reaches
-        // from electing another.
+        // A leader without a quorum pauses, or it would keep the followers that it still reaches from electing
+        // another.
         quorum_loss_probe_interval: Some(millis(lease * PAUSE_LEASES)),
         // A manager may return with an older disk. The leader then sends it the lost entries again.
         allow_log_reversion: Some(true),
-        // The commit index is written with a delay, so a restarted leader must contact the other
-        // managers.
+        // A restarted leader would campaign at once and without a pre-vote, although its disk may be an older one.
         enable_leader_restore: Some(false),
         max_payload_entries: ENTRIES_PER_REQUEST,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(compaction.snapshot_every),
         max_in_snapshot_log_to_keep: compaction.keep,
         purge_batch_size: 64,
-        replication_lag_threshold: compaction.snapshot_every.saturating_mul(LAG_SNAPSHOTS),
-        install_snapshot_timeout: 60_000,
+        backoff: Some(BACKOFF.to_owned()),
         ..Config::default()
     };
     config.validate().map_err(|error| error.to_string())

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft::EntryPayload;
+use openraft::raft::AppendError;
 use serde::{Deserialize, Serialize};
 use weft_model::command::Proposal;
 
@@ -211,26 +212,37 @@ pub(crate) enum AppendResponse {
     HigherVote(Vote),
 }
 
-impl From<super::AppendResponse> for AppendResponse {
-    fn from(response: super::AppendResponse) -> Self {
-        match response {
-            super::AppendResponse::Success => Self::Success,
-            super::AppendResponse::PartialSuccess(last) => {
-                Self::PartialSuccess(last.map(Into::into))
-            }
-            super::AppendResponse::Conflict => Self::Conflict,
-            super::AppendResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl From<super::AppendResult> for AppendResponse {
+    fn from(result: super::AppendResult) -> Self {
+        match result {
+            // A follower stores all entries of a request, or none.
+            Ok(_) => Self::Success,
+            // Without the hint, the leader finds the last common entry by a binary search.
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<AppendResponse> for super::AppendResponse {
-    fn from(response: AppendResponse) -> Self {
-        match response {
-            AppendResponse::Success => Self::Success,
-            AppendResponse::PartialSuccess(last) => Self::PartialSuccess(last.map(Into::into)),
-            AppendResponse::Conflict => Self::Conflict,
-            AppendResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl AppendResponse {
+    /// Returns the result of a request with the entries after `previous`, up to `last`; `None` if this response
+    /// cannot answer that request.
+    pub(crate) fn to_result(
+        &self,
+        previous: Option<super::LogId>,
+        last: Option<super::LogId>,
+    ) -> Option<super::AppendResult> {
+        match *self {
+            Self::Success => Some(Ok(last)),
+            Self::PartialSuccess(stored) => {
+                let stored = stored.map(Into::into);
+                (previous..=last).contains(&stored).then_some(Ok(stored))
+            }
+            Self::Conflict => Some(Err(AppendError::Conflict {
+                log_id: previous?,
+                hint: None,
+            })),
+            Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote.into()))),
         }
     }
 }
@@ -249,17 +261,22 @@ impl From<super::VoteRequest> for VoteRequest {
         Self {
             vote: request.vote.into(),
             last: request.last_log_id.map(Into::into),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
 impl From<VoteRequest> for super::VoteRequest {
     fn from(request: VoteRequest) -> Self {
+        // openraft needs the leader that asked. It proposed the candidate's last entry: every leader appends one, and
+        // its successor campaigns only with all of them.
+        let leader = request
+            .last
+            .map(|last| super::Vote::new_committed(last.term, last.leader));
         Self {
             vote: request.vote.into(),
             last_log_id: request.last.map(Into::into),
-            leadership_transfer: request.transfer,
+            leadership_transfer_from: leader.filter(|_| request.transfer),
         }
     }
 }

@@ -3,6 +3,7 @@ mod calls;
 mod certificates;
 mod cluster;
 mod duplicate;
+mod elections;
 mod history;
 mod lineage;
 mod parts;

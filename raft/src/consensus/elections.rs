@@ -1,0 +1,39 @@
+//! Wakes the tasks that wait for another leader.
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::metrics::RaftServerMetrics;
+use tokio::sync::watch;
+
+use super::group::Raft;
+use crate::log::{RaftId, TypeConfig, Vote};
+
+/// The latest election that a manager knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Election {
+    /// Tells two terms of one leader apart.
+    vote: Vote,
+    leader: Option<RaftId>,
+}
+
+impl Election {
+    fn of(metrics: &RaftServerMetrics<TypeConfig>) -> Self {
+        Self {
+            vote: metrics.vote,
+            leader: metrics.current_leader,
+        }
+    }
+}
+
+/// Returns a channel that changes only with elections, and closes when openraft stops. openraft's own channel changes
+/// with each message of the leader, which would wake every worker's session and every forwarded proposal.
+pub(super) fn watch(raft: &Raft) -> watch::Receiver<Election> {
+    let mut metrics = raft.server_metrics();
+    let (sender, receiver) = watch::channel(Election::of(&metrics.borrow_watched()));
+    weft_base::task::spawn(async move {
+        while metrics.changed().await.is_ok() {
+            let latest = Election::of(&metrics.borrow_watched());
+            sender.send_if_modified(|known| std::mem::replace(known, latest) != latest);
+        }
+    });
+    receiver
+}

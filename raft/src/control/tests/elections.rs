@@ -1,0 +1,79 @@
+use std::task::{Context, Wake, Waker};
+
+use super::cluster::{leading, shut, three_managers};
+use super::*;
+use crate::consensus::RaftGroup;
+
+fn group(host: &TestAgent) -> Arc<RaftGroup> {
+    host.plane.inner.running().unwrap().group().unwrap()
+}
+
+/// Sets an election timeout that no test waits for.
+fn without_timeouts(config: &mut ControlConfig) {
+    config.timing.election_min = LONG * 2;
+    config.timing.election_max = LONG * 3;
+}
+
+async fn two_managers_without_timeouts() -> [TestAgent; 2] {
+    let first = TestAgent::first_with(without_timeouts).await;
+    let second = TestAgent::idle_with(without_timeouts).await;
+    let request = first.join_request(Role::Manager).await;
+    second.plane.join(request).await.unwrap();
+    [first, second]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn only_manager_leads_without_a_timeout() {
+    let mut host = TestAgent::first().await;
+    // The start races with openraft's first metrics.
+    for _ in 0..5 {
+        host = host.restarted_with(without_timeouts).await;
+        until("it leads", || host.leads()).await;
+    }
+    shut([host]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn failed_hand_over_ends_with_an_election() {
+    let managers = three_managers().await;
+    let leading = leading(&managers).await;
+    let [leader, other, gone] = [0, 1, 2].map(|next| &managers[(leading + next) % 3]);
+    let successor = group(gone).id();
+    gone.plane.shutdown().await;
+    // The leader now refuses writes, but its heartbeats continue.
+    group(leader).hand_over(successor).await;
+    other.network("later").await.unwrap();
+    shut(managers).await;
+}
+
+#[derive(Default)]
+struct WakeCount(AtomicU64);
+
+impl Wake for WakeCount {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn only_a_new_leader_wakes_those_who_wait_for_one() {
+    let [first, second] = two_managers_without_timeouts().await;
+    let (leader, follower) = (group(&first), group(&second));
+    let count = Arc::new(WakeCount::default());
+    let wakes = || count.0.load(Ordering::Relaxed);
+    let waker = Waker::from(Arc::clone(&count));
+    let mut waiting = Box::pin(follower.leader_other_than(Some(leader.id())));
+    for number in 0..10 {
+        let polled = waiting.as_mut().poll(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        second.network(&format!("n{number}")).await.unwrap();
+    }
+    // The news of the first leader may have been on its way.
+    assert!(wakes() <= 1, "{} wakes", wakes());
+
+    // The successor needs the vote of the leader, whose lease is still valid.
+    leader.hand_over(follower.id()).await;
+    tokio::time::timeout(LONG, waiting).await.unwrap();
+    until("the successor leads", || second.leads()).await;
+    shut([first, second]).await;
+}
