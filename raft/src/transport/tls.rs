@@ -252,6 +252,10 @@ fn transport(idle_timeout: Duration) -> TransportConfig {
     config
 }
 
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but it is weft's only cryptography library"
+)]
 fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER

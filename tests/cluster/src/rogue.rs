@@ -87,6 +87,7 @@ fn told(error: &ConnectionError) -> String {
 }
 
 fn config(identity: &str, other_protocol: bool) -> Result<quinn::ClientConfig> {
+    #[expect(deprecated, reason = "the agents use this provider")]
     let provider = Arc::new(ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])?
