@@ -10,7 +10,7 @@ use weft_base::mutex;
 use weft_model::{Node, Role};
 
 use super::group::{Metrics, RaftGroup};
-use crate::log::{RaftId, RaftMember, VoteRequest};
+use crate::log::{LogId, RaftId, RaftMember, VoteRequest};
 
 /// Maximum lag, in entries, at which a new manager becomes a voter.
 const CAUGHT_UP: u64 = 64;
@@ -55,9 +55,7 @@ impl RaftGroup {
         let Some(step) = next_step(&wanted, &metrics, self.timing().contact()) else {
             return Ok(false);
         };
-        if let MembershipStep::Learn(id, peer) = &step
-            && !self.has_started(*id, peer).await
-        {
+        if !self.prepare(&step, &metrics).await {
             return Ok(false);
         }
         tracing::info!(?step, "changing the Raft membership");
@@ -67,7 +65,8 @@ impl RaftGroup {
                 tokio::time::timeout(timeout, self.raft.add_learner(id, peer, false)).await
             }
             MembershipStep::Change(change) => {
-                let change = self.raft.change_membership(change, false);
+                // A former voter stays a learner for one step, so that it receives this entry.
+                let change = self.raft.change_membership(change, true);
                 tokio::time::timeout(timeout, change).await
             }
         };
@@ -76,6 +75,40 @@ impl RaftGroup {
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("no quorum responded in time".to_owned()),
         }
+    }
+
+    /// Waits briefly for the precondition of a step, and returns whether to take it.
+    async fn prepare(&self, step: &MembershipStep, metrics: &Metrics) -> bool {
+        let config = &metrics.membership_config;
+        match step {
+            MembershipStep::Learn(id, peer) => self.has_started(*id, peer).await,
+            // Heartbeats do not prove that the others can commit: a manager whose disk hangs still answers them.
+            MembershipStep::Change(ChangeMembers::RemoveVoters(gone)) => {
+                let others = config.voter_ids().filter(|id| !gone.contains(id)).collect();
+                self.majority_stores(&others, self.replica().applied())
+                    .await
+            }
+            // The entry that took its vote also tells a manager that its demotion is committed. One that misses
+            // it asks the leader later.
+            MembershipStep::Change(ChangeMembers::RemoveNodes(gone)) => {
+                let contact = self.timing().contact();
+                if gone.iter().all(|id| is_reachable(*id, metrics, contact)) {
+                    self.majority_stores(gone, *config.log_id()).await;
+                }
+                true
+            }
+            MembershipStep::Change(_) => true,
+        }
+    }
+
+    /// Waits briefly until most of these managers have stored an entry, and returns whether they have.
+    async fn majority_stores(&self, managers: &BTreeSet<RaftId>, entry: Option<LogId>) -> bool {
+        let is_stored = |metrics: &Metrics| {
+            let matched = |id| *metrics.replication.as_ref()?.get(&id)?;
+            is_majority(managers.iter().copied(), |id| matched(id) >= entry)
+        };
+        let wait = self.raft.wait(Some(self.timing().contact()));
+        wait.metrics(is_stored, "a stored entry").await.is_ok()
     }
 
     /// Waits briefly until a new manager has started. If it was demoted and promoted again, its former group
@@ -113,7 +146,6 @@ enum MembershipStep {
     Change(ChangeMembers<RaftId, RaftMember>),
 }
 
-/// A voter counts as reachable for the time `contact` after its last acknowledgement.
 fn next_step(
     wanted: &BTreeMap<RaftId, RaftMember>,
     metrics: &Metrics,
@@ -180,13 +212,18 @@ fn goes_on_without(
     metrics: &Metrics,
     contact: Duration,
 ) -> bool {
-    let Some(heartbeats) = metrics.heartbeat.as_ref() else {
-        return false;
-    };
-    let is_there = |id: &RaftId| {
-        let heard = heartbeats.get(id).copied().flatten();
-        *id == metrics.id || heard.is_some_and(|at| at.elapsed() < contact)
-    };
-    let left: Vec<_> = voters.iter().filter(|id| **id != gone).collect();
-    left.iter().filter(|id| is_there(id)).count() > left.len() / 2
+    let others = voters.iter().copied().filter(|id| *id != gone);
+    is_majority(others, |id| is_reachable(id, metrics, contact))
+}
+
+/// A manager counts as reachable for the time `contact` after its last acknowledgement.
+fn is_reachable(id: RaftId, metrics: &Metrics, contact: Duration) -> bool {
+    let heard = metrics.heartbeat.as_ref().and_then(|all| *all.get(&id)?);
+    id == metrics.id || heard.is_some_and(|at| at.elapsed() < contact)
+}
+
+/// Whether a condition holds for more than half of the voters.
+fn is_majority(voters: impl Iterator<Item = RaftId>, holds: impl Fn(RaftId) -> bool) -> bool {
+    let (with, without): (Vec<_>, Vec<_>) = voters.partition(|id| holds(*id));
+    with.len() > without.len()
 }

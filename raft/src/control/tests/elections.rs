@@ -14,12 +14,11 @@ fn without_timeouts(config: &mut ControlConfig) {
     config.timing.election_max = LONG * 3;
 }
 
-async fn two_managers_without_timeouts() -> [TestAgent; 2] {
-    let first = TestAgent::first_with(without_timeouts).await;
-    let second = TestAgent::idle_with(without_timeouts).await;
-    let request = first.join_request(Role::Manager).await;
-    second.plane.join(request).await.unwrap();
-    [first, second]
+async fn joined_without_timeouts(to: &TestAgent) -> TestAgent {
+    let host = TestAgent::idle_with(without_timeouts).await;
+    let request = to.join_request(Role::Manager).await;
+    host.plane.join(request).await.unwrap();
+    host
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -46,6 +45,20 @@ async fn failed_hand_over_ends_with_an_election() {
     shut(managers).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn demoted_manager_notices_without_a_timeout() {
+    let leader = TestAgent::first_with(without_timeouts).await;
+    let _other = joined_without_timeouts(&leader).await;
+    // Those two commit without the third, so its replication races with its removal.
+    for _ in 0..5 {
+        let third = joined_without_timeouts(&leader).await;
+        let demoted = leader.plane.set_role(third.id(), Role::Worker, LONG);
+        assert!(demoted.await.unwrap());
+        let running = third.plane.inner.running().unwrap();
+        until("it is a worker", || running.role() == Role::Worker).await;
+    }
+}
+
 #[derive(Default)]
 struct WakeCount(AtomicU64);
 
@@ -57,7 +70,8 @@ impl Wake for WakeCount {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn only_a_new_leader_wakes_those_who_wait_for_one() {
-    let [first, second] = two_managers_without_timeouts().await;
+    let first = TestAgent::first_with(without_timeouts).await;
+    let second = joined_without_timeouts(&first).await;
     let (leader, follower) = (group(&first), group(&second));
     let count = Arc::new(WakeCount::default());
     let wakes = || count.0.load(Ordering::Relaxed);
@@ -75,5 +89,6 @@ async fn only_a_new_leader_wakes_those_who_wait_for_one() {
     leader.hand_over(follower.id()).await;
     tokio::time::timeout(LONG, waiting).await.unwrap();
     until("the successor leads", || second.leads()).await;
-    shut([first, second]).await;
+    // A shutdown would wait for a hand-over to the manager that has stopped first.
+    drop([first, second]);
 }

@@ -27,7 +27,7 @@ fn role(cluster: &Cluster, host: usize) -> Result<String> {
     Ok(status["role"].as_str().context("no role")?.to_owned())
 }
 
-fn until_role(cluster: &Cluster, host: usize, wanted: &str) -> Result<()> {
+pub(super) fn until_role(cluster: &Cluster, host: usize, wanted: &str) -> Result<()> {
     eventually(&format!("h{host} is a {wanted}"), || {
         let found = role(cluster, host)?;
         ensure!(found == wanted, "{found}");

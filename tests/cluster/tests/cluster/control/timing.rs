@@ -8,13 +8,15 @@ use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::slow::{self, SlowLinks};
 
+use super::roles::until_role;
 use super::{contains_all, create_eventually, until_not_reported, until_reported};
 
 cases![
     slow_cluster_keeps_a_leader,
     too_slow_disks_are_reported,
     too_far_manager_gets_no_vote,
-    hung_disk_is_reported
+    hung_disk_is_reported,
+    demotion_waits_for_a_hung_disk
 ];
 
 /// Limits of the default timing.
@@ -112,6 +114,19 @@ fn hung_disk_is_reported() -> Result<()> {
     until_reported(&cluster, leader, &["flush", "has not finished"])?;
     slow::set_flush_time(&cluster, &[leader], Duration::ZERO)?;
     until_not_reported(&cluster, leader, "flush")
+}
+
+/// A manager whose disk hangs answers heartbeats, but cannot replace the demoted one in a quorum.
+fn demotion_waits_for_a_hung_disk() -> Result<()> {
+    let cluster = with_defaults(3)?;
+    cluster.form(3, 3)?;
+    let leader = cluster.leader(1)?;
+    let [hung, demoted] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    slow::set_flush_time(&cluster, &[hung], Duration::from_secs(3600))?;
+    cluster.weft(leader, &format!("node demote h{demoted}"))?;
+    create_eventually(&cluster, leader, "web")?;
+    slow::set_flush_time(&cluster, &[hung], Duration::ZERO)?;
+    until_role(&cluster, demoted, "worker")
 }
 
 fn too_far_manager_gets_no_vote() -> Result<()> {
