@@ -13,7 +13,8 @@ BASIC = "basic"
 TIERS = {
     BASIC: "unit and kernel tests, and the main path of each network feature",
     "extended": "Docker, other runtimes, firewalls, failures, the web page and slow unit tests",
-    "topologies": "further kinds of NAT, changing addresses and refused joins",
+    "upgrade": "managers of the previous release and of this version in one cluster",
+    "topologies": "further kinds of NAT, changing addresses, congested links and refused joins",
     "repeats": "cluster cases again, with and without the fast path",
 }
 NEEDS = ("namespaces", "engines")

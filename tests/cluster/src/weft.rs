@@ -48,6 +48,14 @@ pub fn weft_exe() -> Result<PathBuf> {
         .map_err(|error| anyhow!("{error:#}"))
 }
 
+/// Returns the previous release's program. The first call may build it.
+pub fn earlier_exe() -> Result<PathBuf> {
+    let output = Command::new(Path::new(WORKSPACE).join("tests/earlier")).output()?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "tests/earlier failed: {error}");
+    Ok(String::from_utf8(output.stdout)?.trim_end().into())
+}
+
 fn build(cargo: &OsStr) -> Result<PathBuf> {
     let mut build = Command::new(cargo);
     build.args([

@@ -16,9 +16,11 @@ mod many_workers;
 mod members;
 mod memory;
 mod partitions;
+mod previous;
 mod recovery;
 mod restore;
 mod roles;
+mod snapshots;
 mod stores;
 mod timing;
 mod upgrades;
@@ -37,9 +39,11 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     members::CASES,
     memory::CASES,
     partitions::CASES,
+    previous::CASES,
     recovery::CASES,
     restore::CASES,
     roles::CASES,
+    snapshots::CASES,
     stores::CASES,
     timing::CASES,
     upgrades::CASES,
