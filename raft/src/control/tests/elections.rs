@@ -39,7 +39,7 @@ async fn failed_hand_over_ends_with_an_election() {
     let [leader, other, gone] = [0, 1, 2].map(|next| &managers[(leading + next) % 3]);
     let successor = group(gone).id();
     gone.plane.shutdown().await;
-    // The leader now refuses writes, but its heartbeats continue.
+    // The leader refuses writes from now on.
     group(leader).hand_over(successor).await;
     other.network("later").await.unwrap();
     shut(managers).await;
