@@ -84,7 +84,7 @@ class Cluster:
             self.event("task", "changed", name, host, reason, state=("running", "failed"))
         state = "failed" if reason else "running"
         return dict(id=name, name=name, service=service, node=host, desired="running", state=state, reason=reason,
-                    image="shop:2@sha256:0a1b", created_ms=(time.time() - 600) * 1000)
+                    image="shop:2@sha256:0a1b", created_ms=(time.time() - 36_000) * 1000)
 
     def service(self, name: str, replicas: int, networks: list[str], failing: int = 0, publish: int = 0) -> None:
         vips = [dict(name=network, vip=self.address(network)) for network in networks]
