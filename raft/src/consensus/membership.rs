@@ -88,8 +88,8 @@ impl RaftGroup {
                 self.majority_stores(&others, self.replica().applied())
                     .await
             }
-            // The entry that took its vote also tells a manager that its demotion is committed. One that misses
-            // it asks the leader later.
+            // This membership entry also carries the commit index of the demotion. An unreachable manager asks
+            // the leader later.
             MembershipStep::Change(ChangeMembers::RemoveNodes(gone)) => {
                 let contact = self.timing().contact();
                 if gone.iter().all(|id| is_reachable(*id, metrics, contact)) {

@@ -270,13 +270,17 @@ impl From<VoteRequest> for super::VoteRequest {
     fn from(request: VoteRequest) -> Self {
         // openraft needs the leader that asked. It proposed the candidate's last entry: every leader appends one, and
         // its successor campaigns only with all of them.
-        let leader = request
-            .last
-            .map(|last| super::Vote::new_committed(last.term, last.leader));
+        let leadership_transfer_from = if request.transfer
+            && let Some(last) = request.last
+        {
+            Some(super::Vote::new_committed(last.term, last.leader))
+        } else {
+            None
+        };
         Self {
             vote: request.vote.into(),
             last_log_id: request.last.map(Into::into),
-            leadership_transfer_from: leader.filter(|_| request.transfer),
+            leadership_transfer_from,
         }
     }
 }
