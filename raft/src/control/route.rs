@@ -1,3 +1,4 @@
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -33,6 +34,25 @@ struct LeaderSearch {
     turn: usize,
     /// The manager that did not answer, and the time until which it is skipped.
     silent: Option<(NodeId, Instant)>,
+}
+
+impl LeaderSearch {
+    /// Returns the managers in turn. Skipped ones keep their places: in a list without them, two lost managers could
+    /// take every turn.
+    fn next_manager(
+        &mut self,
+        managers: &[(NodeId, SocketAddr)],
+        skipped: &[Option<NodeId>],
+    ) -> Option<Leader> {
+        for _ in managers {
+            let &(node, addr) = managers.get(self.turn % managers.len())?;
+            self.turn = self.turn.wrapping_add(1);
+            if !skipped.contains(&Some(node)) {
+                return Some(Leader { node, addr });
+            }
+        }
+        None
+    }
 }
 
 /// Reason why an attempt failed while the search continues.
@@ -155,19 +175,16 @@ impl ActiveMembership {
             Ok(Response::Failed(Failure::NotLeader(leader, _))) => {
                 let other = leader.filter(|leader| leader.node != target.node);
                 self.set_leader_hint(other);
-                search.turn = search.turn.wrapping_add(1);
                 Err(AttemptFailure::Elsewhere)
             }
             // The answering manager has another history.
             Ok(Response::Failed(Failure::LeftBehind)) => {
                 search.silent = Some((target.node, Instant::now() + self.timing.scaled(AVOID)));
-                search.turn = search.turn.wrapping_add(1);
                 Err(AttemptFailure::Silent)
             }
             Ok(response) => Ok(response),
             Err(CallError::Overloaded { .. }) => {
                 search.silent = Some((target.node, Instant::now() + AVOID_BUSY));
-                search.turn = search.turn.wrapping_add(1);
                 Err(AttemptFailure::Nobody)
             }
             Err(error) => {
@@ -177,8 +194,10 @@ impl ActiveMembership {
                 }
                 search.silent = Some((target.node, Instant::now() + self.timing.scaled(AVOID)));
                 self.sightings.unreached.note(target.node);
-                self.set_leader_hint(None);
-                search.turn = search.turn.wrapping_add(1);
+                // A probe may have found the leader in the meantime.
+                if self.leader_hint() == Some(target) {
+                    self.set_leader_hint(None);
+                }
                 Err(AttemptFailure::Silent)
             }
         }
@@ -186,7 +205,7 @@ impl ActiveMembership {
 
     /// Returns the manager to ask: the leader if known, otherwise one manager after another, each of which
     /// names the leader or relays the request. It is never the `bypassed` one.
-    fn target(&self, search: &LeaderSearch, bypassed: Option<NodeId>) -> Option<Leader> {
+    fn target(&self, search: &mut LeaderSearch, bypassed: Option<NodeId>) -> Option<Leader> {
         let silent = search.silent.filter(|(_, until)| Instant::now() < *until);
         let skipped = [silent.map(|(node, _)| node), bypassed];
         // A manager that the leader cannot reach may still reach the leader through the other managers.
@@ -197,12 +216,8 @@ impl ActiveMembership {
             return Some(leader).filter(|leader| leader.node != self.node);
         }
         let mut managers = self.managers();
-        managers.retain(|(node, _)| !skipped.contains(&Some(*node)) && *node != self.node);
-        let place = search.turn.checked_rem(managers.len())?;
-        managers.get(place).map(|(node, addr)| Leader {
-            node: *node,
-            addr: *addr,
-        })
+        managers.retain(|(node, _)| *node != self.node);
+        search.next_manager(&managers, &skipped)
     }
 
     /// Resolves when this node learns of a leader other than `node`.
@@ -213,6 +228,36 @@ impl ActiveMembership {
                 group.leader_other_than(known).await;
             }
             None => self.leader_hint_other_than(node).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn silent_managers_take_one_turn_each() {
+        let addr = SocketAddr::from(([192, 0, 2, 1], 2377));
+        for count in 1..=7 {
+            let managers = Vec::from_iter((0..count).map(|id| (NodeId::new([id; 10]), addr)));
+            for turn in 0..256 {
+                let mut search = LeaderSearch {
+                    deadline: Instant::now(),
+                    wait: FIRST_WAIT,
+                    turn,
+                    silent: None,
+                };
+                let (mut asked, mut silent) = (BTreeSet::new(), None);
+                for _ in &managers {
+                    silent = Some(search.next_manager(&managers, &[silent]).unwrap().node);
+                    asked.insert(silent);
+                }
+                assert_eq!(asked.len(), managers.len(), "from turn {turn}");
+                assert_eq!(search.next_manager(&managers, &Vec::from_iter(asked)), None);
+            }
         }
     }
 }
