@@ -1,5 +1,7 @@
 //! Wakes the tasks that wait for another leader.
 
+use std::time::Instant;
+
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
@@ -8,11 +10,13 @@ use super::group::Raft;
 use crate::log::{RaftId, TypeConfig, Vote};
 
 /// The latest election that a manager knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Election {
     /// Tells two terms of one leader apart.
     vote: Vote,
     leader: Option<RaftId>,
+    /// When this manager learned of it.
+    pub(super) noticed: Instant,
 }
 
 impl Election {
@@ -20,6 +24,7 @@ impl Election {
         Self {
             vote: metrics.vote,
             leader: metrics.current_leader,
+            noticed: Instant::now(),
         }
     }
 }
@@ -32,7 +37,10 @@ pub(super) fn watch(raft: &Raft) -> watch::Receiver<Election> {
     weft_base::task::spawn(async move {
         while metrics.changed().await.is_ok() {
             let latest = Election::of(&metrics.borrow_watched());
-            sender.send_if_modified(|known| std::mem::replace(known, latest) != latest);
+            let known = *sender.borrow();
+            if latest.vote != known.vote || latest.leader != known.leader {
+                sender.send_replace(latest);
+            }
         }
     });
     receiver

@@ -194,6 +194,10 @@ impl RaftGroup {
 
     /// Confirms with a quorum that this manager leads, so that its state is current.
     pub(crate) async fn confirm_leadership(&self) -> bool {
+        // The confirmation would send heartbeats.
+        if self.is_paused() {
+            return false;
+        }
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         let confirmed = tokio::time::timeout(self.timing().contact(), confirmed).await;
         matches!(confirmed, Ok(Ok(_)))

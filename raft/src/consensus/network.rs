@@ -7,7 +7,6 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::RPCOption;
 use openraft::raft::{AppendError, SnapshotResponse, TransferLeaderResponse};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
-use tokio::task::JoinSet;
 use weft_model::codec;
 use weft_model::timing::Timing;
 
@@ -45,8 +44,6 @@ impl RaftNetworkFactory<TypeConfig> for RaftTransport {
             target,
             peer: *peer,
             acknowledged: None,
-            transfer: JoinSet::new(),
-            transferred: None,
         }
     }
 }
@@ -58,10 +55,6 @@ pub(crate) struct RaftClient {
     peer: RaftMember,
     /// Last log entry that the manager has confirmed to this client.
     acknowledged: Option<LogId>,
-    /// At most one task, which sends a snapshot. It ends with this client.
-    transfer: JoinSet<Result<Vote, Failed>>,
-    /// Last entry in that snapshot.
-    transferred: Option<LogId>,
 }
 
 impl RaftClient {
@@ -221,20 +214,9 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        // openraft drops this call while the leader lacks a quorum, and repeats it later. On a slow link, the snapshot
-        // itself delays the heartbeats that much, so it would never arrive if each call started anew.
-        if self.transfer.is_empty() || self.transferred != snapshot.meta.last_log_id {
-            let link = self.network.new_client(self.target, &self.peer).await;
-            self.transferred = snapshot.meta.last_log_id;
-            self.transfer = JoinSet::new();
-            self.transfer
-                .spawn(async move { send_snapshot(&link, vote, &snapshot).await });
-        }
+        let sending = send_snapshot(self, vote, &snapshot);
         tokio::select! {
-            Some(joined) = self.transfer.join_next() => {
-                let sent = joined.map_err(|error| Failed::Other(error.to_string()))?;
-                Ok(SnapshotResponse::new(sent?))
-            }
+            sent = sending => Ok(SnapshotResponse::new(sent?)),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }

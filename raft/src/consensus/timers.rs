@@ -4,12 +4,16 @@
 //! delay every failover. Its heartbeat interval is fixed at the start, while weft's follows the cluster's protocol. So
 //! [`RaftGroup::keep_time`] triggers the heartbeats and the first election after a silence. openraft's own timer elects
 //! an only voter, repeats elections that fail, and ends a hand-over that fails.
+//!
+//! A leader without a quorum pauses its heartbeats, or it would keep the followers that it still reaches from electing
+//! another. openraft's `quorum_loss_probe_interval` also stops entries and snapshots, which slow followers need to
+//! restore the quorum. So weft times the pause too.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::{Config, SnapshotPolicy};
+use openraft::{Config, Instant as _, SnapshotPolicy};
 use weft_model::protocol::HISTORIES;
 use weft_model::timing::Timing;
 
@@ -19,7 +23,9 @@ use super::{Compaction, RaftGroup};
 const ENTRIES_PER_REQUEST: u64 = 512;
 /// Pauses between attempts to reach an unresponsive follower, and their limit.
 const BACKOFF: &str = "10ms 25ms 50ms ...100ms";
-/// Leases for which a leader without a quorum sends nothing.
+/// Leases without a quorum before a leader pauses. A stall of busy followers should not cause an election.
+const GRACE_LEASES: u32 = 2;
+/// Length of each pause in leases, and of the time between two pauses.
 const PAUSE_LEASES: u32 = 4;
 
 impl RaftGroup {
@@ -75,16 +81,39 @@ impl RaftGroup {
             && self.lacks_committed()
     }
 
+    /// Whether this leader withholds its heartbeats.
+    pub(super) fn is_paused(&self) -> bool {
+        if self.is_leader() {
+            return false;
+        }
+        let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;
+        let without_quorum = match acknowledged {
+            Some(at) => at.elapsed(),
+            None => self.elections.borrow().noticed.elapsed(),
+        };
+        is_in_pause(self.timing(), without_quorum)
+    }
+
     /// Sends one heartbeat to each follower; returns the time until the next.
     async fn beat(&self) -> Duration {
-        // Fails only if openraft has stopped.
-        let _ = self.raft.trigger().heartbeat().await;
+        if !self.is_paused() {
+            // Fails only if openraft has stopped.
+            let _ = self.raft.trigger().heartbeat().await;
+        }
         if self.is_leader() {
             self.replica().note_contact();
         }
         let upgraded = self.replica().with(|state| state.view().is_at(HISTORIES));
         self.timing().heartbeat_interval(upgraded)
     }
+}
+
+/// Whether a leader pauses after this time without a quorum. Between the pauses, it can regain its followers.
+fn is_in_pause(timing: &Timing, without_quorum: Duration) -> bool {
+    let Some(overdue) = without_quorum.checked_sub(timing.election_min * GRACE_LEASES) else {
+        return false;
+    };
+    overdue.div_duration_f64(timing.election_min * PAUSE_LEASES) % 2.0 < 1.0
 }
 
 /// Draws the election timeout for a silence that began at `since`; the same one at every call.
@@ -107,9 +136,6 @@ pub(super) fn settings(timing: &Timing, compaction: &Compaction) -> Result<Confi
         election_timeout_min: millis(lease * 7 / 8),
         election_timeout_max: millis(lease),
         enable_pre_vote: Some(true),
-        // A leader without a quorum pauses, or it would keep the followers that it still reaches from electing
-        // another.
-        quorum_loss_probe_interval: Some(millis(lease * PAUSE_LEASES)),
         // A manager may return with an older disk. The leader then sends it the lost entries again.
         allow_log_reversion: Some(true),
         // A restarted leader would campaign at once and without a pre-vote, although its disk may be an older one.
@@ -122,4 +148,16 @@ pub(super) fn settings(timing: &Timing, compaction: &Compaction) -> Result<Confi
         ..Config::default()
     };
     config.validate().map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_alternate_with_heartbeats() {
+        let pauses = |ms| is_in_pause(&Timing::default(), Duration::from_millis(ms));
+        assert_eq!([0, 1590, 4810, 7990].map(pauses), [false; 4]);
+        assert_eq!([1610, 4790, 8010].map(pauses), [true; 3]);
+    }
 }

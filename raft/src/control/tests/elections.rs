@@ -59,6 +59,29 @@ async fn demoted_manager_notices_without_a_timeout() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn paused_leader_replicates_to_a_returning_follower() {
+    const LEASE: Duration = Duration::from_secs(3);
+    let timing = |config: &mut ControlConfig| {
+        config.timing.election_min = LEASE;
+        config.timing.election_max = LEASE * 2;
+    };
+    let leader = TestAgent::first_with(timing).await;
+    let follower = joined_without_timeouts(&leader).await;
+    // The first allocation waits for reports of all nodes, and would not reach the log.
+    leader.network("first").await.unwrap();
+    follower.plane.shutdown().await;
+    let returning = async {
+        until("the leader has lost its quorum", || !leader.leads()).await;
+        let follower = follower.restarted_with(without_timeouts).await;
+        (follower, std::time::Instant::now())
+    };
+    let (created, (_follower, returned)) = tokio::join!(leader.network("pending"), returning);
+    created.unwrap();
+    // The pause lasts for four leases.
+    assert!(returned.elapsed() < LEASE * 2, "{:?}", returned.elapsed());
+}
+
 #[derive(Default)]
 struct WakeCount(AtomicU64);
 
