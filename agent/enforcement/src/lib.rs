@@ -136,10 +136,19 @@ impl Enforcer {
             let _ = tokio::task::spawn_blocking(move || {
                 this.sample();
                 if turn == SAMPLES_PER_AUDIT {
+                    this.expire_resets();
                     this.audit();
                 }
             })
             .await;
+        }
+    }
+
+    fn expire_resets(&self) {
+        for sandbox in lock(&self.0.kernel).sandboxes.values() {
+            if let Err(error) = sandbox.expire_resets() {
+                debug!(%error, "cannot list the connections that were reset");
+            }
         }
     }
 

@@ -19,7 +19,7 @@ use weft_overlay::fast::FastPath;
 use weft_policy::sandbox::SandboxPolicy;
 use weft_policy::table::sandbox::{PortSelection, bridge_table, ports_in};
 
-use self::connections::{adopt, revise};
+use self::connections::{adopt, expire_resets, revise};
 use crate::denials::{DenialLedger, RecordReader, Sighting};
 use crate::report::PolicyReport;
 use crate::tracking::{Tracking, open_table, stop_netfilter};
@@ -142,7 +142,7 @@ impl SandboxEnforcer {
             None => {
                 self.applied = None;
                 self.fast_path
-                    .exclude(&self.network.to_string(), BTreeSet::new());
+                    .restrict(&self.network.to_string(), BTreeSet::new());
                 return Ok(());
             }
         };
@@ -152,7 +152,7 @@ impl SandboxEnforcer {
         let present = self.present_ports(&netns)?;
         let closed = existing(&mut rtnl, present.difference(&self.wanted.ports))?;
         self.fast_path
-            .exclude(&self.network.to_string(), &restricted | &closed);
+            .restrict(&self.network.to_string(), &restricted | &closed);
         if restricted.is_empty() && closed.is_empty() {
             return self.remove(&netns, &mut rtnl);
         }
@@ -188,9 +188,21 @@ impl SandboxEnforcer {
         }
         tracking.check(&netns)?;
         if self.is_unrevised {
-            self.is_unrevised = !revise(&policy, &netns, ledger)?;
+            self.is_unrevised = !self.revise(&policy, &netns, ledger)?;
         }
         Ok(())
+    }
+
+    fn revise(
+        &self,
+        policy: &SandboxPolicy,
+        netns: &Netns,
+        ledger: &mut DenialLedger,
+    ) -> Result<bool> {
+        let is_final = revise(policy, netns, ledger);
+        // Until the forbidden connections are forgotten, their packets get new leases.
+        self.fast_path.revoke_leases()?;
+        is_final
     }
 
     fn present_ports(&self, netns: &Netns) -> Result<BTreeSet<String>> {
@@ -215,7 +227,10 @@ impl SandboxEnforcer {
         weft_netns::close_later(table);
         self.changes.ops += ops;
         self.changes.repairs += if is_unchanged { ops } else { 0 };
-        self.is_unrevised |= ops > 0;
+        if ops > 0 {
+            self.is_unrevised = true;
+            self.fast_path.revoke_leases()?;
+        }
         self.applied = Some((netns.identity(), content));
         Ok(())
     }
@@ -268,9 +283,16 @@ impl SandboxEnforcer {
             && policy.restricted.values().any(|it| it.guard.audits())
             && let Some(netns) = self.open()?
         {
-            revise(policy, &netns, ledger)?;
+            self.revise(policy, &netns, ledger)?;
         }
         Ok(())
+    }
+
+    pub(crate) fn expire_resets(&self) -> Result<()> {
+        match self.open()? {
+            Some(netns) if self.applied.is_some() => expire_resets(&netns),
+            _ => Ok(()),
+        }
     }
 
     /// Reports a connection tracking table that is almost full.

@@ -12,11 +12,21 @@ use weft_overlay::names::BRIDGE;
 use weft_policy::table::TABLE;
 use weft_policy::table::sandbox::{PortSelection, StateSource, bridge_table, state_table};
 
-const SYSCTLS: [(&str, &str); 3] = [
+/// The kernel's default for an established connection.
+const FIVE_DAYS: &str = "432000";
+
+const SYSCTLS: [(&str, &str); 6] = [
     // Otherwise the next sender in an untracked connection would become its client.
     ("netfilter/nf_conntrack_tcp_loose", "0"),
-    // Adopted connections have no known window.
+    // Adopted connections, and those on the fast path, have no known window.
     ("netfilter/nf_conntrack_tcp_be_liberal", "1"),
+    ("netfilter/nf_conntrack_tcp_ignore_invalid_rst", "1"),
+    // The acknowledgement of the last tracked segment may take the fast path. An idle connection would then expire.
+    (
+        "netfilter/nf_conntrack_tcp_timeout_unacknowledged",
+        FIVE_DAYS,
+    ),
+    ("netfilter/nf_conntrack_tcp_timeout_max_retrans", FIVE_DAYS),
     // The receiver verifies checksums.
     ("netfilter/nf_conntrack_checksum", "0"),
 ];

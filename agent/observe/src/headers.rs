@@ -2,12 +2,7 @@
 
 use weft_netns::Family;
 pub(crate) use weft_netns::half_open::{ACKNOWLEDGEMENT, SEQUENCE};
-
-/// Offset of the flags in a TCP header (RFC 9293 section 3.1).
-pub(crate) const FLAGS: u32 = 13;
-pub(crate) const SYN: u8 = 0x02;
-pub(crate) const RST: u8 = 0x04;
-pub(crate) const ACK: u8 = 0x10;
+pub(crate) use weft_netns::nft::condition::tcp::{ACK, FLAGS, RST, SYN};
 
 /// Offsets in an IP header without options (RFC 791 section 3.1, RFC 8200 section 3).
 pub(crate) struct IpLayout {

@@ -29,7 +29,7 @@ use weft_api::types::{ApiError, NodePath};
 use weft_enforcement::Enforcer;
 use weft_host::config::Config;
 use weft_model::{NetworkId, NodeId, Role, View};
-use weft_overlay::fast::{FastPath, FastPathPause};
+use weft_overlay::fast::{FastPath, FastPathMeter, FastPathWatch};
 use weft_policy::has_policies;
 use weft_policy::survey::Surveys;
 
@@ -112,12 +112,22 @@ impl Observer {
     }
 
     /// Keeps a network's packets on the path that is observed. Blocks.
-    fn pause_fast_path(&self, network: NetworkId) -> FastPathPause {
-        let is_forced = self.plugin().with_view(|view| {
+    fn pause_fast_path(&self, network: NetworkId) -> FastPathWatch {
+        let is_forced = self.forces_fast_path(network);
+        self.state.fast_path.pause(network.to_string(), is_forced)
+    }
+
+    /// Like [`Self::pause_fast_path`], for a recording. Blocks.
+    fn meter_fast_path(&self, network: NetworkId) -> FastPathMeter {
+        let is_forced = self.forces_fast_path(network);
+        self.state.fast_path.meter(network.to_string(), is_forced)
+    }
+
+    fn forces_fast_path(&self, network: NetworkId) -> bool {
+        self.plugin().with_view(|view| {
             let row = view.networks.get(&network);
             row.is_some_and(|row| row.settings.fast_path)
-        });
-        self.state.fast_path.pause(network.to_string(), is_forced)
+        })
     }
 
     /// Like [`Self::scope`], with the view that this node has without a manager. `None` outside a cluster.

@@ -1,4 +1,4 @@
-//! Attaches programs to the ingress of interfaces (tcx).
+//! Attaches programs to interfaces (tcx).
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -11,13 +11,24 @@ use crate::{Program, sys};
 /// Name prefix of weft's programs. All others stay.
 const PREFIX: &[u8] = b"weft_";
 
-/// The ingress of an interface in the calling thread's namespace.
+/// One side of an interface in the calling thread's namespace.
 #[derive(Clone, Copy, Debug)]
 pub struct Hook<'a> {
     /// Name of the interface.
     pub name: &'a str,
     /// Its index.
     pub index: u32,
+    /// The packets that its programs get.
+    pub side: Side,
+}
+
+/// A direction of an interface's packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    /// Received ones.
+    Ingress,
+    /// Sent ones.
+    Egress,
 }
 
 /// Checks that this process can attach programs.
@@ -25,7 +36,7 @@ pub struct Hook<'a> {
 /// # Errors
 /// The reason, with a remedy.
 pub fn probe() -> Result<(), String> {
-    let Err(error) = attached("lo") else {
+    let Err(error) = attached("lo", Side::Ingress) else {
         return Ok(());
     };
     Err(match error.raw_os_error() {
@@ -39,7 +50,13 @@ pub fn probe() -> Result<(), String> {
     })
 }
 
-impl Hook<'_> {
+impl<'a> Hook<'a> {
+    /// Returns the ingress of an interface.
+    pub fn ingress(name: &'a str, index: u32) -> Self {
+        let side = Side::Ingress;
+        Self { name, index, side }
+    }
+
     /// Makes `program` weft's only one here, behind those of other software; `None` removes them all. Returns
     /// whether one was added or removed, which waits until no processor runs the former list.
     ///
@@ -48,7 +65,7 @@ impl Hook<'_> {
     pub fn set(self, program: Option<&Program>) -> io::Result<bool> {
         let (is_set, mut has_changed) = self.replace(program)?;
         if let Some(program) = program.filter(|_| !is_set) {
-            sys::attach(self.index, program.fd.as_fd(), None)?;
+            sys::attach(self, program.fd.as_fd(), None)?;
             has_changed = true;
         }
         Ok(has_changed)
@@ -62,15 +79,15 @@ impl Hook<'_> {
     pub fn replace(self, program: Option<&Program>) -> io::Result<(bool, bool)> {
         let is_own = |info: &ProgramInfo| info.name().starts_with(PREFIX);
         let fd = |info: &ProgramInfo| info.fd().map_err(io::Error::other);
-        let mut others = attached(self.name)?;
+        let mut others = attached(self.name, self.side)?;
         // A program behind weft's would miss the packets of the fast path.
         let last = program.zip(others.pop_if(|info| program.is_some() && is_own(info)));
         others.retain(is_own);
         for other in &others {
-            sys::detach(self.index, fd(other)?.as_fd())?;
+            sys::detach(self, fd(other)?.as_fd())?;
         }
         if let Some((program, last)) = last.as_ref().filter(|(it, last)| it.id != last.id()) {
-            sys::attach(self.index, program.fd.as_fd(), Some(fd(last)?.as_fd()))?;
+            sys::attach(self, program.fd.as_fd(), Some(fd(last)?.as_fd()))?;
         }
         Ok((last.is_some(), !others.is_empty()))
     }
@@ -85,8 +102,12 @@ impl Hook<'_> {
     }
 }
 
-fn attached(interface: &str) -> io::Result<Vec<ProgramInfo>> {
-    match SchedClassifier::query_tcx(interface, TcAttachType::Ingress) {
+fn attached(interface: &str, side: Side) -> io::Result<Vec<ProgramInfo>> {
+    let side = match side {
+        Side::Ingress => TcAttachType::Ingress,
+        Side::Egress => TcAttachType::Egress,
+    };
+    match SchedClassifier::query_tcx(interface, side) {
         Ok((_revision, programs)) => Ok(programs),
         Err(ProgramError::SyscallError(error)) => Err(error.io_error),
         Err(error) => Err(io::Error::other(error)),

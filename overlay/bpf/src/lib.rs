@@ -1,4 +1,4 @@
-//! The eBPF programs of the fast path, and their map. `programs.c` describes how they forward.
+//! The eBPF programs of the fast path, and their maps. `programs.c` describes how they forward.
 //!
 //! Programs are attached without a link, so they stay when this process ends, and keep their maps alive. A new
 //! process loads its own programs and replaces the former ones, which is atomic for each interface.
@@ -7,24 +7,30 @@
 
 mod hook;
 mod lookup;
+mod meter;
 mod station;
 mod sys;
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use aya::programs::{ProgramFd, SchedClassifier};
 use aya::{Ebpf, EbpfLoader};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
-pub use self::hook::{Hook, probe};
+pub use self::hook::{Hook, Side, probe};
 pub use self::lookup::{LookupLoader, SocketLookup};
-pub use self::station::{LocalStation, RemoteStation, Station, StationKey};
+pub use self::meter::{MeteredFlow, Meters};
+pub use self::station::{LocalStation, RemoteStation, Station, StationKey, Watch};
 
 static OBJECT: &[u8] = aya::include_bytes_aligned!("programs.o");
 const STATIONS: &str = "weft_stations";
+const LEASES: &str = "weft_leases";
+const GENERATION: &str = "weft_generation";
+const METERS: &str = "weft_meters";
 const VNI: &str = "weft_vni";
 
 /// A loaded program.
@@ -34,7 +40,7 @@ pub struct Program {
     id: u32,
 }
 
-/// The programs that all networks of a host share, and the map of their endpoints.
+/// The programs that all networks of a host share, and their maps.
 #[derive(Debug)]
 pub struct HostPrograms {
     /// For interfaces that lead to other hosts.
@@ -44,6 +50,8 @@ pub struct HostPrograms {
     /// For the sandbox's end of a portal.
     pub deliver: Program,
     stations: HashMap<MapData, station::KeyWords, station::StationWords>,
+    generation: Map,
+    meters: Arc<Mutex<meter::MeterMap>>,
     loader: EbpfLoader<'static>,
     /// aya shares a map between objects only through a pin.
     _pins: Pins,
@@ -56,10 +64,12 @@ pub struct NetworkPrograms {
     pub port: Program,
     /// For the VXLAN device.
     pub tunnel: Program,
+    /// For the egress of both, where policies apply.
+    pub exit: Program,
 }
 
 impl HostPrograms {
-    /// Loads the programs, with an empty map.
+    /// Loads the programs, with empty maps.
     ///
     /// # Errors
     /// If the kernel refuses them.
@@ -67,18 +77,43 @@ impl HostPrograms {
         let pins = Pins::open()?;
         let directory = pins.path();
         let mut loader = new_loader(&directory);
-        loader
-            .btf(None)
-            .map_pin_path(STATIONS, directory.join(STATIONS));
+        loader.btf(None);
+        for shared in [STATIONS, LEASES, GENERATION, METERS] {
+            loader.map_pin_path(shared, directory.join(shared));
+        }
         let mut object = loader.load(OBJECT).map_err(io::Error::other)?;
-        Ok(Self {
+        let mut programs = Self {
             uplink: Program::load(&mut object, "weft_uplink")?,
             send: Program::load(&mut object, "weft_send")?,
             deliver: Program::load(&mut object, "weft_deliver")?,
             stations: take_map(&mut object, STATIONS)?,
+            generation: object
+                .take_map(GENERATION)
+                .ok_or_else(|| missing(GENERATION))?,
+            meters: Arc::new(Mutex::new(take_map(&mut object, METERS)?)),
             loader,
             _pins: pins,
-        })
+        };
+        programs.revoke_leases()?;
+        Ok(programs)
+    }
+
+    /// Makes the policies judge the next packet of every connection.
+    ///
+    /// # Errors
+    /// If the map cannot be changed.
+    pub fn revoke_leases(&mut self) -> io::Result<()> {
+        let mut generation: Array<_, u32> =
+            Array::try_from(&mut self.generation).map_err(io::Error::other)?;
+        let present = generation.get(&0, 0).map_err(io::Error::other)?;
+        let next = present % u32::from(u16::MAX) + 1;
+        generation.set(0, next, 0).map_err(io::Error::other)
+    }
+
+    /// Returns the meters of a network.
+    pub fn meters(&self, vni: u32) -> Meters {
+        let map = self.meters.clone();
+        Meters { map, vni }
     }
 
     /// Loads the programs of a network.
@@ -90,6 +125,7 @@ impl HostPrograms {
         let programs = NetworkPrograms {
             port: Program::load(&mut object, "weft_port")?,
             tunnel: Program::load(&mut object, "weft_tunnel")?,
+            exit: Program::load(&mut object, "weft_exit")?,
         };
         let mut own: Array<_, u32> = take_map(&mut object, VNI)?;
         own.set(0, vni, 0).map_err(io::Error::other)?;

@@ -1,5 +1,7 @@
 // The definition of a map.
 
+#pragma once
+
 #include <linux/types.h>
 
 // This form needs no debug information, so the object depends on neither paths nor versions of headers.

@@ -9,22 +9,15 @@
 //
 // A redirection stays in one namespace, unless it leads to the other end of a veth pair. The portal is such a pair
 // between sandbox and host. A program takes only packets that the ordinary path would deliver, and passes all others
-// on unchanged, so the bridge's and the host's filters remain the only ones that drop and count.
+// on unchanged, so the bridge's and the host's filters remain the only ones that drop. `flow.h` describes how
+// policies and recordings get their share of the packets.
 
-#include <linux/bpf.h>
-#include <linux/if_ether.h>
 #include <linux/if_packet.h>
-#include <linux/in.h>
-#include <linux/ip.h>
-#include <linux/ipv6.h>
 #include <linux/pkt_cls.h>
-#include <linux/udp.h>
-#include <stdbool.h>
 
-#include <bpf/bpf_endian.h>
-#include <bpf/bpf_helpers.h>
-
+#include "flow.h"
 #include "map.h"
+#include "packet.h"
 
 #define PASS TC_ACT_UNSPEC
 #define DROP TC_ACT_SHOT
@@ -39,12 +32,6 @@
 #define AF_INET 2
 #define VXLAN_HAS_VNI 0x08000000
 #define OUTER_TTL 64
-#define FRAGMENT_BITS 0x3fff
-#define TCP_HEADER 20
-#define TCP_DATA_OFFSET 12
-
-// RFC 3168 section 5.
-enum { NOT_ECT, ECT_1, ECT_0, CE };
 
 // The layouts of key and value are repeated in station.rs.
 struct key {
@@ -68,25 +55,21 @@ struct station {
     __u32 source_ports;
     __be32 address4;
     __be32 address6[4];
-    // While a local endpoint is watched, its packets take the ordinary path, except those of a remote one that needs
-    // the fast path.
+    __u32 is_restricted; // Its packets need a lease.
+    // A watch does not apply to the packets of a remote endpoint that needs the fast path.
     union {
-        __u32 is_watched, needs_fast_path;
+        __u32 watch, needs_fast_path;
     };
 };
+
+enum { UNWATCHED, METERED, PAUSED };
 
 // Shared by all networks. Its size is the limit of a cluster's endpoints.
 SEC("maps") struct map weft_stations = {
     BPF_MAP_TYPE_HASH, sizeof(struct key), sizeof(struct station), 1 << 18, BPF_F_NO_PREALLOC,
 };
-// Interface indices repeat between sandboxes, so each network has its own weft_port and weft_tunnel.
+// Interface indices repeat between sandboxes, so each network has its own weft_port, weft_tunnel and weft_exit.
 SEC("maps") struct map weft_vni = {BPF_MAP_TYPE_ARRAY, sizeof(__u32), sizeof(__u32), 1, 0};
-
-// An Ethernet header that can be read in words of two bytes.
-struct frame {
-    __u16 to[3], from[3];
-    __be16 protocol;
-};
 
 // The bytes between the outer Ethernet header and the inner IP header (RFC 7348 section 5).
 struct wrapping {
@@ -99,17 +82,6 @@ struct wrapping {
 #define OUTER_HEADERS (ETH_HLEN + sizeof(struct iphdr) + sizeof(struct udphdr))
 #define HEADERS_MAX (ETH_HLEN + OVERHEAD + sizeof(struct ipv6hdr) + TCP_HEADER)
 
-struct packet {
-    __u32 length; // Of the IP packet, or of its segments.
-    __u32 ecn;
-    __u32 id; // 0 if it has none.
-    bool is_ipv6;
-    bool is_udp_batch; // Several datagrams in one buffer.
-};
-
-static __always_inline void *start_of(struct __sk_buff *skb) { return (void *)(long)skb->data; }
-static __always_inline void *end_of(struct __sk_buff *skb) { return (void *)(long)skb->data_end; }
-
 static __always_inline struct station *find(__u32 vni, const __u16 mac[3]) {
     struct key key = {vni, {mac[0], mac[1], mac[2]}, 0};
     return bpf_map_lookup_elem(&weft_stations, &key);
@@ -118,43 +90,6 @@ static __always_inline struct station *find(__u32 vni, const __u16 mac[3]) {
 static __always_inline __u32 own_vni(void) {
     __u32 first = 0, *vni = bpf_map_lookup_elem(&weft_vni, &first);
     return vni ? *vni : 0;
-}
-
-// Describes the IP packet in a frame of `size` bytes. Returns false if it needs the ordinary path.
-static __always_inline bool parse(struct __sk_buff *skb, struct frame *frame, __u32 size, struct packet *packet) {
-    struct iphdr *ip = (void *)(frame + 1);
-    struct ipv6hdr *ip6 = (void *)ip;
-    void *end = end_of(skb);
-    __u8 *transport;
-    __u32 protocol, headers;
-    if ((void *)(ip + 1) > end || skb->vlan_present)
-        return false;
-    if (frame->protocol == bpf_htons(ETH_P_IP) && ip->version == 4 && ip->ihl == 5) {
-        *packet = (struct packet){bpf_ntohs(ip->tot_len), ip->tos & CE, bpf_ntohs(ip->id), false, false};
-        protocol = ip->protocol, headers = sizeof *ip, transport = (void *)(ip + 1);
-    } else if (frame->protocol == bpf_htons(ETH_P_IPV6) && (void *)(ip6 + 1) <= end && ip6->version == 6) {
-        *packet = (struct packet){bpf_ntohs(ip6->payload_len) + sizeof *ip6, ip6->flow_lbl[0] >> 4 & CE, 0, true, false};
-        protocol = ip6->nexthdr, headers = sizeof *ip6, transport = (void *)(ip6 + 1);
-        // The source filter examines ICMPv6, also behind extension headers.
-        if (protocol != IPPROTO_TCP && protocol != IPPROTO_UDP)
-            return false;
-    } else {
-        return false;
-    }
-    if (packet->length + ETH_HLEN != size)
-        return false;
-    __u32 segment = skb->gso_size;
-    if (!segment)
-        return true;
-    if (protocol == IPPROTO_UDP)
-        headers += sizeof(struct udphdr);
-    else if (protocol == IPPROTO_TCP && (void *)(transport + TCP_HEADER) <= end)
-        headers += (transport[TCP_DATA_OFFSET] >> 4) * 4;
-    else
-        return false;
-    packet->length = headers + segment;
-    packet->is_udp_batch = protocol == IPPROTO_UDP;
-    return true;
 }
 
 static __always_inline bool has_own_source(struct __sk_buff *skb, struct frame *frame, struct station *from) {
@@ -170,13 +105,40 @@ static __always_inline bool has_own_source(struct __sk_buff *skb, struct frame *
     return own[0] && is[0] == own[0] && is[1] == own[1] && is[2] == own[2] && is[3] == own[3];
 }
 
-// Returns the checksum of an IPv4 header without options: 0 if the header contains the correct one.
-static __always_inline __u16 checksum(const struct iphdr *ip) {
-    const __u32 *words = (const void *)ip;
-    __u64 sum = (__u64)words[0] + words[1] + words[2] + words[3] + words[4];
-    sum = (sum >> 32) + (sum >> 16 & 0xffff) + (sum & 0xffff);
-    sum = (sum >> 16) + (sum & 0xffff);
-    return ~(sum + (sum >> 16));
+// What a packet needs for the fast path, besides its stations.
+struct conditions {
+    __u32 vni;
+    __u32 watch;
+    bool is_restricted;
+};
+
+// The counter for a packet's bytes, if it needs one.
+struct charge {
+    __u64 *meter;
+    __u32 bytes;
+};
+
+// Returns whether policies and watches let a frame take the fast path. It starts at `offset`.
+static __always_inline bool admit(struct __sk_buff *skb, struct frame *frame, __u32 offset, struct conditions needs,
+                                  struct charge *charge) {
+    *charge = (struct charge){0, skb->len - offset - ETH_HLEN};
+    if (!needs.is_restricted && needs.watch == UNWATCHED)
+        return true;
+    struct segment segment;
+    if (!describe(skb, frame, offset, needs.vni, &segment))
+        return false;
+    if (needs.is_restricted && !has_lease(skb, &segment))
+        return false;
+    if (needs.watch == METERED)
+        charge->meter = meter_of(&segment);
+    return needs.watch == UNWATCHED || charge->meter;
+}
+
+// Counts a packet, unless the ordinary path gets it after all.
+static __always_inline int settle(const struct charge *charge, int action) {
+    if (charge->meter && action == TC_ACT_REDIRECT)
+        __sync_fetch_and_add(charge->meter, charge->bytes);
+    return action;
 }
 
 static __always_inline int deliver(struct __sk_buff *skb, struct station *to) {
@@ -239,9 +201,11 @@ SEC("classifier") int weft_port(struct __sk_buff *skb) {
     struct station *to = find(vni, frame->to);
     if (!to || to->port == from->port || (from->is_isolated && to->is_isolated) || packet.length > to->mtu)
         return PASS;
-    if (from->is_watched && (to->port || !to->needs_fast_path))
+    __u32 watch = !to->port && to->needs_fast_path ? UNWATCHED : from->watch;
+    struct charge charge;
+    if (!admit(skb, frame, 0, (struct conditions){vni, watch, from->is_restricted || to->is_restricted}, &charge))
         return PASS;
-    return to->port ? deliver(skb, to) : wrap(skb, frame, &packet, vni, from, to);
+    return settle(&charge, to->port ? deliver(skb, to) : wrap(skb, frame, &packet, vni, from, to));
 }
 
 // On the VXLAN device, for packets that weft_uplink has not taken.
@@ -253,8 +217,25 @@ SEC("classifier") int weft_tunnel(struct __sk_buff *skb) {
     // The bridge drops frames from a group address or from zero.
     if (*(__u8 *)frame->from & 1 || !(frame->from[0] | frame->from[1] | frame->from[2]))
         return PASS;
-    struct station *to = find(own_vni(), frame->to);
-    return to && to->port && !to->is_watched && packet.length <= to->mtu ? deliver(skb, to) : PASS;
+    __u32 vni = own_vni();
+    struct station *to = find(vni, frame->to);
+    if (!to || !to->port || packet.length > to->mtu)
+        return PASS;
+    struct charge charge;
+    if (!admit(skb, frame, 0, (struct conditions){vni, to->watch, to->is_restricted}, &charge))
+        return PASS;
+    return settle(&charge, deliver(skb, to));
+}
+
+// On the egress of the ports and the VXLAN device of a sandbox with policies. Its packets have passed their filter.
+SEC("classifier") int weft_exit(struct __sk_buff *skb) {
+    __u32 generation = take_application(skb);
+    struct frame *frame = start_of(skb);
+    struct packet packet;
+    struct segment segment;
+    if (generation && parse(skb, frame, skb->len, &packet) && describe(skb, frame, 0, own_vni(), &segment))
+        grant_lease(&segment, generation);
+    return PASS;
 }
 
 // Returns whether a packet may be VXLAN without a checksum, which only the kernel could verify. Most packets of the
@@ -313,14 +294,16 @@ SEC("classifier") int weft_uplink(struct __sk_buff *skb) {
     struct station *from = find(vni, outer->inner.from);
     if (!from || from->port || from->vtep != outer->ip.saddr || from->device != skb->ifindex)
         return PASS;
-    if (to->is_watched && !from->needs_fast_path)
+    struct conditions needs = {vni, from->needs_fast_path ? UNWATCHED : to->watch, to->is_restricted};
+    struct charge charge;
+    if (!admit(skb, &outer->inner, OVERHEAD, needs, &charge))
         return PASS;
     struct frame inner = outer->inner;
     if (packet.length > to->mtu || !unwrap(skb, &packet, to))
         return PASS;
     if (bpf_skb_store_bytes(skb, 0, &inner, sizeof inner, 0))
         return DROP;
-    return cross(skb, to->device, to->port);
+    return settle(&charge, cross(skb, to->device, to->port));
 }
 
 static __always_inline __u32 take_mark(struct __sk_buff *skb) {

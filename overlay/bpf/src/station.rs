@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 pub(crate) type KeyWords = [u32; 3];
-pub(crate) type StationWords = [u32; 17];
+pub(crate) type StationWords = [u32; 18];
 
 /// Identifies an endpoint on this host or another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,8 +48,19 @@ pub struct LocalStation {
     pub address4: Option<Ipv4Addr>,
     /// Its IPv6 address.
     pub address6: Option<Ipv6Addr>,
-    /// Whether its packets take the ordinary path, except those of [`RemoteStation::needs_fast_path`].
-    pub is_watched: bool,
+    /// Whether policies apply to its packets.
+    pub is_restricted: bool,
+    /// It does not apply to the packets of [`RemoteStation::needs_fast_path`].
+    pub watch: Option<Watch>,
+}
+
+/// How a network's packets are observed. The greater one prevails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Watch {
+    /// Only flows with [`Meters`](crate::Meters) take the fast path.
+    Metered = 1,
+    /// All take the ordinary path.
+    Paused = 2,
 }
 
 /// An endpoint of another host.
@@ -112,10 +123,11 @@ impl Station {
                 for (word, bytes) in words[12..].iter_mut().zip(address6.as_chunks().0) {
                     *word = u32::from_ne_bytes(*bytes);
                 }
+                words[16] = local.is_restricted.into();
             }
         }
-        words[16] = match self {
-            Self::Local(local) => local.is_watched.into(),
+        words[17] = match self {
+            Self::Local(local) => local.watch.map_or(0, |watch| watch as u32),
             Self::Remote(remote) => remote.needs_fast_path.into(),
         };
         words

@@ -4,10 +4,13 @@
 use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
+use crate::{Hook, Side};
+
 // linux/bpf.h
 const BPF_PROG_ATTACH: libc::c_int = 8;
 const BPF_PROG_DETACH: libc::c_int = 9;
 const BPF_TCX_INGRESS: u32 = 46;
+const BPF_TCX_EGRESS: u32 = 47;
 const BPF_F_REPLACE: u32 = 1 << 2;
 
 /// The start of `union bpf_attr` for both commands. The kernel takes the rest for zero.
@@ -20,17 +23,17 @@ struct Attachment {
     replaced: i32,
 }
 
-/// Appends a program to an interface's ingress, or puts it in the place of another.
+/// Appends a program to a hook, or puts it in the place of another.
 pub(crate) fn attach(
-    interface: u32,
+    hook: Hook<'_>,
     program: BorrowedFd<'_>,
     replaced: Option<BorrowedFd<'_>>,
 ) -> io::Result<()> {
-    call(BPF_PROG_ATTACH, interface, program, replaced)
+    call(BPF_PROG_ATTACH, hook, program, replaced)
 }
 
-pub(crate) fn detach(interface: u32, program: BorrowedFd<'_>) -> io::Result<()> {
-    call(BPF_PROG_DETACH, interface, program, None)
+pub(crate) fn detach(hook: Hook<'_>, program: BorrowedFd<'_>) -> io::Result<()> {
+    call(BPF_PROG_DETACH, hook, program, None)
 }
 
 /// Lets the calling thread change its root directory alone.
@@ -44,14 +47,17 @@ pub(crate) fn unshare_root() -> io::Result<()> {
 
 fn call(
     command: libc::c_int,
-    interface: u32,
+    hook: Hook<'_>,
     program: BorrowedFd<'_>,
     replaced: Option<BorrowedFd<'_>>,
 ) -> io::Result<()> {
     let attachment = Attachment {
-        interface,
+        interface: hook.index,
         program: program.as_raw_fd(),
-        kind: BPF_TCX_INGRESS,
+        kind: match hook.side {
+            Side::Ingress => BPF_TCX_INGRESS,
+            Side::Egress => BPF_TCX_EGRESS,
+        },
         flags: replaced.map_or(0, |_| BPF_F_REPLACE),
         replaced: replaced.map_or(0, |fd| fd.as_raw_fd()),
     };

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use weft_bpf::{LocalStation, RemoteStation, Station, StationKey};
+use weft_bpf::{LocalStation, RemoteStation, Station, StationKey, Watch};
 
 use super::route::{self, Path, Routes};
 use super::spec::{BridgeSpec, LocalSpec};
@@ -19,6 +19,13 @@ pub(super) struct Portal {
     pub(super) host_index: u32,
     /// Of the VXLAN device.
     pub(super) source_ports: (u16, u16),
+}
+
+/// What policies and observers demand of a local endpoint's packets.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Conditions {
+    pub(super) is_restricted: bool,
+    pub(super) watch: Option<Watch>,
 }
 
 /// The stations of a bridge with a fast path.
@@ -154,15 +161,25 @@ impl FastBridge {
         self.paths.keys().copied()
     }
 
+    pub(super) fn ports(&self) -> impl Iterator<Item = &String> {
+        self.ports.keys()
+    }
+
     pub(super) fn mac_at(&self, port: &str) -> Option<Mac> {
         self.ports.get(port).copied()
     }
 
     /// Returns an endpoint's entry.
-    pub(super) fn station(&self, mac: Mac, routes: &Routes, is_watched: bool) -> Option<Station> {
+    pub(super) fn station(
+        &self,
+        mac: Mac,
+        routes: &Routes,
+        conditions: Conditions,
+    ) -> Option<Station> {
         if let Some(local) = self.locals.get(&mac) {
             return Some(Station::Local(LocalStation {
-                is_watched,
+                is_restricted: conditions.is_restricted,
+                watch: conditions.watch,
                 ..*local
             }));
         }

@@ -1,6 +1,7 @@
 //! Keeps the programs and the map of all networks. Every function blocks.
 
 mod background;
+mod conditions;
 mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,12 +9,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tracing::{debug, info, warn};
-use weft_bpf::{HostPrograms, NetworkPrograms, Station};
+use weft_bpf::{HostPrograms, NetworkPrograms, Station, Watch};
 use weft_netns::Netns;
 use weft_netns::engine::Session;
 
 use self::background::Background;
-use super::bridge::{FastBridge, Portal};
+use super::bridge::{Conditions, FastBridge, Portal};
 use super::route::common_obstacle;
 use super::sandbox::Sandbox;
 use super::spec::BridgeSpec;
@@ -40,10 +41,10 @@ pub(super) struct FastHost {
     cleared: BTreeSet<String>,
     /// Whether all sandboxes have been reconciled, so that none has the programs of a former agent.
     has_taken_over: bool,
-    /// Number of pauses of each network.
-    pauses: BTreeMap<String, usize>,
-    /// Ports of each network that stay on the ordinary path.
-    excluded: BTreeMap<String, BTreeSet<String>>,
+    /// The observers of each network.
+    watches: BTreeMap<String, Vec<Watch>>,
+    /// Ports of each network to which policies apply.
+    restricted: BTreeMap<String, BTreeSet<String>>,
     background: Background,
 }
 
@@ -55,6 +56,8 @@ struct KeptBridge {
     is_connected: bool,
     /// Ports that still lack theirs. Their endpoints send on the ordinary path.
     deferred: BTreeSet<String>,
+    /// Interfaces that still lack the program at their egress, and so grant no leases.
+    deferred_exits: BTreeSet<String>,
 }
 
 impl KeptBridge {
@@ -78,8 +81,8 @@ impl FastHost {
             failed: BTreeMap::new(),
             cleared: BTreeSet::new(),
             has_taken_over: false,
-            pauses: BTreeMap::new(),
-            excluded: BTreeMap::new(),
+            watches: BTreeMap::new(),
+            restricted: BTreeMap::new(),
             background: Background::default(),
         }
     }
@@ -113,12 +116,14 @@ impl FastHost {
         self.cleared.remove(id);
         let known = self.bridges.get(id).map(|kept| &kept.stations);
         let has_new_mode = known.is_none_or(|it| it.is_auto() != spec.is_auto);
-        if known.is_none_or(|it| it.vni() != spec.vni) {
+        let is_new = known.is_none_or(|it| it.vni() != spec.vni);
+        if is_new {
             let kept = KeptBridge {
                 programs: Arc::new(shared.for_network(spec.vni).map_err(cannot_load)?),
                 stations: FastBridge::new(spec, Portal::default()),
                 is_connected: false,
                 deferred: BTreeSet::new(),
+                deferred_exits: BTreeSet::new(),
             };
             self.bridges.insert(id.to_owned(), kept);
         }
@@ -143,6 +148,12 @@ impl FastHost {
         let mut ops = self.write(id, macs)?;
         sandbox.attach_ports(&ports, &programs.port)?;
         self.defer(id, std::mem::take(&mut sandbox.deferred));
+        // A former agent's program would keep its maps in memory.
+        if is_new || self.restricted.contains_key(id) {
+            let with_tunnel = spec.replaces.is_none();
+            let missing = sandbox.replace_exits(&ports, with_tunnel, &programs.exit)?;
+            self.defer_exits(id, missing);
+        }
         if has_new_paths || has_new_mode {
             ops += self.attach_uplinks(sandbox.session())?;
             self.follow_routes(false);
@@ -159,16 +170,21 @@ impl FastHost {
 
     /// Makes some entries of a network match, and returns the number of changes.
     fn write(&mut self, id: &str, macs: BTreeSet<Mac>) -> Result<usize, String> {
+        let watch = self.watch_of(id);
         let (Some(programs), Some(kept)) = (&mut self.programs, self.bridges.get(id)) else {
             return Ok(0);
         };
-        let (bridge, is_watched) = (&kept.stations, self.pauses.contains_key(id));
+        let bridge = &kept.stations;
         let is_used = kept.obstacle(self.obstacle.as_deref()).is_none();
-        let excluded = self.excluded.get(id).into_iter().flatten();
-        let excluded: BTreeSet<Mac> = excluded.filter_map(|port| bridge.mac_at(port)).collect();
+        let restricted = self.restricted.get(id).into_iter().flatten();
+        let restricted: BTreeSet<Mac> = restricted.filter_map(|port| bridge.mac_at(port)).collect();
         let entries = macs.into_iter().map(|mac| {
-            let station = bridge.station(mac, &self.uplinks.routes, is_watched);
-            (mac, station.filter(|_| is_used && !excluded.contains(&mac)))
+            let conditions = Conditions {
+                is_restricted: restricted.contains(&mac),
+                watch,
+            };
+            let station = is_used.then(|| bridge.station(mac, &self.uplinks.routes, conditions));
+            (mac, station.flatten())
         });
         fill(programs, bridge, entries)
     }
@@ -237,38 +253,6 @@ impl FastHost {
         self.cleared.insert(id.to_owned());
         self.follow_routes(false);
         Ok(ops)
-    }
-
-    pub(super) fn exclude(&mut self, id: &str, ports: BTreeSet<String>) {
-        let before = self.excluded.remove(id).unwrap_or_default();
-        let has_changed = before != ports;
-        if !ports.is_empty() {
-            self.excluded.insert(id.to_owned(), ports);
-        }
-        if has_changed {
-            self.write_all(id);
-        }
-    }
-
-    pub(super) fn pause(&mut self, id: &str, is_forced: bool) {
-        *self.pauses.entry(id.to_owned()).or_default() += 1;
-        // A forced fast path may be the only one that delivers.
-        if !is_forced
-            && id != GATEWAY
-            && self.may_have_former(id)
-            && let Err(error) = self.remove(id)
-        {
-            warn!(network = id, error, "cannot pause the fast path");
-        }
-        self.write_all(id);
-    }
-
-    pub(super) fn resume(&mut self, id: &str) {
-        if let Some(count) = self.pauses.get_mut(id) {
-            *count -= 1;
-        }
-        self.pauses.retain(|_, count| *count > 0);
-        self.write_all(id);
     }
 
     /// Looks up all routes again, and moves entries and the uplinks' program. Returns the number of changes.

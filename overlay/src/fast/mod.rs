@@ -11,6 +11,7 @@ mod bridge;
 mod bypassed;
 mod firewall;
 mod host;
+mod meter;
 mod route;
 mod sandbox;
 mod spec;
@@ -27,10 +28,12 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 use weft_base::mutex::lock;
-pub use weft_bpf::probe;
+use weft_bpf::Watch;
+pub use weft_bpf::{MeteredFlow, probe};
 use weft_netns::Netns;
 
 use self::host::FastHost;
+pub use self::meter::FastPathMeter;
 pub(crate) use self::spec::{BridgeSpec, LocalSpec, Stations};
 use self::watch::Agenda;
 use crate::change::SandboxChange;
@@ -44,8 +47,8 @@ pub const VXLAN_OVERHEAD_V4: u32 = 50;
 /// Stands for the gateway's bridge in the place of a network.
 pub const GATEWAY: &str = "gateway";
 
-/// Rounds of probes for which a new pause waits until it applies to all traffic.
-const PAUSE_CHECKS: u32 = 10;
+/// Rounds of probes for which a new watch waits until it applies to all traffic.
+const WATCH_CHECKS: u32 = 10;
 
 /// Handle of this host's fast path. [`Overlay`](crate::Overlay) keeps it as the specs say.
 #[derive(Clone, Debug)]
@@ -71,7 +74,7 @@ pub struct FastPathState {
     pub is_active: bool,
     /// Why all or some traffic takes the ordinary path.
     pub reason: Option<String>,
-    /// Describes traffic that a pause leaves on it, because the ordinary path may not deliver that.
+    /// Describes traffic that a watch misses, because the ordinary path may not deliver that.
     pub unobserved: Option<String>,
 }
 
@@ -84,11 +87,12 @@ pub struct FastPathFaults {
     pub failing: BTreeSet<IpAddr>,
 }
 
-/// Keeps a network's traffic on the ordinary path. Dropping it blocks.
+/// Keeps a network's traffic where an observer sees it. Dropping it blocks.
 #[derive(Debug)]
-pub struct FastPathPause {
+pub struct FastPathWatch {
     path: FastPath,
     network: String,
+    kind: Watch,
 }
 
 impl FastPath {
@@ -116,23 +120,43 @@ impl FastPath {
 
     /// Returns a network's traffic to the ordinary path, where packet filters observe it. This also applies to a
     /// fast path that the network gets later. `is_forced`: its mode is [`FastMode::On`]. Blocks.
-    pub fn pause(&self, network: String, is_forced: bool) -> FastPathPause {
-        self.with_host(|host| host.pause(&network, is_forced));
-        for _ in 0..PAUSE_CHECKS {
-            if !lock(&self.0.host).is_pause_pending(&network) {
+    pub fn pause(&self, network: String, is_forced: bool) -> FastPathWatch {
+        self.begin_watch(network, is_forced, Watch::Paused)
+    }
+
+    /// Like [`Self::pause`], but the meter can return flows to the fast path, and counts their bytes.
+    pub fn meter(&self, network: String, is_forced: bool) -> FastPathMeter {
+        FastPathMeter::new(self.begin_watch(network, is_forced, Watch::Metered))
+    }
+
+    fn begin_watch(&self, network: String, is_forced: bool, kind: Watch) -> FastPathWatch {
+        self.with_host(|host| host.watch(&network, is_forced, kind));
+        for _ in 0..WATCH_CHECKS {
+            if !lock(&self.0.host).is_watch_pending(&network) {
                 break;
             }
             std::thread::sleep(trials::ROUND);
         }
-        FastPathPause {
+        FastPathWatch {
             path: self.clone(),
             network,
+            kind,
         }
     }
 
-    /// Keeps exactly these ports of a network on the ordinary path, where policies filter their packets. Blocks.
-    pub fn exclude(&self, network: &str, ports: BTreeSet<String>) {
-        self.with_host(|host| host.exclude(network, ports));
+    /// Names the ports of a network to which policies apply. Their packets take the fast path only after the
+    /// ordinary path has passed one of the same connection. Blocks.
+    pub fn restrict(&self, network: &str, ports: BTreeSet<String>) {
+        self.with_host(|host| host.restrict(network, ports));
+    }
+
+    /// Sends the next packets of restricted endpoints the ordinary way. Call it after their rules or tracked
+    /// connections have changed. Blocks.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn revoke_leases(&self) -> std::io::Result<()> {
+        lock(&self.0.host).revoke_leases()
     }
 
     /// Follows a change of the host's links or routes.
@@ -211,16 +235,17 @@ impl FastPath {
     }
 }
 
-impl FastPathPause {
+impl FastPathWatch {
     /// See [`FastPathState::unobserved`].
     pub fn unobserved(&self) -> Option<String> {
         self.path.state(&self.network)?.unobserved
     }
 }
 
-impl Drop for FastPathPause {
+impl Drop for FastPathWatch {
     fn drop(&mut self) {
-        self.path.with_host(|host| host.resume(&self.network));
+        self.path
+            .with_host(|host| host.unwatch(&self.network, self.kind));
     }
 }
 

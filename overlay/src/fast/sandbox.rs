@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use weft_bpf::{Hook, HostPrograms, NetworkPrograms, Program};
+use weft_bpf::{Hook, HostPrograms, NetworkPrograms, Program, Side};
 use weft_netns::EntryState;
 use weft_netns::engine::{
     self, ApplyError, Kind, LinkView, Place, Reconciler, Session, Setting, State, Step, requests,
@@ -83,10 +83,10 @@ impl<'a> Sandbox<'a> {
 
     fn set(&mut self, place: &Place, link: &LinkView, program: &Program) -> Result<(), String> {
         if !self.defers {
-            self.ops += set_program(self.session, place, link, Some(program))?;
+            self.ops += set_program(self.session, place, ingress(link), Some(program))?;
             return Ok(());
         }
-        let replaced = at_hook(self.session, (place, link), |hook| {
+        let replaced = at_hook(self.session, place, ingress(link), |hook| {
             hook.replace(Some(program))
         })?;
         if let Some((is_attached, has_changed)) = replaced {
@@ -115,11 +115,41 @@ impl<'a> Sandbox<'a> {
         Ok(())
     }
 
+    /// Replaces the program at the egress of these ports, and of the VXLAN device if `with_tunnel`. Returns the
+    /// interfaces that have none.
+    pub(super) fn replace_exits(
+        &mut self,
+        ports: &Links,
+        with_tunnel: bool,
+        program: &Program,
+    ) -> Result<BTreeSet<String>, String> {
+        let tunnel = with_tunnel.then(|| names::VXLAN.to_owned());
+        let tunnel = read::some_links(self.session, tunnel)?;
+        let mut missing = BTreeSet::new();
+        for link in ports.values().chain(tunnel.values()) {
+            let replace = |hook: Hook<'_>| hook.replace(Some(program));
+            if let Some((false, _)) = at_hook(self.session, &Place::Own, egress(link), replace)? {
+                missing.insert(link.name.clone());
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Adds the program at the egress of an interface, unless that has disappeared.
+    pub(super) fn attach_exit(&mut self, name: &str, program: &Program) -> Result<(), String> {
+        if let Some(link) = self.session.link(&Place::Own, name)? {
+            self.ops += set_program(self.session, &Place::Own, egress(&link), Some(program))?;
+        }
+        Ok(())
+    }
+
     /// Removes the programs that send packets into the portal. Packets under way have arrived afterwards.
     pub(super) fn detach(&mut self) -> Result<(), String> {
         for link in self.session.links(&Place::Own)? {
             if link.name != PORTAL {
-                self.ops += set_program(self.session, &Place::Own, &link, None)?;
+                for hook in [ingress(&link), egress(&link)] {
+                    self.ops += set_program(self.session, &Place::Own, hook, None)?;
+                }
             }
         }
         Ok(())
@@ -142,34 +172,42 @@ impl<'a> Sandbox<'a> {
     }
 }
 
+pub(super) fn ingress(link: &LinkView) -> Hook<'_> {
+    Hook::ingress(&link.name, link.index)
+}
+
+fn egress(link: &LinkView) -> Hook<'_> {
+    Hook {
+        side: Side::Egress,
+        ..ingress(link)
+    }
+}
+
 /// Sets weft's program on an interface, unless that has disappeared. Returns the number of changes.
 pub(super) fn set_program(
     session: &mut Session,
     place: &Place,
-    link: &LinkView,
+    hook: Hook<'_>,
     program: Option<&Program>,
 ) -> Result<usize, String> {
-    let has_changed = at_hook(session, (place, link), |hook| hook.set(program))?;
+    let has_changed = at_hook(session, place, hook, |hook| hook.set(program))?;
     Ok(has_changed.unwrap_or_default().into())
 }
 
 /// Returns `None` if the interface has disappeared.
 fn at_hook<R: Send>(
     session: &mut Session,
-    (place, link): (&Place, &LinkView),
+    place: &Place,
+    hook: Hook<'_>,
     change: impl FnOnce(Hook<'_>) -> io::Result<R> + Send,
 ) -> Result<Option<R>, String> {
-    let hook = Hook {
-        name: &link.name,
-        index: link.index,
-    };
     let changed = session.netns(place)?.visit(|| change(hook));
     match changed.map_err(|error| error.to_string())? {
         Ok(result) => Ok(Some(result)),
-        Err(_) if session.link(place, &link.name)?.is_none() => Ok(None),
+        Err(_) if session.link(place, hook.name)?.is_none() => Ok(None),
         Err(error) => Err(format!(
             "cannot change the programs of {}: {}",
-            link.name,
+            hook.name,
             describe(error)
         )),
     }

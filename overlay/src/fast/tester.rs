@@ -123,7 +123,7 @@ fn connect(netns: &Netns, name: &str, program: &Program) -> Result<u32, String> 
     let mut rtnl = Rtnl::open(netns)?;
     let link = rtnl.link(name).map_err(|error| error.to_string())?;
     let index = LinkView::new(link.ok_or("its interface is gone")?).index;
-    let attached = netns.visit(|| Hook { name, index }.set(Some(program)));
+    let attached = netns.visit(|| Hook::ingress(name, index).set(Some(program)));
     attached.map_err(|it| it.to_string())?.map_err(describe)?;
     let raised = rtnl.change(&requests::raise(index));
     raised.map_err(|error| error.to_string())?;

@@ -14,7 +14,7 @@ use weft_netns::engine::{LinkView, Place, Session};
 use super::bypassed::{self, IpsecPolicy};
 use super::describe;
 use super::route::{Path, Routes, TESTED_DRIVERS, UplinkRoute};
-use super::sandbox::set_program;
+use super::sandbox::{ingress, set_program};
 use super::trials::Verdict;
 use crate::host::{is_own_link, route_device, route_mtu};
 
@@ -92,7 +92,7 @@ impl Uplinks {
         let mut ops = 0;
         for link in links.iter().filter(|link| !is_own_link(&link.name)) {
             let program = program.filter(|_| wanted.contains(&link.index));
-            ops += set_program(session, &Place::Host, link, program)?;
+            ops += set_program(session, &Place::Host, ingress(link), program)?;
         }
         self.attached = Some(wanted);
         Ok(ops)
@@ -142,7 +142,7 @@ fn uplink(session: &mut Session, index: u32) -> Result<UplinkRoute, String> {
         return Err(format!("{} is no Ethernet uplink", link.name));
     }
     let name = &link.name;
-    let untested = match on_host(session, || Hook { name, index }.driver()) {
+    let untested = match on_host(session, || Hook::ingress(name, index).driver()) {
         Ok(driver) if TESTED_DRIVERS.contains(&driver.as_str()) => None,
         Ok(driver) => Some(format!("the driver {driver} of {name} is not tested")),
         Err(why) => Some(format!("the driver of {name} is unknown: {why}")),

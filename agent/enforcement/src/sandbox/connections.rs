@@ -6,10 +6,29 @@ use anyhow::Result;
 use weft_netns::Netns;
 use weft_netns::conntrack::Conntrack;
 use weft_policy::sandbox::{RestrictedEndpoint, SandboxPolicy};
+use weft_policy::table::sandbox::MARK_RESET;
 use weft_policy::{Outcome, Party};
 
 use crate::container;
 use crate::denials::{DenialLedger, Sighting};
+
+/// The kernel's timeout of a closed connection.
+const CLOSED_S: u32 = 10;
+
+/// Lets the connections expire that have been reset. Linux 7.3 gives them the long timeout for unacknowledged data.
+pub(super) fn expire_resets(netns: &Netns) -> Result<()> {
+    let (mut conntrack, mut reset) = (Conntrack::open_in(netns)?, Vec::new());
+    conntrack.marked_flows(MARK_RESET, |flow| {
+        if flow.left_s > CLOSED_S {
+            reset.push(flow);
+        }
+    })?;
+    for flow in &reset {
+        // It may be gone. Otherwise the next call finds it again.
+        let _ = conntrack.set_left(flow, CLOSED_S);
+    }
+    Ok(())
+}
 
 /// Tracks the permitted connections that a container has opened before, and aborts the forbidden ones.
 pub(super) fn adopt(

@@ -13,7 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tracing::info;
 use weft_api::types::CaptureRequest;
 use weft_model::EndpointId;
-use weft_overlay::fast::FastPathPause;
+use weft_overlay::fast::FastPathWatch;
 
 use super::child::{CaptureJob, CaptureSource, CaptureStart, PacketBatch};
 use super::{SOURCES_MAX, too_many};
@@ -39,7 +39,7 @@ pub(crate) struct CaptureProcess {
     child: Child,
     output: BufReader<ChildStdout>,
     endpoints: Vec<EndpointId>,
-    _pauses: Vec<FastPathPause>,
+    _pauses: Vec<FastPathWatch>,
     _permit: OwnedSemaphorePermit,
 }
 

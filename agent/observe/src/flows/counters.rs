@@ -1,4 +1,4 @@
-//! Reads the sets of one namespace.
+//! Reads the sets of one namespace, and the meters that count their flows on the fast path.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use weft_netns::nft::{Expr, MapData};
 use weft_netns::{Family, NamespaceIdentity, Netns};
+use weft_overlay::fast::FastPathMeter;
 use weft_overlay::names::FLOWS_TABLE;
 
 use super::key::{FlowKey, Tally};
@@ -18,6 +19,8 @@ use crate::place::{Place, TemporaryTable};
 const IDLE: Duration = Duration::from_secs(600);
 /// Deletions per set and reading; they fit the smallest send buffer.
 const DELETIONS_MAX: usize = 1000;
+/// Bytes after which a flow gets a meter. A port scan must not take them all.
+const BUSY: u64 = 1024;
 
 /// Value of each element, and the time of its last change.
 type Readings = BTreeMap<Vec<u8>, (u64, Instant)>;
@@ -51,7 +54,11 @@ impl FlowCounters {
     }
 
     /// Returns the connections and bytes since the last call.
-    pub(super) fn read(&mut self, now: Instant) -> Result<Vec<(FlowKey, Tally, u64)>> {
+    pub(super) fn read(
+        &mut self,
+        mut meter: Option<&mut FastPathMeter>,
+        now: Instant,
+    ) -> Result<Vec<(FlowKey, Tally, u64)>> {
         let table = self.table.table();
         let rules = table.socket().rules(FLOWS_TABLE)?;
         ensure!(
@@ -63,6 +70,7 @@ impl FlowCounters {
             _ => 0,
         });
         self.uncounted = overflows.sum();
+        let metered = meter.as_mut().map(|it| it.read(now)).unwrap_or_default();
         let mut news = Vec::new();
         for (tally, set) in Family::ALL
             .into_iter()
@@ -81,9 +89,18 @@ impl FlowCounters {
                     counter.packets
                 };
                 let last = readings.entry(element.key).or_insert((0, now));
-                if value > last.0 {
-                    news.push((key, tally, value - last.0));
-                    *last = (value, now);
+                let flow = key.metered(tally);
+                let fast = flow.and_then(|it| metered.get(&it)).unwrap_or(&0);
+                let amount = value.saturating_sub(last.0) + fast;
+                if amount == 0 {
+                    continue;
+                }
+                news.push((key, tally, amount));
+                *last = (value, now);
+                if let (Some(meter), Some(flow)) = (&mut meter, flow)
+                    && value >= BUSY
+                {
+                    meter.add(flow, now);
                 }
             }
             let idle = readings.extract_if(.., |_, (_, changed)| now - *changed > IDLE);

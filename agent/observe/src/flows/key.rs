@@ -1,10 +1,11 @@
 //! The sets that count packets, and the keys of their elements.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use weft_model::Protocol;
-use weft_netns::nft::condition::UDP;
+use weft_netns::nft::condition::{TCP, UDP};
 use weft_netns::{Family, from_octets};
+use weft_overlay::fast::MeteredFlow;
 
 /// A set with counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +68,19 @@ impl FlowKey {
         } else {
             self.client
         }
+    }
+
+    /// Returns the fast path's counterpart of an element; `None` unless it counts bytes.
+    pub(super) fn metered(self, tally: Tally) -> Option<MeteredFlow> {
+        tally.is_bytes().then(|| MeteredFlow {
+            client: self.client,
+            server: SocketAddr::new(self.server, self.port),
+            protocol: match self.protocol {
+                Protocol::Tcp => TCP,
+                Protocol::Udp => UDP,
+            },
+            is_reply: tally.is_reply(),
+        })
     }
 
     pub(super) fn decode(key: &[u8]) -> Option<Self> {

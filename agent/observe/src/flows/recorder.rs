@@ -16,7 +16,7 @@ use weft_api::plugin::Inventory;
 use weft_base::mutex::lock;
 use weft_enforcement::HostLinks;
 use weft_model::{Change, Endpoint, EndpointId, NetworkId, NodeId, Revision, View, WatchItem};
-use weft_overlay::fast::FastPathPause;
+use weft_overlay::fast::FastPathMeter;
 use weft_overlay::names::DOCKER_GATEWAY;
 use weft_policy::survey::{NO_NETWORK, stand_ins};
 
@@ -119,7 +119,7 @@ impl Observer {
 pub(super) struct Recorder {
     /// Start of each network's recording.
     started: BTreeMap<NetworkId, Instant>,
-    pauses: BTreeMap<NetworkId, FastPathPause>,
+    meters: BTreeMap<Place, FastPathMeter>,
     counters: BTreeMap<Place, FlowCounters>,
     directory: Directory,
     /// Revision and time of the directory.
@@ -149,23 +149,20 @@ impl Recorder {
             .iter()
             .map(|id| (*id, self.started.get(id).copied().unwrap_or(now)))
             .collect();
-        self.pauses.retain(|id, _| wanted.contains(id));
-        for id in &wanted {
-            let pause = || observer.pause_fast_path(*id);
-            self.pauses.entry(*id).or_insert_with(pause);
-        }
         // Containers come and go during the reading. The view before it has those that can send no more, and the view
         // after it all that have sent.
         self.read_view(observer, this, now);
         self.directory.note_ended();
         let mut news = BTreeMap::new();
         self.counters.retain(|place, counters| {
-            let read = counters.read(now).map(|found| news.insert(*place, found));
+            let read = counters.read(self.meters.get_mut(place), now);
+            let read = read.map(|found| news.insert(*place, found));
             read.map_err(|error| self.error = Some((format!("{error:#}"), now)))
                 .is_ok()
         });
         let places = self.read_view(observer, this, now);
         self.counters.retain(|place, _| places.contains(place));
+        self.meters.retain(|place, _| places.contains(place));
         for place in places {
             if let Err(error) = self.reconcile(observer, place) {
                 self.error = Some((format!("{error:#}"), now));
@@ -287,6 +284,11 @@ impl Recorder {
     }
 
     fn reconcile(&mut self, observer: &Observer, place: Place) -> Result<()> {
+        // It also applies to a sandbox that appears later.
+        if let Place::Sandbox(network) = place {
+            let meter = || observer.meter_fast_path(network);
+            self.meters.entry(place).or_insert_with(meter);
+        }
         let Some(netns) = observer.state.places.open(observer.plugin(), place)? else {
             self.counters.remove(&place);
             return Ok(());
@@ -305,6 +307,10 @@ impl Recorder {
             .get(&place)
             .is_none_or(|it| it.netns != netns.identity())
         {
+            // Only flows of the new sets are reported.
+            if let Some(meter) = self.meters.get_mut(&place) {
+                meter.clear();
+            }
             self.counters.insert(
                 place,
                 FlowCounters::create(&netns, place, &self.directory.servers(place), &self.bridges)?,
@@ -328,7 +334,7 @@ impl Recorder {
                 .overflowed
                 .map(|_| format!("some flows are missing: a node keeps {ROWS_MAX}")),
         ];
-        let unobserved = self.pauses.values().filter_map(FastPathPause::unobserved);
+        let unobserved = self.meters.values().filter_map(FastPathMeter::unobserved);
         let unobserved: BTreeSet<_> = unobserved.collect();
         all.into_iter().flatten().chain(unobserved).collect()
     }

@@ -18,7 +18,7 @@ use weft_netns::Netns;
 use weft_netns::listeners::{IPPROTO_TCP, IPPROTO_UDP, listeners};
 use weft_netns::nft::trace::TraceMonitor;
 use weft_netns::nft::{NftSocket, TableFamily};
-use weft_overlay::fast::{FastPathPause, GATEWAY};
+use weft_overlay::fast::{FastPathWatch, GATEWAY};
 use weft_overlay::names::trace_table;
 
 use super::probe;
@@ -57,7 +57,7 @@ pub(crate) struct ArmedTrace {
     spec: ProbeSpec,
     table: String,
     points: Vec<TracePoint>,
-    pauses: Vec<FastPathPause>,
+    pauses: Vec<FastPathWatch>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -146,7 +146,7 @@ impl ArmedTrace {
                 Ok(()) => {}
             }
         }
-        let unobserved = trace.pauses.iter().filter_map(FastPathPause::unobserved);
+        let unobserved = trace.pauses.iter().filter_map(FastPathWatch::unobserved);
         warnings.extend(unobserved.collect::<BTreeSet<_>>());
         Ok((trace, warnings))
     }

@@ -6,6 +6,7 @@
 mod elements;
 
 use weft_netns::Family;
+use weft_netns::nft::condition::tcp::SYN;
 use weft_netns::nft::condition::{
     ROUTE_LOCAL, has_any, has_none, is_family, is_not_device, is_tcp, state, status,
 };
@@ -188,7 +189,6 @@ fn is_from_bridge() -> Vec<Expr> {
 
 /// Adds a base chain that passes the new connections of restricted containers to a chain named after the direction.
 fn add_entry(table: &mut TableBuilder, direction: Direction, passages: &[Passage], refusal: &Expr) {
-    const SYN: u8 = 0x02;
     let (base, hook, order, device) = match direction {
         // Before destination NAT, so that a published port counts as a port of the host.
         Direction::To => (

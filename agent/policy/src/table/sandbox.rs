@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use weft_netns::nft::condition::{has_any, has_none, is_family, is_frame_of, state};
+use weft_netns::nft::condition::{has_any, has_none, is_family, is_frame_of, is_tcp, state, tcp};
 use weft_netns::nft::{
-    CtKey, Expr, Hook, KeyType, MetaKey, TableContent, device_key, device_name, priority,
+    CtKey, Expr, Hook, KeyType, MetaKey, PayloadBase, TableContent, device_key, device_name,
+    priority,
 };
 
 use super::{ARP, CLOSED, Check, R, TableBuilder, classify};
@@ -22,6 +23,9 @@ const PRIORITY: i32 = -200;
 const MARK_KNOWN: u32 = 1;
 const MARK_NEW: u32 = 2;
 const KNOWN: u32 = state::ESTABLISHED | state::RELATED;
+
+/// Mark of a tracked connection whose last packet was a reset.
+pub const MARK_RESET: u32 = 1;
 
 /// How a bridge's rules get the state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +95,9 @@ fn add_rules(table: &mut TableBuilder, source: StateSource) {
         ),
     };
     table.filter(FORWARD, Hook::FORWARD, PRIORITY);
+    if source == StateSource::Bridge {
+        mark_resets(table, FORWARD);
+    }
     table.rule(FORWARD, &[&is_known, &finish]);
     table.rule(
         FORWARD,
@@ -124,6 +131,7 @@ pub fn state_table() -> TableContent {
     const STATE: &str = "state";
     let mut table = TableBuilder::new(is_family);
     table.filter(STATE, Hook::PREROUTING, priority::MANGLE);
+    mark_resets(&mut table, STATE);
     for (states, mark) in [(KNOWN, MARK_KNOWN), (state::NEW, MARK_NEW)] {
         table.rule(
             STATE,
@@ -135,6 +143,25 @@ pub fn state_table() -> TableContent {
         );
     }
     table.content
+}
+
+/// After packets on the fast path, connection tracking cannot verify a reset, and keeps the connection as established.
+fn mark_resets(table: &mut TableBuilder, chain: &str) {
+    let set = |mark: u32| {
+        let store = Expr::SetCt {
+            key: CtKey::MARK,
+            direction: None,
+            register: R,
+        };
+        [R.constant(mark.to_ne_bytes()), store]
+    };
+    let is_reset = [
+        R.payload(PayloadBase::TRANSPORT, tcp::FLAGS, 1),
+        R.masked(&[tcp::RST]),
+        R.is_not(&[0]),
+    ];
+    table.rule(chain, &[&set(0)]);
+    table.rule(chain, &[&is_tcp(), &is_reset, &set(MARK_RESET)]);
 }
 
 pub(super) fn set_mark(mark: u32) -> [Expr; 2] {

@@ -10,7 +10,7 @@ pub use flow::{Flow, FlowEndpoint, Match, Tuple};
 use std::net::{IpAddr, SocketAddr};
 
 use crate::Netns;
-use crate::nfnetlink::attr::Attrs;
+use crate::nfnetlink::attr::{AttrWriter, Attrs};
 use crate::nfnetlink::{NetfilterRequest, NetfilterSocket, NftError};
 
 /// `NFNL_SUBSYS_CTNETLINK`.
@@ -20,6 +20,8 @@ const NEW: u16 = 0;
 const GET: u16 = 1;
 const DELETE: u16 = 2;
 const GET_STATISTICS: u16 = 5;
+/// `CTA_MARK`.
+const MARK: u16 = 8;
 /// `AF_INET`.
 const FAMILY_IPV4: u8 = 2;
 
@@ -71,7 +73,19 @@ impl Conntrack {
     /// # Errors
     /// [`NftError`], for example when the kernel does not support connection tracking over netlink, or
     /// the process lacks the privilege.
-    pub fn flows(&mut self, mut each: impl FnMut(Flow)) -> Result<(), NftError> {
+    pub fn flows(&mut self, each: impl FnMut(Flow)) -> Result<(), NftError> {
+        self.dump(None, each)
+    }
+
+    /// Like [`Self::flows`], for those with this mark.
+    ///
+    /// # Errors
+    /// [`NftError`].
+    pub fn marked_flows(&mut self, mark: u32, each: impl FnMut(Flow)) -> Result<(), NftError> {
+        self.dump(Some(mark), each)
+    }
+
+    fn dump(&mut self, mark: Option<u32>, mut each: impl FnMut(Flow)) -> Result<(), NftError> {
         let query = NetfilterRequest {
             subsystem: SUBSYSTEM,
             kind: GET,
@@ -85,7 +99,12 @@ impl Conntrack {
             }
             Ok(())
         };
-        self.link.query("read flows", query, |_| {}, answer)
+        let filter = |attrs: &mut AttrWriter| {
+            if let Some(mark) = mark {
+                attrs.u32(MARK, mark);
+            }
+        };
+        self.link.query("read flows", query, filter, answer)
     }
 
     /// Sets the remaining time until a flow expires, unless another packet arrives. Fails if the flow

@@ -41,6 +41,18 @@ pub mod status {
     pub const DESTINATION_NAT: u32 = 1 << 5;
 }
 
+/// The flags of a TCP header (RFC 9293 section 3.1).
+pub mod tcp {
+    /// Their offset.
+    pub const FLAGS: u32 = 13;
+    /// Opens a connection.
+    pub const SYN: u8 = 0x02;
+    /// Resets it.
+    pub const RST: u8 = 0x04;
+    /// The acknowledgement number is valid.
+    pub const ACK: u8 = 0x10;
+}
+
 /// `meta nfproto ipv4`
 pub fn is_family(family: Family) -> [Expr; 2] {
     [R.meta(MetaKey::NFPROTO), R.is(&[protocol(family)])]

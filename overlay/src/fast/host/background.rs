@@ -10,7 +10,7 @@ use weft_netns::engine::Session;
 
 use super::{FastHost, KeptBridge, fill, remove_entries};
 use crate::fast::FastPathFaults;
-use crate::fast::bridge::FastBridge;
+use crate::fast::bridge::{Conditions, FastBridge};
 use crate::fast::route::UplinkRoute;
 use crate::fast::sandbox::Sandbox;
 use crate::fast::tester::Tester;
@@ -37,6 +37,11 @@ pub(super) struct Background {
 }
 
 impl Background {
+    fn note_deferral(&mut self) {
+        let now = Instant::now();
+        self.deferred.get_or_insert((now, now)).1 = now;
+    }
+
     pub(super) fn test_bridge(&self) -> Option<&FastBridge> {
         self.tester.as_ref().map(|tester| &tester.bridge)
     }
@@ -107,8 +112,18 @@ impl FastHost {
     pub(super) fn defer(&mut self, id: &str, ports: BTreeSet<String>) {
         if let Some(kept) = self.bridges.get_mut(id).filter(|_| !ports.is_empty()) {
             kept.deferred.extend(ports);
-            let now = Instant::now();
-            self.background.deferred.get_or_insert((now, now)).1 = now;
+            self.background.note_deferral();
+        }
+    }
+
+    /// Only networks with policies need these programs.
+    pub(super) fn defer_exits(&mut self, id: &str, interfaces: BTreeSet<String>) {
+        if let Some(kept) = self.bridges.get_mut(id)
+            && self.restricted.contains_key(id)
+            && !interfaces.is_subset(&kept.deferred_exits)
+        {
+            kept.deferred_exits.extend(interfaces);
+            self.background.note_deferral();
         }
     }
 
@@ -126,19 +141,24 @@ impl FastHost {
     /// Returns a bridge that lacks programs. A host that cannot use the fast path adds none.
     fn unfinished(&self) -> Option<&String> {
         let is_idle = self.obstacle.is_some() && self.background.peers.is_empty();
-        let lacks =
-            |kept: &KeptBridge| !is_idle && (!kept.is_connected || !kept.deferred.is_empty());
+        let lacks = |kept: &KeptBridge| {
+            let is_complete = kept.is_connected && kept.deferred.is_empty();
+            !is_idle && !is_complete || kept.is_connected && !kept.deferred_exits.is_empty()
+        };
         let mut bridges = self.bridges.iter();
         bridges.find_map(|(id, kept)| lacks(kept).then_some(id))
     }
 
-    /// Adds the programs that a bridge's ports share, or else that of one port.
+    /// Adds the programs that a bridge's ports share, or else one of a single interface.
     fn add_programs(&mut self, id: &str) -> Result<(), String> {
         let (mut session, file) = (Session::new(self.host.clone())?, self.file(id));
         let mut sandbox = Sandbox::open(&mut session, &file)?.ok_or("the sandbox is gone")?;
         let (kept, shared) =
             { self.bridges.get_mut(id).zip(self.programs.as_ref()) }.ok_or("the bridge is gone")?;
         if kept.is_connected {
+            if let Some(name) = kept.deferred_exits.pop_first() {
+                return sandbox.attach_exit(&name, &kept.programs.exit);
+            }
             let port = read::some_links(sandbox.session(), kept.deferred.pop_first())?;
             return sandbox.attach_ports(&port, &kept.programs.port);
         }
@@ -172,7 +192,7 @@ impl FastHost {
         let (bridge, routes) = (&tester.bridge, &self.uplinks.routes);
         let entries = bridge
             .macs()
-            .map(|mac| (mac, bridge.station(mac, routes, false)));
+            .map(|mac| (mac, bridge.station(mac, routes, Conditions::default())));
         fill(programs, bridge, entries).map(drop)
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use weft_bpf::Watch;
+
 use super::{FastHost, KeptBridge};
 use crate::fast::{FastPathState, GATEWAY};
 
@@ -12,12 +14,12 @@ impl FastHost {
     pub(in crate::fast) fn states(&self) -> BTreeMap<String, FastPathState> {
         let bridges = { self.bridges.iter() }.map(|(id, kept)| (id.clone(), self.state(id, kept)));
         let failed = { self.failed.iter() }.map(|(id, why)| (id.clone(), inactive(why)));
-        let former = self.pauses.keys().filter(|id| self.may_have_former(id));
+        let former = self.watches.keys().filter(|id| self.may_have_former(id));
         let former = former.map(|id| (id.clone(), unobserved(FORMER_UNOBSERVED.to_owned())));
         bridges.chain(failed).chain(former).collect()
     }
 
-    /// Whether a bridge may still have the programs of a former agent. They use its map, and ignore a pause.
+    /// Whether a bridge may still have the programs of a former agent. They use its map, and ignore a watch.
     pub(super) fn may_have_former(&self, id: &str) -> bool {
         let is_known = self.bridges.contains_key(id) || self.failed.contains_key(id);
         let has_taken_over = if id == GATEWAY {
@@ -28,8 +30,8 @@ impl FastHost {
         !has_taken_over && !is_known && !self.cleared.contains(id) && weft_bpf::probe().is_ok()
     }
 
-    /// Whether the pause of a network may soon apply to more of its traffic.
-    pub(in crate::fast) fn is_pause_pending(&self, id: &str) -> bool {
+    /// Whether the watch of a network may soon apply to more of its traffic.
+    pub(in crate::fast) fn is_watch_pending(&self, id: &str) -> bool {
         let is_probed = |kept: &KeptBridge| kept.stations.awaits_probes(&self.uplinks.routes);
         self.may_have_former(id)
             || self.background.tester_error.is_none() && self.bridges.get(id).is_some_and(is_probed)
@@ -40,16 +42,20 @@ impl FastHost {
         if let Some(why) = kept.obstacle(self.obstacle.as_deref()) {
             return inactive(why);
         }
-        if self.pauses.contains_key(id) {
-            let what = kept.stations.unobserved(routes);
-            return what.map_or_else(|| inactive("trace, flows or capture watch it"), unobserved);
+        if let Some(watch) = self.watch_of(id) {
+            if let Some(what) = kept.stations.unobserved(routes) {
+                return unobserved(what);
+            }
+            if watch == Watch::Paused {
+                return inactive("trace or capture watch it");
+            }
         }
         let mut state = kept.stations.state(routes);
         let exceptions = [
-            self.excluded
-                .get(id)
-                .map(|_| "not for endpoints with a policy"),
             kept.deferred.first().map(|_| "not yet for new endpoints"),
+            kept.deferred_exits
+                .first()
+                .map(|_| "not yet for endpoints with a policy"),
         ];
         let exception = exceptions.into_iter().flatten().next();
         state.reason = state.reason.or(exception.map(str::to_owned));
