@@ -26,8 +26,9 @@
 #define DECAP_L3_IPV6 (1 << 8)
 #define DECAP_L4_UDP (1 << 10)
 
-// Flag beside an interface index, which is positive.
+// Flags beside an interface index, which is positive: for weft_send, and for weft_deliver.
 #define ON_LINK (1U << 31)
+#define TO_BRIDGE (1U << 31)
 
 #define AF_INET 2
 #define VXLAN_HAS_VNI 0x08000000
@@ -55,6 +56,7 @@ struct station {
     __u32 source_ports;
     __be32 address4;
     __be32 address6[4];
+    __u32 tunnel;        // Index of the VXLAN device.
     __u32 is_restricted; // Its packets need a lease.
     // A watch does not apply to the packets of a remote endpoint that needs the fast path.
     union {
@@ -296,14 +298,19 @@ SEC("classifier") int weft_uplink(struct __sk_buff *skb) {
         return PASS;
     struct conditions needs = {vni, from->needs_fast_path ? UNWATCHED : to->watch, to->is_restricted};
     struct charge charge;
-    if (!admit(skb, &outer->inner, OVERHEAD, needs, &charge))
-        return PASS;
+    __u32 next = to->port;
+    if (!admit(skb, &outer->inner, OVERHEAD, needs, &charge)) {
+        // Policies and recordings need only the bridge. That would mishandle the offload state that `unwrap` may leave.
+        if (needs.watch == PAUSED || skb->gso_size)
+            return PASS;
+        next = to->tunnel | TO_BRIDGE;
+    }
     struct frame inner = outer->inner;
     if (packet.length > to->mtu || !unwrap(skb, &packet, to))
         return PASS;
     if (bpf_skb_store_bytes(skb, 0, &inner, sizeof inner, 0))
         return DROP;
-    return settle(&charge, cross(skb, to->device, to->port));
+    return settle(&charge, cross(skb, to->device, next));
 }
 
 static __always_inline __u32 take_mark(struct __sk_buff *skb) {
@@ -326,8 +333,10 @@ SEC("classifier") int weft_send(struct __sk_buff *skb) {
 
 // On the sandbox's end of a portal.
 SEC("classifier") int weft_deliver(struct __sk_buff *skb) {
-    __u32 port = take_mark(skb);
-    return port ? bpf_redirect_peer(port, 0) : DROP;
+    __u32 next = take_mark(skb);
+    if (next & TO_BRIDGE)
+        return bpf_redirect(next & ~TO_BRIDGE, BPF_F_INGRESS);
+    return next ? bpf_redirect_peer(next, 0) : DROP;
 }
 
 SEC("license") char terms[] = "MIT OR Apache-2.0";

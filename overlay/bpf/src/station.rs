@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 pub(crate) type KeyWords = [u32; 3];
-pub(crate) type StationWords = [u32; 18];
+pub(crate) type StationWords = [u32; 19];
 
 /// Identifies an endpoint on this host or another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,6 +32,8 @@ pub struct LocalStation {
     pub portal: u32,
     /// Index of the portal in the host's namespace.
     pub host_portal: u32,
+    /// Index of the VXLAN device.
+    pub tunnel: u32,
     /// This host's tunnel address.
     pub vtep: Option<Ipv4Addr>,
     /// UDP port of the tunnel.
@@ -123,10 +125,11 @@ impl Station {
                 for (word, bytes) in words[12..].iter_mut().zip(address6.as_chunks().0) {
                     *word = u32::from_ne_bytes(*bytes);
                 }
-                words[16] = local.is_restricted.into();
+                words[16] = local.tunnel;
+                words[17] = local.is_restricted.into();
             }
         }
-        words[17] = match self {
+        words[18] = match self {
             Self::Local(local) => local.watch.map_or(0, |watch| watch as u32),
             Self::Remote(remote) => remote.needs_fast_path.into(),
         };

@@ -17,7 +17,9 @@ use crate::Mac;
 pub(super) struct Portal {
     pub(super) index: u32,
     pub(super) host_index: u32,
-    /// Of the VXLAN device.
+    /// Index of the VXLAN device.
+    pub(super) tunnel: u32,
+    /// Of that device.
     pub(super) source_ports: (u16, u16),
 }
 
@@ -52,6 +54,7 @@ impl FastBridge {
             common: LocalStation {
                 portal: portal.index,
                 host_portal: portal.host_index,
+                tunnel: portal.tunnel,
                 vtep: spec.vtep.and_then(|vtep| ipv4(vtep.local)),
                 udp_port: spec.vtep.map_or(0, |vtep| vtep.port),
                 source_ports: portal.source_ports,
@@ -141,6 +144,7 @@ impl FastBridge {
         Portal {
             index: self.common.portal,
             host_index: self.common.host_portal,
+            tunnel: self.common.tunnel,
             source_ports: self.common.source_ports,
         }
     }

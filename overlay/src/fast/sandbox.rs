@@ -67,6 +67,7 @@ impl<'a> Sandbox<'a> {
         Ok(Portal {
             index,
             host_index: host_end.index,
+            tunnel: vxlan.index,
             // A device without a range, from an earlier version, uses any unprivileged port.
             source_ports: ports
                 .filter(|(first, last)| first < last)

@@ -56,6 +56,8 @@ impl Tester {
         let portal = Portal {
             index: connect(&sandbox, PORTAL, &programs.deliver)?,
             host_index: connect(host, &host_end, &programs.send)?,
+            // Its endpoint has no policy and no watch.
+            tunnel: 0,
             source_ports,
         };
         let index = connect(&sandbox, PORT, &own.port)?;

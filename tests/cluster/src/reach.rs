@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -87,18 +87,31 @@ fn probe(target: Target, mut old: Option<Socket>) -> (Option<Socket>, Vec<String
     (new.ok().map(|new| old.unwrap_or(new)), surprises)
 }
 
-/// Reads a JSON list of targets from each line of input, and prints a JSON list of surprises.
+/// Sends a datagram to each of 34,000 ports.
+fn flood(to: IpAddr) -> io::Result<()> {
+    let socket = UdpSocket::bind((Family::of(to).unspecified(), 0))?;
+    (1000..35_000).try_for_each(|port| socket.send_to(b".", (to, port)).map(drop))
+}
+
+/// Reads a JSON list of targets from each line of input, and prints a JSON list of surprises. A line with an address
+/// starts a [`flood`].
 pub(crate) fn main() -> Result<()> {
     println!("ready");
     let mut sockets = BTreeMap::new();
     for line in io::stdin().lock().lines() {
+        let line = line?;
+        if let Ok(address) = line.parse() {
+            flood(address)?;
+            println!("sent");
+            continue;
+        }
         let (mut old, mut surprises) = (std::mem::take(&mut sockets), Vec::new());
         let start = |target: Target| {
             let key = (target.address, target.is_udp);
             let socket = old.remove(&key);
             (key, thread::spawn(move || probe(target, socket)))
         };
-        let targets: Vec<Target> = serde_json::from_str(&line?)?;
+        let targets: Vec<Target> = serde_json::from_str(&line)?;
         for (key, thread) in Vec::from_iter(targets.into_iter().map(start)) {
             let (socket, found) = thread.join().ok().context("a probe has panicked")?;
             sockets.extend(socket.map(|socket| (key, socket)));

@@ -73,6 +73,13 @@ pub(super) fn content(place: Place, servers: &[SocketAddr], bridges: &Bridges) -
         content
             .elements
             .insert(GATEWAYS.to_owned(), set_elements(names.map(device_key)));
+        for (chain, device) in [
+            ("leaving", MetaKey::INPUT_NAME),
+            ("entering", MetaKey::OUTPUT_NAME),
+        ] {
+            let skip = vec![R.meta(device), R.is_not_in(GATEWAYS), Expr::ACCEPT];
+            content.rules.push(Rule::new(FLOWS_TABLE, chain, skip));
+        }
     }
     for family in Family::ALL {
         let mut layout = FlowRules {
@@ -87,11 +94,7 @@ pub(super) fn content(place: Place, servers: &[SocketAddr], bridges: &Bridges) -
             layout.resolution();
         } else {
             layout.host(bridges);
-            layout.pings(
-                "entering",
-                &[R.meta(MetaKey::OUTPUT_NAME), R.is_in(GATEWAYS)],
-                bridges,
-            );
+            layout.pings("entering", bridges);
         }
     }
     content
@@ -156,21 +159,26 @@ impl FlowRules<'_> {
 
     fn bridge(&mut self) {
         let (family, servers) = (self.family, self.name("servers"));
-        let [orient, request, reply] = ["orient", "request", "reply"].map(|name| self.chain(name));
-        self.dispatch("bridged", &[], &orient);
-        self.pings("bridged", &[], &Bridges::new());
-        self.skip_probes(&orient);
-        let syn = has_flags(SYN);
+        let [orient, attempts, request, reply] =
+            ["orient", "attempts", "request", "reply"].map(|name| self.chain(name));
+        self.dispatch("bridged", &orient);
+        self.pings("bridged", &Bridges::new());
+        let is_attempt = [
+            R.payload(PayloadBase::TRANSPORT, FLAGS, 1),
+            R.masked(&[SYN | RST]),
+            R.is_not(&[0]),
+        ];
+        self.rule(&orient, &[&is_tcp(), &is_attempt, &[Expr::jump(&attempts)]]);
+        self.skip_probes(&attempts);
         self.rule(
-            &orient,
+            &attempts,
             &[
-                &is_tcp(),
-                &syn,
+                &has_flags(SYN),
                 &self.count(Tally::Opened, true),
                 &[Expr::goto(&request)],
             ],
         );
-        self.answers(&orient, true);
+        self.answers(&attempts, true);
         let directions = [(Tally::Sent, &request), (Tally::Returned, &reply)];
         for (tally, _) in directions {
             // The lookup counts.
@@ -198,6 +206,7 @@ impl FlowRules<'_> {
             self.rule(chain, &[&self.server(tally, 0), &[learn]]);
             self.rule(chain, &[&self.count(tally, true), &[Expr::ACCEPT]]);
             self.rule(chain, &[&[Expr::Counter(Counter::default())]]);
+            self.rule(chain, &[&[Expr::ACCEPT]]);
         }
         // The sender of an unknown flow is its client, unless only the receiver has a client's port.
         let is_high = R.compare(CompareOp::GE, &EPHEMERAL.to_be_bytes());
@@ -213,13 +222,10 @@ impl FlowRules<'_> {
     }
 
     fn host(&mut self, bridges: &Bridges) {
-        for (hook, device, leaves) in [
-            ("leaving", MetaKey::INPUT_NAME, true),
-            ("entering", MetaKey::OUTPUT_NAME, false),
-        ] {
+        for (hook, leaves) in [("leaving", true), ("entering", false)] {
             let chain = self.chain(hook);
             self.skip_probes(&chain);
-            self.dispatch(hook, &[R.meta(device), R.is_in(GATEWAYS)], &chain);
+            self.dispatch(hook, &chain);
             self.skip_bridged(&chain, bridges, leaves);
             self.rule(
                 &chain,
@@ -330,7 +336,7 @@ impl FlowRules<'_> {
     }
 
     /// Counts echo replies. Call it after [`Self::dispatch`], so that TCP and UDP do not meet its rule.
-    fn pings(&mut self, from: &str, condition: &[Expr], bridges: &Bridges) {
+    fn pings(&mut self, from: &str, bridges: &Bridges) {
         let (family, chain, slots) = (
             self.family,
             self.chain("pings"),
@@ -357,7 +363,6 @@ impl FlowRules<'_> {
             &[
                 &self.place.has_family(family),
                 &is_reply,
-                condition,
                 &[Expr::goto(&chain)],
             ],
         );
@@ -393,18 +398,13 @@ impl FlowRules<'_> {
         }
     }
 
-    fn dispatch(&mut self, from: &str, condition: &[Expr], to: &str) {
+    fn dispatch(&mut self, from: &str, to: &str) {
         for protocol in [is_tcp(), is_udp()] {
             // Later fragments have no port.
             let has_port = [R.destination_port(), R.is_not(&[0, 0]), Expr::goto(to)];
             self.rule(
                 from,
-                &[
-                    condition,
-                    &self.place.has_family(self.family),
-                    &protocol,
-                    &has_port,
-                ],
+                &[&self.place.has_family(self.family), &protocol, &has_port],
             );
         }
     }

@@ -111,12 +111,7 @@ impl Generator {
         // 3 is a member without endpoints, and 9 a stranger.
         ip.extend([198, 18, 0, self.mostly(2, &[3, 9, 1])]);
         ip.extend([198, 18, 0, self.mostly(1, &[8])]);
-        let words = ip
-            .chunks(2)
-            .map(|word| u32::from(word[0]) << 8 | u32::from(word[1]));
-        let sum: u32 = words.sum();
-        let sum = (sum >> 16) + (sum & 0xffff);
-        let check = !(sum + (sum >> 16)) as u16 ^ self.mostly(0, &[1]);
+        let check = checksum(&ip) ^ self.mostly(0, &[1]);
         ip[10..12].copy_from_slice(&check.to_be_bytes());
         let udp = [
             600,
@@ -139,4 +134,13 @@ impl Generator {
         ]
         .concat()
     }
+}
+
+pub(super) fn checksum(header: &[u8]) -> u16 {
+    let words = header.chunks(2);
+    let sum: u32 = words
+        .map(|it| u32::from(it[0]) << 8 | u32::from(it[1]))
+        .sum();
+    let sum = (sum >> 16) + (sum & 0xffff);
+    !(sum + (sum >> 16)) as u16
 }

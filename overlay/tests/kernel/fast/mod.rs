@@ -2,10 +2,13 @@
 
 mod batches;
 mod cards;
+mod conversations;
 mod frames;
 mod restart;
+mod restricted;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -14,7 +17,7 @@ use nix::unistd::Pid;
 use weft_netns::Netns;
 use weft_overlay::fast::FastMode;
 use weft_overlay::guard::{Guard, GuardSpec};
-use weft_overlay::{ReconcileScope, Spec};
+use weft_overlay::{Overlay, ReconcileScope, Spec};
 use weft_test_netns::capture::Wire;
 
 use self::cards::Cards;
@@ -23,6 +26,7 @@ use crate::lab::*;
 
 pub(crate) const CASES: &[(&str, fn())] = &[
     ("fast_path_delivers_the_same_frames", same_frames),
+    ("fast_path_filters_the_same_frames", restricted::same_frames),
     ("fast_path_delivers_batched_datagrams", batches::all_arrive),
     (
         "fast_path_of_a_former_agent_pauses",
@@ -38,6 +42,13 @@ const CARD: [u8; 6] = [2, 0, 0, 0, 0, 1];
 /// The frames that arrived, by their number and place.
 type Arrivals = BTreeMap<(u16, &'static str), Vec<Vec<u8>>>;
 
+enum Sender {
+    /// An endpoint of h1.
+    Container(u8),
+    /// h2.
+    Underlay,
+}
+
 pub(crate) fn obstacle() -> Option<String> {
     let is_root = weft_test_netns::tools::is_real_root().unwrap();
     let no_root = (!is_root).then(|| "eBPF needs root".to_owned());
@@ -48,41 +59,60 @@ pub(crate) fn obstacle() -> Option<String> {
     })
 }
 
-fn same_frames() {
+/// Returns the seed.
+fn prepare() -> u64 {
     let seed = std::env::var("WEFT_TEST_SEED").map_or(1, |text| text.parse().unwrap());
     // Frames then stay in order, except between the paths.
     let mut processor = CpuSet::new();
     processor.set(sched_getcpu().unwrap()).unwrap();
     sched_setaffinity(Pid::from_raw(0), &processor).unwrap();
+    seed
+}
+
+fn same_frames() {
+    let seed = prepare();
+    let exchange = |site: Site| {
+        let mut generator = Generator(fastrand::Rng::with_seed(seed));
+        site.exchange(0..FRAMES, |number| match generator.pick(&[2, 2, 5, 0, 0]) {
+            0 => (Sender::Underlay, generator.tunnel_packet(CARD, number)),
+            from => (Sender::Container(from), generator.frame(from, number)),
+        })
+    };
     run(async {
-        let mut ordinary = Site::new(false).await.exchange(seed);
-        let mut fast = Site::new(true).await.exchange(seed);
+        let ordinary = exchange(Site::new(false).await);
+        let fast = exchange(Site::new(true).await);
         let count = |all: &Arrivals, place| all.keys().filter(|key| key.1 == place).count();
         // Both directions of the tunnel and local frames have left the bridge.
         for place in ["vxlan0", "bridge"] {
             let (before, after) = (count(&ordinary, place), count(&fast, place));
             assert!(after + 300 < before, "{place}: {after} instead of {before}");
         }
-        for all in [&mut ordinary, &mut fast] {
-            all.retain(|key, _| !["vxlan0", "bridge"].contains(&key.1));
-        }
-        let numbers: BTreeSet<u16> = ordinary.keys().map(|key| key.0).collect();
-        let share = numbers.len() * 100 / usize::from(FRAMES);
-        assert!((20..80).contains(&share), "{share} % of the frames arrive");
-        for key in ordinary.keys().chain(fast.keys()) {
-            let (wanted, found) = (ordinary.get(key), fast.get(key));
-            assert!(
-                wanted == found,
-                "seed {seed}, {key:?}:\n{wanted:02x?}\n{found:02x?}"
-            );
-        }
+        compare(ordinary, fast, seed);
     });
+}
+
+fn compare(mut ordinary: Arrivals, mut fast: Arrivals, seed: u64) {
+    for all in [&mut ordinary, &mut fast] {
+        all.retain(|key, _| !["vxlan0", "bridge"].contains(&key.1));
+    }
+    let numbers: BTreeSet<u16> = ordinary.keys().map(|key| key.0).collect();
+    let share = numbers.len() * 100 / usize::from(FRAMES);
+    assert!((20..80).contains(&share), "{share} % of the frames arrive");
+    for key in ordinary.keys().chain(fast.keys()) {
+        let (wanted, found) = (ordinary.get(key), fast.get(key));
+        assert!(
+            wanted == found,
+            "seed {seed}, {key:?}:\n{wanted:02x?}\n{found:02x?}"
+        );
+    }
 }
 
 /// h1 with the endpoints 2 and 4 and the router 5, and a second network with the same addresses. h2 has no overlay.
 struct Site {
     hosts: [Host; 2],
     containers: Vec<PathBuf>,
+    overlay: Overlay,
+    spec: Spec,
     _guard: Guard,
     _cards: Option<Cards>,
     _lab: Lab,
@@ -145,26 +175,42 @@ impl Site {
             _cards: cards,
             hosts,
             containers,
+            overlay,
+            spec,
             _lab: lab,
         }
     }
 
-    fn exchange(&self, seed: u64) -> Arrivals {
+    async fn reconcile(&mut self) {
+        let report = self
+            .overlay
+            .reconcile(&self.spec, ReconcileScope::All)
+            .await;
+        assert!(report.is_clean(), "{report:?}");
+    }
+
+    fn exchange(
+        &self,
+        numbers: Range<u16>,
+        mut generate: impl FnMut(u16) -> (Sender, Vec<u8>),
+    ) -> Arrivals {
         let sandbox = self.hosts[0].sandbox();
         let ends = self.containers.iter().map(|netns| wire(netns, "eth0"));
         let mut wires: Vec<_> = ["c2", "c4", "c5", "twin"].into_iter().zip(ends).collect();
         wires.push(("h2", wire(&self.hosts[1].netns, "u0")));
         wires.push(("vxlan0", wire(&sandbox, "vxlan0")));
-        // Only the bridge sends through this port, and c4 sends nothing.
+        // Only the bridge sends through this port; `same_frames` lets c4 send nothing.
         wires.push(("bridge", wire(&sandbox, &port_name(4))));
-        let (mut generator, mut arrivals) =
-            (Generator(fastrand::Rng::with_seed(seed)), Arrivals::new());
-        for number in 0..FRAMES {
-            match generator.pick(&[2, 2, 5, 0, 0]) {
-                0 => wires[4].1.offer(&generator.tunnel_packet(CARD, number)),
-                2 => wires[0].1.offer(&generator.frame(2, number)),
-                _ => wires[2].1.offer(&generator.frame(5, number)),
-            }
+        let mut arrivals = Arrivals::new();
+        for number in numbers {
+            let (sender, frame) = generate(number);
+            let place = match sender {
+                Sender::Container(2) => 0,
+                Sender::Container(4) => 1,
+                Sender::Container(_) => 2,
+                Sender::Underlay => 4,
+            };
+            wires[place].1.offer(&frame);
             if (number + 1) % BURST == 0 {
                 Self::flush(&wires, &mut arrivals);
             }

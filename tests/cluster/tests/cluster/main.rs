@@ -44,6 +44,7 @@ const ON_EACH_PATH: &[&str] = &[
     "overlay::path_mtu::mtu_follows_narrow_path",
     "overlay::underlays::transfers_fit_underlay_mtu",
     "overlay::underlays::vtep_on_loopback_works",
+    "policy::generated::packets_follow_the_verdict",
     "isolation::sources::forged_sources_are_dropped",
     "isolation::sources::all_bridges_filter_sources",
     "isolation::tunnels::only_members_send_into_networks",

@@ -11,7 +11,7 @@ use super::mesh::{API, Mesh, PEER, says};
 cases![known_load_is_counted_exactly, recording_follows_its_demand];
 
 /// Counts the packets of port 80 inside the server.
-const WITNESS: &str = "nft 'table inet witness { \
+pub(crate) const WITNESS: &str = "nft 'table inet witness { \
     chain i { type filter hook input priority 0; iifname eth0 tcp dport 80 counter; }; \
     chain o { type filter hook postrouting priority 0; oifname eth0 tcp sport 80 counter; }; }'";
 

@@ -1,7 +1,7 @@
 //! Traces, flows, captures, the history of events, the web page and the monitoring examples.
 
 mod capture;
-mod flows;
+pub(crate) mod flows;
 mod history;
 pub(crate) mod mesh;
 mod outages;

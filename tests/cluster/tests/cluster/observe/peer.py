@@ -1,6 +1,10 @@
-"""Echo server and its clients: `serve`, or `tcp|udp|flood HOST PORT COUNT BYTES`, or `listen HOST PORT`."""
+"""Echo server and its clients: `serve`, or `tcp|udp|flood HOST PORT COUNT BYTES`, or `listen HOST PORT`.
+
+The functions in `OTHER_CLIENTS` describe further clients.
+"""
 
 import socket
+import struct
 import sys
 import threading
 import time
@@ -56,7 +60,40 @@ def ask(kind, host, port, count="1", size="0"):
                 assert client.makefile("rb").read() == data
 
 
+def chat(kind, host, port, count, size):
+    """Asks several times through one socket."""
+    data = b"secret".ljust(int(size), b".")
+    with connect(kind, host, port) as client, client.makefile("rb") as answers:
+        for _ in range(int(count)):
+            client.sendall(data)
+            assert answers.read(len(data)) == data
+
+
+def streams(host, port):
+    """Sends datagrams for ever, in flows that start within a second."""
+    address, clients = (socket.gethostbyname(host), int(port)), []
+    while True:
+        if len(clients) < 50:
+            clients.append(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+        for client in clients:
+            client.sendto(b"secret", address)
+        time.sleep(0.02)
+
+
+def reset(host, port, count):
+    """Aborts connections after an answer."""
+    for _ in range(int(count)):
+        with connect("tcp", host, port) as client:
+            client.sendall(b"who\n")
+            assert client.recv(100)
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
+OTHER_CLIENTS = {"chat": chat, "streams": streams, "reset": reset}
+
 if sys.argv[1] == "serve":
     serve()
+elif sys.argv[1] in OTHER_CLIENTS:
+    OTHER_CLIENTS[sys.argv[1]](*sys.argv[2:])
 else:
     ask(*sys.argv[1:])

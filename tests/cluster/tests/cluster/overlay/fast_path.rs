@@ -2,6 +2,7 @@
 
 pub(super) mod auto;
 mod pair;
+pub(super) mod restricted;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -264,17 +265,20 @@ fn observation_pauses_it() -> Result<()> {
         &["forwarded to the tunnel", "reached container far"],
     )?;
     pair.until_bypassed()?;
-    for command in ["flows --watch", "capture --network web"] {
-        let script = format!("exec weft {command} >/dev/null 2>&1");
-        let watcher = pair.spawn(1, &["sh", "-c", &script])?;
-        for host in 1..=2 {
-            pair.until_state(host, false, "watch")?;
-        }
-        ensure!(pair.bridged("web", || pair.ask("tcp far 80").map(drop))? > 0);
-        watcher.stop(Signal::SIGINT)?;
-        pair.until_bypassed()?;
+    let watcher = pair.spawn(
+        1,
+        &[
+            "sh",
+            "-c",
+            "exec weft capture --network web >/dev/null 2>&1",
+        ],
+    )?;
+    for host in 1..=2 {
+        pair.until_state(host, false, "watch")?;
     }
-    Ok(())
+    ensure!(pair.bridged("web", || pair.ask("tcp far 80").map(drop))? > 0);
+    watcher.stop(Signal::SIGINT)?;
+    pair.until_bypassed()
 }
 
 /// Only the fast path passes these firewalls.

@@ -20,6 +20,7 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     failures::CASES,
     fast_path::CASES,
     fast_path::auto::CASES,
+    fast_path::restricted::CASES,
     host_drift::CASES,
     host_loss::CASES,
     host_networks::CASES,

@@ -87,6 +87,7 @@ impl<S: Scene> Generator<S> {
     fn change_policies(&mut self) -> Result<()> {
         self.world.cluster().settle(1)?;
         ensure!(self.verify().context("without policies")? == 0);
+        self.fill_the_leases().context("with a full map")?;
         let mut closed = 0;
         for (round, step) in STEPS
             .iter()
@@ -104,6 +105,21 @@ impl<S: Scene> Generator<S> {
             self.verify().context("while the policies go")?;
         }
         Ok(())
+    }
+
+    /// Restricts all containers without closing a path, and displaces the leases of their open connections.
+    fn fill_the_leases(&mut self) -> Result<()> {
+        self.weft("policy create all --for containers --deny-from containers,port=9")?;
+        self.verify()?;
+        let expectations = self.world.expectations()?;
+        let is_on_front = |it: &&Target| it.address.to_string().starts_with("10.70.");
+        let mut paths = expectations.iter();
+        let path =
+            paths.find_map(|(name, targets)| Some((name, targets.iter().find(is_on_front)?)));
+        let (name, target) = path.context("no client on the network front")?;
+        self.clients.flood(name, target.address.ip())?;
+        ensure!(self.verify()? == 0);
+        self.weft("policy rm all")
     }
 
     /// Records idle and short-lived connections, applies the suggestion, and verifies both.

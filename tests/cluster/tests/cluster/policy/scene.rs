@@ -1,7 +1,7 @@
 //! What the generated cases need from a lab: clients, and the verdict on each of their paths.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 use weft_api::types::{PolicyCheckRequest, PolicyOutcome};
@@ -41,6 +41,13 @@ pub(super) trait Scene: Sized {
 pub(super) struct Clients(pub(super) BTreeMap<&'static str, Talk>);
 
 impl Clients {
+    /// Lets a client start more flows than can have a lease on the fast path.
+    pub(super) fn flood(&mut self, name: &str, to: IpAddr) -> Result<()> {
+        let client = self.0.get_mut(name).context("no such client")?;
+        client.send(&to.to_string())?;
+        client.line().map(drop)
+    }
+
     /// Sends real packets on all paths, also through the sockets that have worked in the last round.
     pub(super) fn verify(&mut self, expectations: &Expectations) -> Result<()> {
         for (name, client) in &mut self.0 {

@@ -107,7 +107,7 @@ impl Scene for World {
     fn up() -> Result<Self> {
         let cluster = manager_and_worker()?;
         for command in [
-            "network create front --ipv6 --fast-path --subnet 10.70.0.0/24",
+            "network create front --ipv6 --subnet 10.70.0.0/24",
             "network create back --encrypted --subnet 10.71.0.0/24",
             "service create web --network front -p 8080:80 -p 8080:80/udp -p published=8081,target=81,source=snat \
              -p published=8082,target=82,source=proxy-v2",
