@@ -5,7 +5,11 @@
 //! caller itself makes changes may be its own or external: [`DriftMonitor::defer`] postpones these
 //! places until the caller has been idle for a while. The kernel does not report sysctl changes; a
 //! regular comparison finds them. In the host's namespace, only reports about weft's own objects count.
+//!
+//! A changed endpoint must not cause a comparison of all others. So reports about its port, and about its entries
+//! while the caller changes it, concern only that endpoint. nftables names the author of a change.
 
+mod findings;
 mod listeners;
 mod relevance;
 
@@ -14,9 +18,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
+use self::findings::Finding;
 use self::listeners::Listeners;
-use crate::NetnsRef;
-use crate::names::PROTOCOL;
+use crate::names::{self, PROTOCOL};
+use crate::{Mac, NetnsRef};
 
 /// `rtm_protocol` and `FRA_PROTOCOL` of weft's routes and rules in the host's namespace: the gateway's,
 /// then those for encrypted networks.
@@ -41,13 +46,15 @@ pub enum DriftLocation {
     Sandbox(String),
     /// The namespace of an endpoint's container, by endpoint ID.
     Container(String),
+    /// The port and the entries of an endpoint in its sandbox, by endpoint ID. It may run on another host.
+    Endpoint(String),
 }
 
 /// Monitors changes in the namespaces that contain weft's objects.
 #[derive(Debug, Default)]
 pub struct DriftMonitor {
     listeners: Listeners,
-    found: BTreeSet<DriftLocation>,
+    found: BTreeSet<Finding>,
     since: Option<Instant>,
     deferred: Deferred,
 }
@@ -55,7 +62,7 @@ pub struct DriftMonitor {
 /// Places where external changes may have coincided with the caller's own changes.
 #[derive(Debug, Default)]
 struct Deferred {
-    places: BTreeSet<DriftLocation>,
+    places: BTreeSet<Finding>,
     /// Time at which the first place was added.
     first: Option<Instant>,
     /// Time at which the places are returned.
@@ -65,7 +72,7 @@ struct Deferred {
 }
 
 impl Deferred {
-    fn add(&mut self, places: BTreeSet<DriftLocation>, now: Instant) {
+    fn add(&mut self, places: BTreeSet<Finding>, now: Instant) {
         if places.is_empty() {
             return;
         }
@@ -75,7 +82,7 @@ impl Deferred {
         self.due = Some((now + pause).min(first + longest)).max(self.not_before);
     }
 
-    fn take(&mut self) -> BTreeSet<DriftLocation> {
+    fn take(&mut self) -> BTreeSet<Finding> {
         std::mem::take(self).places
     }
 }
@@ -102,8 +109,9 @@ impl DriftMonitor {
     pub fn set(&mut self, place: &DriftLocation, netns: Option<&NetnsRef>) {
         let Some(netns) = netns else {
             self.listeners.remove(place);
-            self.found.remove(place);
-            self.deferred.places.remove(place);
+            let finding = Finding::Place(place.clone());
+            self.found.remove(&finding);
+            self.deferred.places.remove(&finding);
             return;
         };
         if let Err(error) = self.listeners.insert(place, netns) {
@@ -132,7 +140,28 @@ impl DriftMonitor {
         let news = self.listeners.drain();
         self.found.extend(news);
         self.since = None;
-        std::mem::take(&mut self.found)
+        let found = std::mem::take(&mut self.found).into_iter();
+        found.filter_map(|finding| self.locate(finding)).collect()
+    }
+
+    /// Returns the place to compare; `None` for the former port of a former endpoint.
+    fn locate(&self, finding: Finding) -> Option<DriftLocation> {
+        match finding {
+            Finding::Place(place) | Finding::Entry { sandbox: place, .. } => Some(place),
+            Finding::Port {
+                sandbox,
+                name,
+                is_gone,
+            } => {
+                let endpoint = self.listeners.places().find_map(|place| match place {
+                    DriftLocation::Container(id) if names::port(id) == name => Some(id),
+                    _ => None,
+                });
+                // The host's own port has no container, but the host's namespace reports its end.
+                let endpoint = endpoint.cloned().map(DriftLocation::Endpoint);
+                endpoint.or((!is_gone).then_some(sandbox))
+            }
+        }
     }
 
     /// Discards deferred places: the caller has compared everything since.
@@ -146,11 +175,17 @@ impl DriftMonitor {
     }
 
     /// Defers all changes reported so far, and `also`. Call it after making changes: an external change
-    /// may have followed the caller's last read.
-    pub fn defer(&mut self, also: Option<DriftLocation>) {
-        let mut places = self.listeners.drain();
+    /// may have followed the caller's last read. `changed` has the endpoints that it has changed.
+    pub fn defer(&mut self, changed: &BTreeMap<Mac, String>, also: Option<DriftLocation>) {
+        let narrow = |finding| match &finding {
+            Finding::Entry { mac, .. } if changed.contains_key(mac) => {
+                Finding::Place(DriftLocation::Endpoint(changed[mac].clone()))
+            }
+            _ => finding,
+        };
+        let mut places: BTreeSet<_> = self.listeners.drain().into_iter().map(narrow).collect();
         places.append(&mut self.found);
-        places.extend(also);
+        places.extend(also.map(Finding::Place));
         self.since = None;
         self.deferred.add(places, Instant::now());
     }
@@ -160,6 +195,9 @@ impl DriftMonitor {
 mod tests {
     use super::*;
 
+    const HOST: Finding = Finding::Place(DriftLocation::Host);
+    const HUB: Finding = Finding::Place(DriftLocation::Hub);
+
     #[test]
     fn deferred_checks_return_in_time() {
         let (pause, longest) = RECHECK;
@@ -167,17 +205,14 @@ mod tests {
         let mut deferred = Deferred::default();
         deferred.add(BTreeSet::new(), start);
         assert_eq!(deferred.due, None);
-        deferred.add([DriftLocation::Host].into(), start);
+        deferred.add([HOST].into(), start);
         assert_eq!(deferred.due, Some(start + pause));
         let later = start + pause / 2;
-        deferred.add([DriftLocation::Hub].into(), later);
+        deferred.add([HUB].into(), later);
         assert_eq!(deferred.due, Some(later + pause));
-        deferred.add([DriftLocation::Hub].into(), start + longest);
+        deferred.add([HUB].into(), start + longest);
         assert_eq!(deferred.due, Some(start + longest));
-        assert_eq!(
-            deferred.take(),
-            [DriftLocation::Host, DriftLocation::Hub].into()
-        );
+        assert_eq!(deferred.take(), [HOST, HUB].into());
         assert_eq!(deferred.due, None);
     }
 
@@ -187,7 +222,7 @@ mod tests {
         let due = |pause| {
             let mut monitor = DriftMonitor::default();
             monitor.pace(start + pause);
-            monitor.deferred.add([DriftLocation::Hub].into(), start);
+            monitor.deferred.add([HUB].into(), start);
             monitor.deferred.due.unwrap() - start
         };
         assert_eq!(due(RECHECK.0 / 2), RECHECK.0);

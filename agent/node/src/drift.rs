@@ -9,10 +9,11 @@ use tokio::time::{Instant, sleep_until};
 use weft_host::facts::MESH_IF;
 use weft_model::{Endpoint, EndpointId, NetworkId, View};
 use weft_netns::Sysctls;
-use weft_overlay::NetnsRef;
 use weft_overlay::drift::{DriftLocation, DriftMonitor, HOST_PROTOCOLS};
 use weft_overlay::gateway::{self, ForwardingWatch};
 use weft_overlay::names::ENCRYPTED_MESH;
+use weft_overlay::{Mac, NetnsRef};
+use weft_translate::Dirty;
 
 /// Interval between checks of the host's sysctls, which have no change notifications: about 20 small files.
 const SYSCTL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,6 +26,8 @@ pub(super) struct DriftScope {
     /// Networks with changes in their sandboxes.
     pub(super) networks: BTreeSet<NetworkId>,
     /// Endpoints with changes in their containers.
+    pub(super) containers: BTreeSet<EndpointId>,
+    /// Endpoints with changes in their containers, or of their objects in a sandbox.
     pub(super) endpoints: BTreeSet<EndpointId>,
     /// The host's own namespace: devices, routes, rules, packet filter, sysctls.
     pub(super) host: bool,
@@ -83,6 +86,7 @@ impl Drift {
                 }
             }
         };
+        let existing = |id: &str| id.parse().ok().filter(|id| view.endpoints.contains_key(id));
         for place in places {
             match place {
                 DriftLocation::Host | DriftLocation::HostFilter | DriftLocation::Hub => {
@@ -92,9 +96,10 @@ impl Drift {
                     self.drifted.networks.extend(id.parse::<NetworkId>().ok())
                 }
                 DriftLocation::Container(id) => {
-                    let row = id.parse().ok().and_then(|id| view.endpoints.get(&id));
-                    self.drifted.endpoints.extend(row.map(|row| row.id));
+                    self.drifted.containers.extend(existing(&id));
+                    self.drifted.endpoints.extend(existing(&id));
                 }
+                DriftLocation::Endpoint(id) => self.drifted.endpoints.extend(existing(&id)),
             }
         }
     }
@@ -122,7 +127,7 @@ impl Drift {
 
     /// Ends a reconciliation. Changes reported during it are checked later, when no further run follows.
     /// `full`: the run compared everything. `may_switch`: it may have changed sysctls of the host.
-    pub(super) fn settled(&mut self, full: bool, may_switch: bool) {
+    pub(super) fn settled(&mut self, view: &View, dirty: &Dirty, full: bool, may_switch: bool) {
         if full {
             self.monitor.compared_all();
         }
@@ -132,7 +137,11 @@ impl Drift {
         let now = may_switch.then(|| switches(&mut self.sysctls));
         let before = now.map(|now| std::mem::replace(&mut self.switches, now));
         let switched = before.is_some_and(|before| before != self.switches);
-        self.monitor.defer(switched.then_some(DriftLocation::Host));
+        let rows = dirty.endpoints.iter();
+        let rows = rows.flat_map(|(id, before)| before.iter().chain(view.endpoints.get(id)));
+        let changed = rows.map(|row| (Mac(row.mac.0), row.id.to_string()));
+        self.monitor
+            .defer(&changed.collect(), switched.then_some(DriftLocation::Host));
     }
 
     /// Postpones the check of changes that may be weft's own. Call it before [`Drift::settled`].

@@ -278,7 +278,10 @@ impl Reconciler {
             self.monitors.drift.pace(next);
         }
         if pass.observes() {
-            self.monitors.drift.settled(pass.full, may_switch);
+            let Desired { view, dirty, .. } = &self.desired;
+            self.monitors
+                .drift
+                .settled(view, dirty, pass.full, may_switch);
         }
         self.finish(pass, now);
     }
@@ -307,6 +310,7 @@ impl Reconciler {
             full: self.schedule.is_full_due(now) || self.desired.dirty.all,
             quiet: self.desired.dirty.is_clean() && self.services.is_clean(),
             drifted: !drifted.is_empty(),
+            suspects: drifted.endpoints,
             next: KernelState {
                 seen: self.desired.view.revision,
                 ..(*before).clone()
@@ -316,8 +320,10 @@ impl Reconciler {
         self.policies.recheck_networks(&drifted.networks);
         self.networks
             .recheck(&mut self.desired, drifted.networks, &NetworkPart::Sandbox);
-        for endpoint in drifted.endpoints {
-            self.recheck_container(endpoint);
+        for endpoint in drifted.containers {
+            self.services.schedule_check(endpoint);
+            self.services.recheck_leg(endpoint);
+            self.policies.recheck_container(endpoint);
         }
         pass
     }

@@ -14,7 +14,8 @@ use weft_netns::nft::notifications;
 use weft_netns::{NamespaceIdentity, Netns};
 
 use super::DriftLocation;
-use super::relevance::is_news;
+use super::findings::{Finding, Findings};
+use super::relevance::examine;
 use crate::NetnsRef;
 
 /// Groups for a sandbox (linux/rtnetlink.h): `RTNLGRP_LINK`, `RTNLGRP_NEIGH`.
@@ -73,8 +74,8 @@ impl Listeners {
         }
     }
 
-    /// Waits for relevant notifications and returns their places. Cancel safe.
-    pub(super) async fn next(&self) -> BTreeSet<DriftLocation> {
+    /// Waits for relevant notifications and sums them up. Cancel safe.
+    pub(super) async fn next(&self) -> BTreeSet<Finding> {
         while let Some((_, watched)) = &self.epoll
             && let Ok(mut readable) = watched.readable().await
         {
@@ -92,8 +93,8 @@ impl Listeners {
         std::future::pending().await
     }
 
-    /// Reads pending notifications. Returns the places with relevant ones.
-    pub(super) fn drain(&self) -> BTreeSet<DriftLocation> {
+    /// Reads pending notifications, and sums them up.
+    pub(super) fn drain(&self) -> BTreeSet<Finding> {
         self.read(&self.ready())
     }
 
@@ -127,12 +128,13 @@ impl Listeners {
         events
     }
 
-    fn read(&self, ready: &[EpollEvent]) -> BTreeSet<DriftLocation> {
+    fn read(&self, ready: &[EpollEvent]) -> BTreeSet<Finding> {
         let sockets = ready
             .iter()
             .filter_map(|event| self.sockets.get(&event.data()));
-        let changed = sockets.filter(|(place, socket)| drain(place, socket));
-        changed.map(|(place, _)| place.clone()).collect()
+        sockets
+            .flat_map(|(place, socket)| drain(place, socket))
+            .collect()
     }
 }
 
@@ -150,6 +152,7 @@ fn listen(place: &DriftLocation, reference: &NetnsRef) -> Result<Socket, String>
         DriftLocation::HostFilter => (NETLINK_NETFILTER, &[notifications::GROUP][..]),
         DriftLocation::Hub | DriftLocation::Sandbox(_) => (NETLINK_ROUTE, SANDBOX),
         DriftLocation::Container(_) => (NETLINK_ROUTE, CONTAINER),
+        DriftLocation::Endpoint(_) => return Err("it is no namespace".to_owned()),
     };
     let socket = netns.netlink(protocol).map_err(|e| e.to_string())?;
     for group in groups {
@@ -160,16 +163,17 @@ fn listen(place: &DriftLocation, reference: &NetnsRef) -> Result<Socket, String>
     Ok(socket)
 }
 
-/// Reads all pending notifications; returns whether any was relevant.
-fn drain(place: &DriftLocation, socket: &Socket) -> bool {
-    let mut news = false;
+/// Reads all pending notifications.
+fn drain(place: &DriftLocation, socket: &Socket) -> BTreeSet<Finding> {
+    let mut findings = Findings::new(place);
     let mut buffer = Vec::with_capacity(READ_LEN);
     for _ in 0..READS_MAX {
         buffer.clear();
         match socket.recv(&mut buffer, libc::MSG_DONTWAIT) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return news,
-            received => news = news || is_news(place, received.map(|_| buffer.as_slice())),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+            _ if findings.is_whole() => {}
+            received => examine(place, received.map(|_| buffer.as_slice()), &mut findings),
         }
     }
-    news
+    findings.finish()
 }

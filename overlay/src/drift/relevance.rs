@@ -4,58 +4,58 @@ use std::io;
 
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo};
+use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use netlink_packet_route::neighbour::NeighbourState;
 use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
 use nix::net::if_::if_indextoname;
 use weft_netns::nft::notifications::changed_tables;
 
+use super::findings::Findings;
 use super::{DriftLocation, HOST_PROTOCOLS};
 use crate::host::{is_own_link, link_name};
 use crate::names;
 
-/// Returns whether a received datagram may concern weft's objects.
-pub(super) fn is_news(place: &DriftLocation, received: io::Result<&[u8]>) -> bool {
-    let datagram = match received {
-        Ok(datagram) => datagram,
-        // The receive buffer overflowed, so any change may have been lost.
-        Err(error) => return error.raw_os_error() == Some(libc::ENOBUFS),
+/// Adds what a received datagram may mean for weft's objects in `place`.
+pub(super) fn examine(
+    place: &DriftLocation,
+    received: io::Result<&[u8]>,
+    findings: &mut Findings<'_>,
+) {
+    let is_understood = match received {
+        // After an overflow of the receive buffer, any change may have been lost.
+        Err(error) => error.raw_os_error() != Some(libc::ENOBUFS),
+        Ok(datagram) if *place == DriftLocation::HostFilter => !is_of_host_filter(datagram),
+        Ok(datagram) => add_messages(datagram, findings),
     };
-    match place {
-        DriftLocation::HostFilter => changed_tables(datagram).any(|table| {
-            table.is_none_or(|table| {
-                names::is_own_table(&table) && !names::is_observing_table(&table)
-            })
-        }),
-        DriftLocation::Host => any_message(datagram, is_of_host),
-        DriftLocation::Hub => any_message(datagram, is_of_hub),
-        DriftLocation::Sandbox(_) | DriftLocation::Container(_) => {
-            any_message(datagram, |message| !is_learnt(message))
-        }
+    if !is_understood {
+        findings.add_unknown();
     }
 }
 
-/// Returns whether any message is relevant. A message that cannot be parsed counts as relevant.
-fn any_message(mut rest: &[u8], is_news: impl Fn(&RouteNetlinkMessage) -> bool) -> bool {
+/// Returns whether another process may have changed a table of weft.
+fn is_of_host_filter(datagram: &[u8]) -> bool {
+    let is_kept = |table: String| names::is_own_table(&table) && !names::is_observing_table(&table);
+    changed_tables(datagram).any(|change| !change.is_own && change.table.is_none_or(is_kept))
+}
+
+/// Returns false if a message cannot be parsed.
+fn add_messages(mut rest: &[u8], findings: &mut Findings<'_>) -> bool {
     while !rest.is_empty() {
         let Ok(message) = NetlinkMessage::<RouteNetlinkMessage>::deserialize(rest) else {
-            return true;
+            return false;
         };
         let len = usize::try_from(message.header.length).unwrap_or(usize::MAX);
-        let news = match &message.payload {
-            NetlinkPayload::InnerMessage(message) => is_news(message),
-            _ => true,
-        };
-        if news || len == 0 {
-            return true;
+        match &message.payload {
+            NetlinkPayload::InnerMessage(message) if len > 0 => findings.add(message),
+            _ => return false,
         }
         rest = rest.get(len.next_multiple_of(4)..).unwrap_or_default();
     }
-    false
+    true
 }
 
 /// Returns whether a message concerns weft's objects in the host's namespace.
-fn is_of_host(message: &RouteNetlinkMessage) -> bool {
+pub(super) fn is_of_host(message: &RouteNetlinkMessage) -> bool {
     use RouteNetlinkMessage as Told;
     match message {
         Told::NewLink(link) | Told::DelLink(link) => {
@@ -78,13 +78,8 @@ fn is_of_host(message: &RouteNetlinkMessage) -> bool {
     }
 }
 
-/// Returns whether a link in the hub was detached from the bridge or set down. Deleted links are
-/// ignored: the link disappeared with its container, or else the container's namespace reports the
-/// change.
-fn is_of_hub(message: &RouteNetlinkMessage) -> bool {
-    let RouteNetlinkMessage::NewLink(link) = message else {
-        return false;
-    };
+/// Returns whether a link in the hub is detached from the bridge, or down.
+pub(super) fn is_faulty_in_hub(link: &LinkMessage) -> bool {
     let joined = link.attributes.iter().any(|attribute| match attribute {
         LinkAttribute::Controller(_) => true,
         LinkAttribute::LinkInfo(infos) => infos.contains(&LinkInfo::Kind(InfoKind::Bridge)),
@@ -102,7 +97,7 @@ fn is_own_rule(rule: &RuleMessage) -> bool {
 
 /// Returns whether the kernel learned the neighbour entry and may expire it; weft's entries are
 /// permanent.
-fn is_learnt(message: &RouteNetlinkMessage) -> bool {
+pub(super) fn is_learnt(message: &RouteNetlinkMessage) -> bool {
     let (RouteNetlinkMessage::NewNeighbour(entry) | RouteNetlinkMessage::DelNeighbour(entry)) =
         message
     else {

@@ -26,7 +26,9 @@ impl FirewallMonitor {
         };
         let mut datagram = Vec::with_capacity(READ_LEN);
         // An error means that reports were lost.
-        while socket.recv(&mut datagram).await.is_ok() && changed_tables(&datagram).all(is_own) {
+        while socket.recv(&mut datagram).await.is_ok()
+            && changed_tables(&datagram).all(|it| is_own(it.table))
+        {
             datagram.clear();
         }
     }

@@ -134,7 +134,11 @@ impl NetworkPlane {
                 .fence(&desired.view, &desired.index, node, &mut pass.next);
         }
         if !full {
+            for id in &pass.suspects {
+                desired.dirty.endpoints.entry(*id).or_default();
+            }
             self.endpoints_pass(desired, encryption, pass).await;
+            self.mark_suspects(desired, pass);
         }
         if full || !desired.dirty.networks.is_empty() {
             self.overlay_pass(desired, encryption, pass).await;
@@ -169,8 +173,24 @@ impl NetworkPlane {
             if report.ops > 0 {
                 encryption.encryptor.sandboxes_changed();
             }
-            pass.next.ops += report.ops as u64;
+            pass.count(report.ops);
             self.note(report, pass);
+        }
+    }
+
+    /// A network that is translated as a whole reads only the parts that differ or are marked.
+    fn mark_suspects(&mut self, desired: &Desired, pass: &Pass) {
+        let rows = pass
+            .suspects
+            .iter()
+            .filter_map(|id| desired.view.endpoints.get(id));
+        for row in rows.filter(|row| desired.dirty.networks.contains(&row.network)) {
+            let part = if row.node == pass.node {
+                NetworkPart::Endpoint(row.id.to_string())
+            } else {
+                NetworkPart::Sandbox
+            };
+            self.overlay.recheck(&row.network.to_string(), part);
         }
     }
 

@@ -1,9 +1,10 @@
 //! Scope and result of one reconciliation.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tracing::info;
-use weft_model::NodeId;
+use weft_model::{EndpointId, NodeId};
 
 use crate::kernel_state::KernelState;
 
@@ -16,6 +17,8 @@ pub(super) struct Pass {
     pub(super) quiet: bool,
     /// Whether the kernel has reported changes of weft's objects.
     pub(super) drifted: bool,
+    /// Endpoints whose objects another program may have changed.
+    pub(super) suspects: BTreeSet<EndpointId>,
     /// Result of the previous pass.
     pub(super) before: Arc<KernelState>,
     /// Result of this one.

@@ -30,6 +30,7 @@ use ipnet::Ipv4Net;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use weft_model::{BackendState, Change, Endpoint, EndpointId, Node, NodeId, View};
+use weft_netns::NamespaceIdentity;
 use weft_overlay::Overlay;
 use weft_overlay::gateway::Admission;
 use weft_overlay::gateway::Family;
@@ -63,6 +64,8 @@ pub(super) struct ServicePlane {
     ports_dirty: bool,
     /// Whether a container of this node may have gained or lost egress.
     egress_dirty: bool,
+    /// Containers whose legs another program may have changed.
+    suspect_legs: BTreeSet<NamespaceIdentity>,
     /// Whether the loads of published ports' backends have changed.
     ports_load_dirty: bool,
     loads: Loads,
@@ -88,6 +91,7 @@ impl ServicePlane {
             ports: PublishedPorts::new(hub, overlay, gateway_subnet, dataplane, admission),
             ports_dirty: true,
             egress_dirty: true,
+            suspect_legs: BTreeSet::new(),
             ports_load_dirty: false,
             loads: Loads::start(),
             readiness: Readiness::new(control),
@@ -154,6 +158,12 @@ impl ServicePlane {
     /// Schedules a check of an endpoint's container, which has ended or changed.
     pub(super) fn schedule_check(&mut self, endpoint: EndpointId) {
         self.dirty.places.extend(self.index.place_of(endpoint));
+    }
+
+    /// Schedules a comparison of the leg of an endpoint's container. Call it with [`Self::schedule_check`].
+    pub(super) fn recheck_leg(&mut self, endpoint: EndpointId) {
+        let place = self.index.place_of(endpoint);
+        self.suspect_legs.extend(place.map(|(_, netns)| netns));
     }
 
     /// Whether nothing has changed since the last reconciliation.
@@ -253,7 +263,11 @@ impl ServicePlane {
                 None => self.ports.reconcile(wanted, load, full, ports).await,
             };
         }
-        if self.ports.has_lost_target() {
+        let suspects = std::mem::take(&mut self.suspect_legs);
+        let repairs = self.ports.recheck_legs(&suspects).await;
+        ops += repairs;
+        // A repaired leg may have another address.
+        if repairs > 0 || self.ports.has_lost_target() {
             ops += self.ports.reconcile(wanted, load, false, true).await;
         }
         if load_dirty && !ports && !full {

@@ -1,7 +1,9 @@
 //! Netlink socket for netfilter's subsystems.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
@@ -24,6 +26,17 @@ const READ_LEN: usize = 64 << 10;
 const ANSWER_TIMEOUT_S: i64 = 5;
 /// Limit for objects in one dump.
 const OBJECTS_MAX: usize = 4_000_000;
+
+/// Returns the number of this process's sockets with each port. Ports repeat between namespaces.
+fn own_ports() -> MutexGuard<'static, BTreeMap<u32, usize>> {
+    static PORTS: Mutex<BTreeMap<u32, usize>> = Mutex::new(BTreeMap::new());
+    PORTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns whether a socket of this process has a port. The kernel takes the process ID, or else a random number.
+pub(crate) fn is_own_port(port: u32) -> bool {
+    own_ports().contains_key(&port)
+}
 
 /// A netfilter netlink socket. It belongs to the network namespace in which it was opened.
 #[derive(Debug)]
@@ -61,9 +74,11 @@ impl NetfilterSocket {
         let _ = socket.set_cap_ack(true);
         let _ = socket.set_ext_ack(true);
         enlarge(&socket).map_err(NftError::Open)?;
+        let port = address.port_number();
+        *own_ports().entry(port).or_default() += 1;
         Ok(Self {
             socket,
-            port: address.port_number(),
+            port,
             sequence: 0,
             interrupted: false,
         })
@@ -205,6 +220,15 @@ impl NetfilterSocket {
             if read.is_err_and(|error| !overflow(&error)) {
                 return;
             }
+        }
+    }
+}
+
+impl Drop for NetfilterSocket {
+    fn drop(&mut self) {
+        let mut ports = own_ports();
+        if let Some(count @ 2..) = ports.remove(&self.port) {
+            ports.insert(self.port, count - 1);
         }
     }
 }

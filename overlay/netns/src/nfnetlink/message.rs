@@ -36,6 +36,8 @@ const ERROR_ATTR_OFFS: u16 = 2;
 pub(crate) struct NetfilterMessage<'a> {
     /// Sequence number of the corresponding request.
     pub(crate) sequence: u32,
+    /// Of the socket whose request has caused it.
+    pub(crate) port: u32,
     /// Whether objects changed during the dump.
     pub(crate) interrupted: bool,
     /// Content of the message.
@@ -93,6 +95,7 @@ impl<'a> Messages<'a> {
         let payload = self.rest.get(HEADER_LEN..len).ok_or(Malformed)?;
         let message = NetfilterMessage {
             sequence: u32_at(header, 8)?,
+            port: u32_at(header, 12)?,
             interrupted: flags & FLAG_DUMP_INTERRUPTED != 0,
             body: body(kind, flags, payload)?,
         };

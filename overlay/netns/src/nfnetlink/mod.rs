@@ -7,5 +7,5 @@ mod link;
 pub(crate) mod message;
 
 pub use error::{FailureCause, NftError};
-pub(crate) use link::{NetfilterRequest, NetfilterSocket, enlarge};
+pub(crate) use link::{NetfilterRequest, NetfilterSocket, enlarge, is_own_port};
 pub use message::NetlinkRefusal;

@@ -10,6 +10,7 @@ use socket2::{SockFilter, SockRef};
 use super::batch::SUBSYSTEM;
 use crate::Netns;
 use crate::nfnetlink::attr::Attrs;
+use crate::nfnetlink::is_own_port;
 use crate::nfnetlink::message::{MessageBody, Messages};
 
 /// `NFNLGRP_NFTABLES`: multicast group of a `NETLINK_NETFILTER` socket for changes of tables.
@@ -79,16 +80,32 @@ const fn code(bits: u32) -> u16 {
     bits as u16
 }
 
-/// Returns the table name of each change in a datagram of [`GROUP`]; `None` if the name is unreadable.
-pub fn changed_tables(datagram: &[u8]) -> impl Iterator<Item = Option<String>> + '_ {
-    Messages::new(datagram).filter_map(|message| match message.map(|message| message.body) {
-        Ok(MessageBody::Object { kind, attrs })
-            if kind >> 8 == SUBSYSTEM && kind & 0xff != NEWGEN =>
-        {
-            let name = Attrs::new(attrs).find(TABLE_NAME).ok().flatten();
-            Some(name.map(|name| name.string()))
+/// A change in a datagram of [`GROUP`].
+#[derive(Debug, Default)]
+pub struct TableChange {
+    /// The name of its table; `None` if that is unreadable.
+    pub table: Option<String>,
+    /// Whether it comes from a socket that this process still has.
+    pub is_own: bool,
+}
+
+/// Returns each change in a datagram of [`GROUP`].
+pub fn changed_tables(datagram: &[u8]) -> impl Iterator<Item = TableChange> + '_ {
+    Messages::new(datagram).filter_map(|message| {
+        let Ok(message) = message else {
+            return Some(TableChange::default());
+        };
+        match message.body {
+            MessageBody::Object { kind, attrs }
+                if kind >> 8 == SUBSYSTEM && kind & 0xff != NEWGEN =>
+            {
+                let name = Attrs::new(attrs).find(TABLE_NAME).ok().flatten();
+                Some(TableChange {
+                    table: name.map(|name| name.string()),
+                    is_own: is_own_port(message.port),
+                })
+            }
+            _ => None,
         }
-        Ok(_) => None,
-        Err(_) => Some(None),
     })
 }

@@ -113,6 +113,20 @@ impl PublishedPorts {
         Some(self.apply_gateway(spec, Some(differing)).await)
     }
 
+    /// Compares the legs of these containers with the kernel, and returns the number of changes.
+    pub(in crate::service_plane) async fn recheck_legs(
+        &mut self,
+        places: &BTreeSet<NamespaceIdentity>,
+    ) -> usize {
+        // Without it, a retry compares the whole gateway.
+        let Some(spec) = self.made.take() else {
+            return 0;
+        };
+        let keys = places.iter().map(|place| leg_key(*place));
+        let keys = keys.filter(|key| spec.legs.contains_key(key)).collect();
+        self.apply_gateway(spec, Some(keys)).await
+    }
+
     async fn apply_gateway(&mut self, spec: GatewaySpec, part: Option<BTreeSet<String>>) -> usize {
         if part.as_ref().is_some_and(BTreeSet::is_empty) {
             self.made = Some(spec);
