@@ -141,7 +141,9 @@ impl DriftMonitor {
         self.found.extend(news);
         self.since = None;
         let found = std::mem::take(&mut self.found).into_iter();
-        found.filter_map(|finding| self.locate(finding)).collect()
+        let places = found.filter_map(|finding| self.locate(finding)).collect();
+        tracing::debug!(?places, "the kernel has reported changes");
+        places
     }
 
     /// Returns the place to compare; `None` for the former port of a former endpoint.
@@ -157,7 +159,7 @@ impl DriftMonitor {
                     DriftLocation::Container(id) if names::port(id) == name => Some(id),
                     _ => None,
                 });
-                // The host's own port has no container, but the host's namespace reports its end.
+                // A deleted port without a container takes its entries along, whose reports lead to the sandbox.
                 let endpoint = endpoint.cloned().map(DriftLocation::Endpoint);
                 endpoint.or((!is_gone).then_some(sandbox))
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use netlink_packet_route::link::{LinkFlags, LinkMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkEvent, LinkFlags, LinkMessage};
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage, NeighbourState};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
@@ -85,6 +85,13 @@ impl<'a> Findings<'a> {
     }
 
     fn add_link(&mut self, message: &LinkMessage, is_deletion: bool) {
+        // Each port that comes or goes changes the bridge's offloads, which weft does not set.
+        if message
+            .attributes
+            .contains(&LinkAttribute::Event(LinkEvent::Features))
+        {
+            return;
+        }
         let name = link_name(message).unwrap_or_default();
         let link = self.links.entry(message.header.index).or_default();
         let is_renamed = !link.name.is_empty() && link.name != name;
@@ -148,8 +155,6 @@ impl<'a> Findings<'a> {
 
 #[cfg(test)]
 mod tests {
-    use netlink_packet_route::link::LinkAttribute;
-
     use super::*;
 
     /// A notification about link 7.

@@ -30,7 +30,6 @@ use ipnet::Ipv4Net;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use weft_model::{BackendState, Change, Endpoint, EndpointId, Node, NodeId, View};
-use weft_netns::NamespaceIdentity;
 use weft_overlay::Overlay;
 use weft_overlay::gateway::Admission;
 use weft_overlay::gateway::Family;
@@ -43,7 +42,7 @@ use self::counting::Counting;
 use self::dead_backends::{DeadBackendTask, FlowNamespace, Suspects};
 use self::loads::{BalancingNamespace, CountedServices, Loads};
 use self::plan::{PlanScope, TableInputs};
-use self::published::PublishedPorts;
+use self::published::{PortsDirty, PublishedPorts};
 use self::ready::Readiness;
 use super::dataplane::Dataplane;
 use super::kernel_state::KernelState;
@@ -60,14 +59,7 @@ pub(super) struct ServicePlane {
     ports: PublishedPorts,
     /// Whether the backlog of `containers` was completed since the last reconciliation.
     has_caught_up: bool,
-    /// Whether the input of published ports has changed.
-    ports_dirty: bool,
-    /// Whether a container of this node may have gained or lost egress.
-    egress_dirty: bool,
-    /// Containers whose legs another program may have changed.
-    suspect_legs: BTreeSet<NamespaceIdentity>,
-    /// Whether the loads of published ports' backends have changed.
-    ports_load_dirty: bool,
+    ports_dirty: PortsDirty,
     loads: Loads,
     readiness: Readiness,
     lost: DeadBackendTask,
@@ -89,10 +81,10 @@ impl ServicePlane {
             counting: Counting::default(),
             has_caught_up: false,
             ports: PublishedPorts::new(hub, overlay, gateway_subnet, dataplane, admission),
-            ports_dirty: true,
-            egress_dirty: true,
-            suspect_legs: BTreeSet::new(),
-            ports_load_dirty: false,
+            ports_dirty: PortsDirty {
+                all: true,
+                ..PortsDirty::default()
+            },
             loads: Loads::start(),
             readiness: Readiness::new(control),
             lost: DeadBackendTask::start(),
@@ -116,37 +108,50 @@ impl ServicePlane {
         self.dirty = ServicesDirty::everything();
         self.containers.drop_backlog();
         self.counting.touch_all();
-        self.ports_dirty = true;
+        self.ports_dirty.all = true;
     }
 
     /// Handles changes of the view. `local` is this node.
     pub(super) fn changes(&mut self, before: &View, local: Option<NodeId>, changes: &[Change]) {
         self.dirty.merge(self.index.apply(before, changes));
         self.counting.changes(before, changes);
-        self.egress_dirty |=
+        self.ports_dirty.egress |=
             { changes.iter() }.any(|change| concerns_egress(before, local, change));
-        self.ports_dirty |= changes
+        for change in changes
             .iter()
-            .any(|change| concerns_ports(before, local, change));
+            .filter(|it| concerns_ports(before, local, it))
+        {
+            let (id, new) = match change {
+                Change::Endpoint(row) => (row.id, Some(row)),
+                Change::EndpointGone(id) => (*id, None),
+                _ => {
+                    self.ports_dirty.all = true;
+                    continue;
+                }
+            };
+            for row in before.endpoints.get(&id).into_iter().chain(new) {
+                self.ports_dirty.add_backend(row);
+            }
+        }
     }
 
     /// Sends new connections past these nodes.
     pub(super) fn avoid(&mut self, nodes: Avoided) {
         self.dirty.merge(self.index.avoid(nodes));
-        self.ports_dirty = true;
+        self.ports_dirty.all = true;
     }
 
     /// Updates the services that prefer near backends.
     pub(super) fn set_distances(&mut self, view: &View, distances: Distances) {
         self.dirty.merge(self.index.set_distances(view, distances));
-        self.ports_dirty = true;
+        self.ports_dirty.all = true;
     }
 
     /// Sends new connections of encrypted ports past these nodes. Returns whether they have changed.
     pub(super) fn set_keyless(&mut self, nodes: BTreeSet<NodeId>) -> bool {
         let has_changed = nodes != self.index.keyless;
         self.index.keyless = nodes;
-        self.ports_dirty |= has_changed;
+        self.ports_dirty.all |= has_changed;
         has_changed
     }
 
@@ -160,21 +165,23 @@ impl ServicePlane {
         self.dirty.places.extend(self.index.place_of(endpoint));
     }
 
-    /// Schedules a comparison of the leg of an endpoint's container. Call it with [`Self::schedule_check`].
+    /// Schedules a comparison of the leg of an endpoint's container.
     pub(super) fn recheck_leg(&mut self, endpoint: EndpointId) {
         let place = self.index.place_of(endpoint);
-        self.suspect_legs.extend(place.map(|(_, netns)| netns));
+        self.ports_dirty
+            .suspect_legs
+            .extend(place.map(|(_, netns)| netns));
     }
 
     /// Whether nothing has changed since the last reconciliation.
     pub(super) fn is_clean(&self) -> bool {
         let tables = self.dirty.is_clean() && !self.is_behind() && !self.has_caught_up;
-        tables && !self.ports_dirty && !self.egress_dirty && !self.ports_load_dirty
+        tables && self.ports_dirty.is_clean()
     }
 
     /// Whether published ports must be reconciled.
     pub(super) fn ports_are_dirty(&self) -> bool {
-        self.ports_dirty
+        self.ports_dirty.has_ports()
     }
 
     /// Returns the notification for changed loads of backends; call [`loads_changed`](Self::loads_changed)
@@ -187,7 +194,7 @@ impl ServicePlane {
     pub(super) fn loads_changed(&mut self) {
         for place in self.loads.take() {
             match place {
-                BalancingNamespace::Host => self.ports_load_dirty = true,
+                BalancingNamespace::Host => self.ports_dirty.loads = true,
                 BalancingNamespace::Container(container) => {
                     self.dirty.loads.insert(container);
                 }
@@ -199,7 +206,7 @@ impl ServicePlane {
     pub(super) fn retry(&mut self, node: NodeId) {
         let failed = self.containers.failed().keys();
         self.dirty.places.extend(failed.map(|place| (node, *place)));
-        self.ports_dirty |= self.ports.error().is_some() || !self.ports.failed().is_empty();
+        self.ports_dirty.all |= self.ports.error().is_some() || !self.ports.failed().is_empty();
     }
 
     /// Whether any container lacks a new backend. Until [`catch_up`](Self::catch_up) returns, this node does not
@@ -252,27 +259,11 @@ impl ServicePlane {
         let containers = &mut self.containers;
         ops += containers.reconcile(wanted, scope, &dirty.departed).await;
         let load = loads.get(&BalancingNamespace::Host);
-        let load_dirty = std::mem::take(&mut self.ports_load_dirty);
-        let ports = std::mem::take(&mut self.ports_dirty);
-        let egress = std::mem::take(&mut self.egress_dirty);
-        if ports || full {
-            ops += self.ports.reconcile(wanted, load, full, ports).await;
-        } else if egress {
-            ops += match self.ports.change_legs(wanted, &dirty.places).await {
-                Some(ops) => ops,
-                None => self.ports.reconcile(wanted, load, full, ports).await,
-            };
-        }
-        let suspects = std::mem::take(&mut self.suspect_legs);
-        let repairs = self.ports.recheck_legs(&suspects).await;
-        ops += repairs;
-        // A repaired leg may have another address.
-        if repairs > 0 || self.ports.has_lost_target() {
-            ops += self.ports.reconcile(wanted, load, false, true).await;
-        }
-        if load_dirty && !ports && !full {
-            ops += self.ports.weigh(load).await;
-        }
+        let changed = std::mem::take(&mut self.ports_dirty);
+        ops += self
+            .ports
+            .follow(wanted, load, changed, &dirty.places, full)
+            .await;
         let mut counted = self.containers.counted(wanted);
         let published = self.ports.by_load();
         if !published.is_empty() {
@@ -314,7 +305,7 @@ impl ServicePlane {
     /// Clears expired wakeups.
     pub(super) fn woken(&mut self, now: Instant) {
         self.readiness.woken(now);
-        self.ports_dirty |= self.ports.woken(now);
+        self.ports_dirty.all |= self.ports.woken(now);
     }
 
     /// Removes all service state while this node is not a member of any cluster.
@@ -326,7 +317,7 @@ impl ServicePlane {
         self.containers.remove_all().await;
         self.counting.remove_all().await;
         self.ports.remove().await;
-        self.ports_dirty = true;
+        self.ports_dirty.all = true;
     }
 
     /// Notices for endpoints with egress whose containers use another default route.

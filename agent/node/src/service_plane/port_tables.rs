@@ -68,16 +68,7 @@ pub(super) fn make_tables(
             .map_err(|error| error.to_string())?,
         None => tables.make(&wanted).map_err(|error| error.to_string())?,
     };
-    let is_tcp = |key: &ServiceKey| matches!(key.ports, ServicePorts::One(Protocol::Tcp, _));
-    if !changes.keys().all(is_tcp) {
-        // Include the addresses of weft's interfaces: other nodes may forward datagrams before this one has
-        // the service.
-        let own = addresses_on(|_| true).into_iter().collect();
-        let changed = changes.keys().copied().collect();
-        if let Err(error) = tables.flows.forget_passed_by(&changed, &own) {
-            warn!(%error, "cannot delete old UDP flows; they may bypass a new published port");
-        }
-    }
+    tables.forget_passed_by(&changes);
     if let Some(said) = said.filter(|said| !changes.is_empty() || said.down != wanted.down) {
         tables.forget(&said, &wanted, &changes);
     }
@@ -165,18 +156,64 @@ impl PortTables {
         Ok(ops)
     }
 
-    /// Updates the weights of services.
-    pub(super) fn weigh(&mut self, weighed: Spec) -> anyhow::Result<usize> {
-        let changes = weighed.iter().map(|(key, of)| (*key, Some(of.clone())));
+    /// Replaces services that the table has, and leaves their flows alone.
+    pub(super) fn replace(&mut self, services: Spec) -> anyhow::Result<usize> {
+        let changes = services.iter().map(|(key, of)| (*key, Some(of.clone())));
         let report = self.balancer.change(&changes.collect())?;
         let mut ops = report.ops;
         if let Some(said) = &mut self.said {
-            said.balance.extend(weighed);
+            said.balance.extend(services);
             if report.created {
                 ops += self.balancer.reconcile(&said.balance)?.ops;
             }
         }
         Ok(ops)
+    }
+
+    /// Whether [`Self::change_backends`] can apply these services.
+    pub(super) fn serves(&self, part: &Spec) -> bool {
+        let has_keys = |said: &Published| {
+            said.down.is_empty() && part.keys().all(|key| said.balance.contains_key(key))
+        };
+        !self.programs.are_watched() && self.said.as_ref().is_some_and(has_keys)
+    }
+
+    /// Replaces some services of the table.
+    pub(super) fn change_backends(&mut self, part: Spec) -> anyhow::Result<usize> {
+        let of = |balance| Published {
+            balance,
+            ..Published::default()
+        };
+        let known = part.keys().filter_map(|key| {
+            let service = self.said.as_ref()?.balance.get(key)?;
+            Some((*key, service.clone()))
+        });
+        let (said, wanted) = (of(known.collect()), of(part));
+        let changes = changes(&said.balance, &wanted.balance);
+        if changes.is_empty() {
+            return Ok(0);
+        }
+        let changed = changes
+            .iter()
+            .filter_map(|(key, it)| Some((*key, it.clone()?)));
+        let ops = self.replace(changed.collect())?;
+        self.forget_passed_by(&changes);
+        self.forget(&said, &wanted, &changes);
+        Ok(ops)
+    }
+
+    /// Removes the UDP flows that have bypassed these services.
+    fn forget_passed_by(&mut self, changes: &Changes) {
+        let is_tcp = |key: &ServiceKey| matches!(key.ports, ServicePorts::One(Protocol::Tcp, _));
+        if !changes.keys().all(is_tcp) {
+            // Include the addresses of weft's interfaces: other nodes may forward datagrams before this one has
+            // the service.
+            let own = addresses_on(|_| true).into_iter().collect();
+            let changed = changes.keys().copied().collect();
+            if let Err(error) = self.flows.forget_passed_by(&changed, &own) {
+                warn!(%error, "cannot delete old UDP flows; they may bypass a new published port");
+            }
+        }
     }
 
     /// Removes the flows of deleted backends. Otherwise a client that sends datagrams would never get another

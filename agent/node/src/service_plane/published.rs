@@ -1,6 +1,7 @@
 //! Connects this node's containers to the outside: gateway interfaces (legs) for egress and published ports,
 //! routes to the other nodes, and the tables in the host's namespace.
 
+mod changes;
 mod gateway;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use weft_translate::hosts;
 use weft_translate::services::published::{self, Published};
 use weft_translate::services::{DownBackends, LocalNode, ServiceIndex};
 
+pub(super) use self::changes::PortsDirty;
 use super::loads::{self, BackendLoad};
 use super::plan::TableInputs;
 use super::port_tables::{PortTables, make_tables, open_tables, remove_tables};
@@ -56,7 +58,7 @@ pub(super) struct PublishedPorts {
     subnet4: Option<Ipv4Net>,
     legs: BTreeMap<NamespaceIdentity, LegAddresses>,
     failed: BTreeMap<NamespaceIdentity, String>,
-    /// See [`Self::has_lost_target`].
+    /// Whether ports still lead to a container that has ended. The next container gets its address.
     lost_target: bool,
     /// Containers with another default route than their leg.
     own_way: BTreeMap<NamespaceIdentity, BTreeSet<Family>>,
@@ -110,11 +112,6 @@ impl PublishedPorts {
         &self.failed
     }
 
-    /// Whether ports still lead to a container that has ended. The next container gets its address.
-    pub(super) fn has_lost_target(&self) -> bool {
-        self.lost_target
-    }
-
     /// Returns containers that keep another default route, with its address families.
     pub(super) fn own_default_routes(&self) -> &BTreeMap<NamespaceIdentity, BTreeSet<Family>> {
         &self.own_way
@@ -135,7 +132,7 @@ impl PublishedPorts {
     /// Reconciles the kernel with the desired state; with `full`, even where nothing changed. Without
     /// `ports`, the only changes are containers without published ports that were added or removed. Returns
     /// the number of changes.
-    pub(super) async fn reconcile(
+    async fn reconcile(
         &mut self,
         wanted: TableInputs<'_>,
         load: Option<&BackendLoad>,
@@ -235,7 +232,7 @@ impl PublishedPorts {
     }
 
     /// Updates only the weights of backends according to their load. Returns the number of changes.
-    pub(super) async fn weigh(&mut self, load: Option<&BackendLoad>) -> usize {
+    async fn weigh(&mut self, load: Option<&BackendLoad>) -> usize {
         let mut weighed = self.weighed(load);
         let Some(mut tables) = self.tables.take() else {
             return 0;
@@ -251,7 +248,7 @@ impl PublishedPorts {
             self.tables = Some(tables);
             return 0;
         }
-        self.change_tables(move || tables.weigh(weighed).map(|ops| (tables, ops)))
+        self.change_tables(move || tables.replace(weighed).map(|ops| (tables, ops)))
             .await
     }
 

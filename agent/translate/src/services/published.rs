@@ -22,11 +22,11 @@ use weft_overlay::fast::FastMode;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 pub use weft_overlay::gateway::layout::leg_key;
 use weft_overlay::gateway::layout::{MESH6, mesh6};
-use weft_overlay::gateway::{LegAddresses, NODE_MAX, SUBNET6, host_addresses};
+use weft_overlay::gateway::{LegAddresses, NODE_MAX, SUBNET6};
 use weft_overlay::names::ENCRYPTED_MESH;
 
-use self::backends::Backends;
 pub use self::mesh::{Mesh, encrypted_mesh, mesh, mesh_mtu, mesh_sandboxes, mesh_warnings, paths};
+pub use self::site::Site;
 use super::index::identity;
 use super::{DownBackends, LocalNode, ServiceIndex};
 use crate::netns;
@@ -191,67 +191,26 @@ pub fn published(
     gateway4: Ipv4Net,
     legs: &BTreeMap<NamespaceIdentity, LegAddresses>,
 ) -> Published {
-    let local = here.node;
-    let mut balance = Spec::new();
-    let mut rules = rules(view, index, here, gateway4);
-    let mut relay = RelaySpec::new();
-    let mut yielding = BTreeSet::new();
-    let mut down = DownBackends::new();
-    let is_all_encrypted = view.ingress().is_some_and(|row| row.settings.encrypted);
+    let site = Site {
+        view,
+        index,
+        here,
+        gateway4,
+        legs,
+    };
+    let mut all = Published {
+        rules: rules(view, index, here, gateway4),
+        paths: paths(view),
+        ..Published::default()
+    };
     // A retired service may share its ports with a new one, and only adds its draining backends.
     let (retired, current): (Vec<_>, Vec<_>) =
         view.services.values().partition(|row| row.is_retired());
-    let gateway = host_addresses(gateway4, SUBNET6);
     for service in current.into_iter().chain(retired) {
-        let is_retired = service.is_retired();
-        let mut by_path = BTreeMap::new();
-        for port in &service.ports {
-            let encrypted = is_all_encrypted || view.encrypts_port(service, port);
-            let backends = by_path.entry(encrypted).or_insert_with(|| {
-                Backends::of((view, index), encrypted, local, service, gateway, legs)
-            });
-            if !backends.is_needed(port) {
-                continue;
-            }
-            if !is_retired {
-                backends.add_rules(service, port, &mut rules);
-            }
-            let families = [Family::V4, Family::V6].into_iter();
-            for family in families.filter(|family| here.ipv6 || *family == Family::V4) {
-                let made = backends.of_port(service, port, family);
-                // A floating IP belongs to weft, even if a program listens on all addresses.
-                let may_yield = !port.force && !backends.is_floating(port);
-                let own = backends.address(port, family).filter(|_| may_yield);
-                yielding.extend(made.keys().filter(|key| Some(key.address) == own));
-                down.extend(backends.at_down_nodes(service, port, family));
-                let listener = backends.listener(view, service, port, family);
-                if is_retired {
-                    retired::add_backends(&mut balance, made);
-                    retired::add_listener(&mut relay, listener);
-                } else {
-                    balance.extend(made);
-                    relay.extend(listener);
-                }
-            }
-        }
+        site.add_service(service, &mut all);
     }
-    let host_ports = host_ports::services(index, here, legs);
-    let reserved = host_ports
-        .keys()
-        .filter(|key| matches!(key.address, lb::Address::Local(_)));
-    let reserved: BTreeSet<ServiceKey> = reserved.copied().collect();
-    yielding.extend(&reserved);
-    // Managers of an earlier version may give a container's port to a service, which must not take it.
-    balance.extend(host_ports);
-    Published {
-        balance,
-        rules,
-        paths: paths(view),
-        relay,
-        down,
-        yielding,
-        reserved,
-    }
+    site.add_host_ports(&mut all);
+    all
 }
 
 /// Rules that do not depend on services. `gateway4` contains the addresses of gateway interfaces.
@@ -368,5 +327,6 @@ mod backends;
 mod host_ports;
 mod mesh;
 mod retired;
+mod site;
 #[cfg(test)]
 mod tests;

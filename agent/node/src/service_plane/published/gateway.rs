@@ -90,7 +90,7 @@ impl PublishedPorts {
 
     /// Reconciles only the legs of containers whose endpoints have changed, and returns the number of changes. `None`
     /// if that does not suffice.
-    pub(in crate::service_plane) async fn change_legs(
+    pub(super) async fn change_legs(
         &mut self,
         wanted: TableInputs<'_>,
         places: &BTreeSet<ContainerKey>,
@@ -114,10 +114,7 @@ impl PublishedPorts {
     }
 
     /// Compares the legs of these containers with the kernel, and returns the number of changes.
-    pub(in crate::service_plane) async fn recheck_legs(
-        &mut self,
-        places: &BTreeSet<NamespaceIdentity>,
-    ) -> usize {
+    pub(super) async fn recheck_legs(&mut self, places: &BTreeSet<NamespaceIdentity>) -> usize {
         // Without it, a retry compares the whole gateway.
         let Some(spec) = self.made.take() else {
             return 0;

@@ -2,14 +2,19 @@
 //! trigger it, because the periodic comparison runs every hour only. Objects of other programs remain
 //! unchanged.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::eventually;
 
-cases![host_objects_are_restored, encryption_rules_are_restored,];
+cases![
+    host_objects_are_restored,
+    encryption_rules_are_restored,
+    endpoints_are_restored,
+    own_changes_compare_no_other_endpoint
+];
 
 /// External changes to weft's objects.
 const HARM: &[&str] = &[
@@ -40,11 +45,7 @@ const SHOW: &str = "ip rule; ip -6 rule; ip route show table all proto 119; \
 
 fn host_objects_are_restored() -> Result<()> {
     let cluster = Cluster::looking_again_every("1h")?;
-    cluster.weft(1, "network create web")?;
-    cluster.weft(1, "service create shop --network web --publish 8080:80")?;
-    cluster.backend(1, "web", "b1", 80, "--service shop")?;
-    cluster.backend(2, "web", "b2", 80, "--service shop")?;
-    cluster.settle(1)?;
+    shop(&cluster)?;
     cluster.sh(1, &["sh", "-c", FOREIGN])?;
     let show = || cluster.sh(1, &["sh", "-c", SHOW]);
     let asks = || cluster.client(OUTSIDE).tcp("198.18.0.1", 8080, 4);
@@ -89,6 +90,88 @@ fn host_objects_are_restored() -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+/// Starts a published service with a backend on each host. Returns the prefix of commands in h1's sandbox.
+fn shop(cluster: &Cluster) -> Result<String> {
+    cluster.weft(1, "network create web")?;
+    cluster.weft(1, "service create shop --network web --publish 8080:80")?;
+    cluster.backend(1, "web", "b1", 80, "--service shop")?;
+    cluster.backend(2, "web", "b2", 80, "--service shop")?;
+    cluster.settle(1)?;
+    let shown = cluster.json(1, "network inspect web")?;
+    let id = shown["id"].as_str().context("no id")?;
+    Ok(format!("nsenter --net=/run/weft/netns/{id}"))
+}
+
+/// Most of these notifications lead to a comparison of one endpoint only.
+fn endpoints_are_restored() -> Result<()> {
+    let cluster = Cluster::looking_again_every("1h")?;
+    let sandbox = shop(&cluster)?;
+    let on = |script: &str| cluster.sh(1, &["sh", "-ec", script]);
+    let port = on(&format!("{sandbox} ip -br link | grep -o '^wf[a-z0-9]*'"))?;
+    let port = port.trim();
+    let remote = cluster.json(1, "endpoint inspect b2")?;
+    let mac = remote["mac"].as_str().context("no MAC address")?;
+    let show = || {
+        on(&format!(
+            "{sandbox} ip -d link show {port} | grep -oE 'mtu [0-9]+|master br0|state UP|learning o[nf]|alias .*'
+            {sandbox} bridge fdb | grep '^02:42' | sort; weft exec b1 -- ip -br -4 address | sed 's/@[^ ]* *//' | sort"
+        ))
+    };
+    let before = show()?;
+    let in_sandbox = [
+        format!("ip link set {port} down"),
+        format!("ip link set {port} nomaster"),
+        format!("ip link set {port} mtu 1200"),
+        format!("ip link set {port} alias other"),
+        format!("ip link set dev {port} type bridge_slave learning on"),
+        format!("ip link del {port}"),
+        format!("bridge fdb del {mac} dev vxlan0 self"),
+    ];
+    let harms = in_sandbox.iter().map(|harm| format!("{sandbox} {harm}"));
+    let in_container = ["ip link del wfgw", "ip address flush dev wfgw"];
+    for harm in harms.chain(in_container.map(|harm| format!("weft exec b1 -- {harm}"))) {
+        on(&harm)?;
+        let started = Instant::now();
+        eventually(&format!("`{harm}` is repaired"), || {
+            let after = show()?;
+            ensure!(after == before, "{after} instead of {before}");
+            Ok(())
+        })?;
+        println!("    `{harm}`: {:?}", started.elapsed());
+    }
+    eventually("both backends answer", || {
+        let answers = cluster.client(OUTSIDE).tcp("198.18.0.1", 8080, 4)?;
+        ensure!(answers.len() == 4);
+        Ok(())
+    })
+}
+
+/// The kernel does not report the change of the witness, so only a comparison of the whole sandbox reverts it.
+fn own_changes_compare_no_other_endpoint() -> Result<()> {
+    /// Longer than the monitor defers a comparison.
+    const DEFERRAL: Duration = Duration::from_secs(7);
+    let cluster = Cluster::looking_again_every("1h")?;
+    let sandbox = shop(&cluster)?;
+    let on = |script: &str| cluster.sh(1, &["sh", "-ec", &format!("{sandbox} {script}")]);
+    // The bridge reports the tunnel again after its forward delay of 15 s.
+    std::thread::sleep(Duration::from_secs(15) + DEFERRAL);
+    on("nft add chain bridge weft-sources witness")?;
+    let is_reverted = || on("nft list chain bridge weft-sources witness").is_err();
+    for host in 1..=2 {
+        cluster.backend(host, "web", &format!("new{host}"), 80, "--service shop")?;
+    }
+    cluster.weft(1, "service create other --network web --publish 8081:80")?;
+    cluster.weft(2, "detach new2")?;
+    cluster.settle(1)?;
+    std::thread::sleep(DEFERRAL);
+    ensure!(!is_reverted(), "the agent has compared the sandbox");
+    on("ip link set br0 mtu 1300")?;
+    eventually("another program's change is compared", || {
+        ensure!(is_reverted());
+        Ok(())
+    })
 }
 
 /// Lists the rules and routes that block clear text of encrypted networks.
