@@ -9,6 +9,7 @@ use weft_cluster_tests::probe::act_by_name;
 
 mod alarms;
 mod attach;
+mod broken_paths;
 mod commits;
 mod convergence;
 mod docker;
@@ -16,12 +17,16 @@ mod etcd;
 mod failover;
 mod floating;
 mod growth;
+mod hosts;
+mod idle;
 mod memory;
 mod sessions;
+mod stack;
 mod state;
 mod store;
 mod table;
 mod traffic;
+mod usage;
 
 use table::Table;
 
@@ -39,6 +44,10 @@ const SECTIONS: &[Section] = &[
     ("floating-ip", floating::failover),
     ("false-moves", floating::false_moves),
     ("alarms", alarms::alarms),
+    ("broken-paths", broken_paths::broken_paths),
+    ("probes", idle::probes),
+    ("idle", idle::idle),
+    ("stack", stack::stack),
     ("memory", memory::memory),
     ("growth", growth::growth),
     ("store", store::store),

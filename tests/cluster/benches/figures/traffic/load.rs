@@ -11,8 +11,8 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 
-use super::hosts::Place;
 use super::work::{Cores, Ends, Work};
+use crate::hosts::Place;
 
 /// First argument of the generator.
 const ARGUMENT: &str = "--generate-load";

@@ -4,12 +4,12 @@
 
 mod chart;
 mod comparison;
-mod hosts;
 pub(crate) mod load;
 mod policy;
 mod sys;
 mod work;
 
+use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
@@ -17,11 +17,12 @@ use weft_cluster_tests::cluster::OUTSIDE;
 use weft_cluster_tests::eventually;
 
 use self::comparison::{Comparison, Role};
-use self::hosts::{Hosts, Pair, Place};
 use self::load::Path;
 pub(crate) use self::policy::policy;
 use self::work::Work;
+use crate::hosts::{self, Hosts, Pair, Place};
 use crate::table::Table;
+use crate::usage::{Group, Usage, WEFT};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/images/traffic.svg");
 /// With this variable, the hosts' cards split and merge large packets in software, and the chart stays as it is.
@@ -52,28 +53,76 @@ pub(crate) fn traffic(table: &mut Table) -> Result<()> {
     Ok(())
 }
 
-/// Compares a network whose flows are recorded with an ordinary one.
+/// Compares networks whose flows are recorded with others, on both paths.
 pub(crate) fn flows(table: &mut Table) -> Result<()> {
-    let hosts = Hosts::up(4, false)?;
-    let (plain, recorded) = ([1, 2], [3, 4]);
-    hosts.cluster(plain)?;
-    hosts.cluster(recorded)?;
-    let rows = [
-        (
-            "not recorded",
-            Role::Baseline,
-            overlay(&hosts, plain, ORDINARY)?,
-        ),
-        ("recorded", Role::Weft, overlay(&hosts, recorded, "")?),
-    ];
-    hosts.weft(recorded[0], "network update web --flows true")?;
-    for host in recorded {
+    for (title, flags) in [("flows, fast path", ""), ("flows, ordinary path", ORDINARY)] {
+        let hosts = Hosts::up(4, false)?;
+        let (plain, recorded) = ([1, 2], [3, 4]);
+        let path = |pair| {
+            hosts
+                .cluster(pair)
+                .and_then(|()| overlay(&hosts, pair, flags))
+        };
+        let rows = [
+            ("not recorded", Role::Baseline, path(plain)?),
+            ("recorded", Role::Weft, path(recorded)?),
+        ];
+        record(&hosts, recorded)?;
+        let measure = || Comparison::measure(&hosts, title, OVERLAY_WORK, &rows);
+        let fast: &[&str] = if flags.is_empty() { &["web"] } else { &[] };
+        table.append(
+            &hosts.on_fast_path(plain, fast, || hosts.on_fast_path(recorded, fast, measure))?,
+        );
+        if flags.is_empty() {
+            full_set(table, &hosts, recorded[0], rows[1].2)?;
+        }
+    }
+    Ok(())
+}
+
+fn record(hosts: &Hosts, pair: Pair) -> Result<()> {
+    hosts.weft(pair[0], "network update web --flows true")?;
+    for host in pair {
         eventually("the recording starts", || {
             hosts.script(host, "nft list tables | grep weft-flows")
         })?;
     }
-    let title = "flows of a network";
-    table.append(&Comparison::measure(&hosts, title, OVERLAY_WORK, &rows)?);
+    Ok(())
+}
+
+/// Measures an agent's time after a datagram to each port.
+fn full_set(table: &mut Table, hosts: &Hosts, host: usize, path: Path) -> Result<()> {
+    let scan = format!(
+        "import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('', 50000)); \
+         [s.sendto(b'.', ('{}', port)) for port in range(1, 65536)]",
+        path.address
+    );
+    hosts.sh(
+        host,
+        &[
+            "weft",
+            "exec",
+            "client",
+            "--",
+            "/usr/bin/python3",
+            "-c",
+            &scan,
+        ],
+    )?;
+    hosts.weft(host, "flows --duration 1ms")?;
+    let group = Group {
+        name: "an agent with a full set of flows, per second",
+        hosts: &[host],
+        pattern: WEFT,
+    };
+    let name = group.name;
+    let used = Usage::rates(hosts, &[group], Duration::from_secs(20))?[0];
+    table.add(
+        name,
+        format!("{:.0}", used.processor_ms),
+        "ms",
+        String::new(),
+    );
     Ok(())
 }
 
@@ -104,23 +153,30 @@ pub(crate) fn virtual_ips(table: &mut Table) -> Result<()> {
 }
 
 fn overlays(is_wire: bool) -> Result<Comparison> {
-    let hosts = Hosts::up(14, is_wire)?;
+    let hosts = Hosts::up(16, is_wire)?;
     let [plain, weft, fast, swarm] = [[1, 2], [3, 4], [5, 6], [7, 8]];
     let [bare, bare_fast, routed] = [[9, 10], [11, 12], [13, 14]];
-    for pair in [weft, fast, bare, bare_fast] {
+    let restricted = [15, 16];
+    for pair in [weft, fast, bare, bare_fast, restricted] {
         hosts.cluster(pair)?;
     }
     let own = |[from, to]: Pair| anyhow::Ok(Path::new(hosts.itself(from)?, hosts.itself(to)?));
     let between = |[from, to]: [Place; 2]| Path::new(from, to);
     let [to_container, to_service] = with_docker(&hosts, weft, ORDINARY)?;
     let [fast_to_container, fast_to_service] = with_docker(&hosts, fast, "")?;
+    let [with_policy, with_policy_to_service] = with_docker(&hosts, restricted, "")?;
+    let rules = "--for network=web --allow-from network=web --allow-to network=web";
+    hosts.weft(restricted[0], &format!("policy create main {rules}"))?;
+    record(&hosts, restricted)?;
     #[rustfmt::skip]
     let rows = [
         ("hosts without weft", Role::Baseline, own(plain)?),
         ("weft", Role::Fast, fast_to_container),
+        ("weft, policy and flows", Role::Fast, with_policy),
         ("weft, ordinary path", Role::Weft, to_container),
         ("Docker Swarm", Role::Peer, between(hosts.swarm(swarm)?)),
         ("to a virtual IP", Role::Detail, fast_to_service),
+        ("to a virtual IP, policy and flows", Role::Detail, with_policy_to_service),
         ("to a virtual IP, ordinary path", Role::Detail, to_service),
         ("bare namespaces", Role::Detail, overlay(&hosts, bare_fast, "")?),
         ("bare namespaces, ordinary path", Role::Detail, overlay(&hosts, bare, ORDINARY)?),
@@ -137,7 +193,9 @@ fn overlays(is_wire: bool) -> Result<Comparison> {
         )
     };
     hosts.on_fast_path(fast, &["web"], || {
-        hosts.on_fast_path(bare_fast, &["web"], measure)
+        hosts.on_fast_path(bare_fast, &["web"], || {
+            hosts.on_fast_path(restricted, &["web"], measure)
+        })
     })
 }
 

@@ -4,27 +4,26 @@ use anyhow::Result;
 use weft_api::types::{PolicyCreateRequest, PolicyRules};
 
 use super::comparison::{Comparison, Role};
-use super::hosts::{Hosts, Pair};
-use super::load::Path;
-use super::{ORDINARY, OVERLAY_WORK, overlay, with_docker};
+use super::{ORDINARY, OVERLAY_WORK, with_docker};
+use crate::hosts::Hosts;
 use crate::table::Table;
 
 const POLICIES: u16 = 1000;
 
-/// Compares restricted networks with an ordinary one, between Docker's containers and between bare namespaces.
+/// Compares restricted networks with an open one, between Docker's containers.
 pub(crate) fn policy(table: &mut Table) -> Result<()> {
-    let docker = |hosts: &Hosts, pair| with_docker(hosts, pair, ORDINARY).map(|[direct, _]| direct);
-    table.append(&compare("policies, Docker's containers", docker)?);
-    table.append(&compare("policies, bare namespaces", |hosts, pair| {
-        overlay(hosts, pair, ORDINARY)
-    })?);
+    table.append(&compare("policies, fast path", "")?);
+    table.append(&compare("policies, ordinary path", ORDINARY)?);
     Ok(())
 }
 
-fn compare(title: &'static str, connect: fn(&Hosts, Pair) -> Result<Path>) -> Result<Comparison> {
+fn compare(title: &'static str, flags: &str) -> Result<Comparison> {
     let hosts = Hosts::up(8, false)?;
     let [plain, beside, one, many] = [[1, 2], [3, 4], [5, 6], [7, 8]];
-    let path = |pair| hosts.cluster(pair).and_then(|()| connect(&hosts, pair));
+    let path = |pair| {
+        hosts.cluster(pair)?;
+        with_docker(&hosts, pair, flags).map(|[direct, _]| direct)
+    };
     let rows = [
         ("no policy", Role::Baseline, path(plain)?),
         (
@@ -55,6 +54,10 @@ fn compare(title: &'static str, connect: fn(&Hosts, Pair) -> Result<Path>) -> Re
         )?;
     }
     add_policies(&hosts, many[0])?;
+    let fast: &[&str] = if flags.is_empty() { &["web"] } else { &[] };
+    for pair in [plain, beside, one, many] {
+        hosts.on_fast_path(pair, fast, || Ok(()))?;
+    }
     Comparison::measure(&hosts, title, OVERLAY_WORK, &rows)
 }
 

@@ -15,20 +15,20 @@ use crate::docker::DAEMON;
 const DETACHED: &str = ">/dev/null 2>&1 </dev/null & echo $!";
 
 /// Numbers of two hosts.
-pub(super) type Pair = [usize; 2];
+pub(crate) type Pair = [usize; 2];
 
 /// A network namespace: a process of the lab in it, and its address.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
-    pub(super) pid: i32,
-    pub(super) address: Ipv4Addr,
+pub(crate) struct Place {
+    pub(crate) pid: i32,
+    pub(crate) address: Ipv4Addr,
 }
 
 /// A lab whose hosts start without agents.
-pub(super) struct Hosts(Cluster);
+pub(crate) struct Hosts(Cluster);
 
 /// Fails unless these programs are installed.
-pub(super) fn require(programs: &[&str]) -> Result<()> {
+pub(crate) fn require(programs: &[&str]) -> Result<()> {
     for program in programs {
         ensure!(
             env::split_paths(&tools::path()).any(|dir| dir.join(program).exists()),
@@ -40,7 +40,7 @@ pub(super) fn require(programs: &[&str]) -> Result<()> {
 
 impl Hosts {
     /// With `is_wire`, the cards split and merge large packets in software.
-    pub(super) fn up(count: usize, is_wire: bool) -> Result<Self> {
+    pub(crate) fn up(count: usize, is_wire: bool) -> Result<Self> {
         let hosts = Self(Cluster::with(&options(count)?.without_agents())?);
         // The switch is in the namespace of the lab's first process. Its filter would add the same cost to every path.
         let switch = "nsenter --target 1 --net";
@@ -58,12 +58,12 @@ impl Hosts {
     }
 
     /// Runs lines of a shell, all of which must succeed.
-    pub(super) fn script(&self, host: usize, lines: &str) -> Result<String> {
+    pub(crate) fn script(&self, host: usize, lines: &str) -> Result<String> {
         Ok(self.sh(host, &["sh", "-ec", lines])?.trim().to_owned())
     }
 
     /// Returns a host's own namespace.
-    pub(super) fn itself(&self, host: usize) -> Result<Place> {
+    pub(crate) fn itself(&self, host: usize) -> Result<Place> {
         let pid = self.script(host, &format!("sleep infinity {DETACHED}"))?;
         Ok(Place {
             pid: pid.parse()?,
@@ -78,7 +78,7 @@ impl Hosts {
     }
 
     /// Forms a cluster of a manager and a worker.
-    pub(super) fn cluster(&self, [manager, worker]: Pair) -> Result<()> {
+    pub(crate) fn cluster(&self, [manager, worker]: Pair) -> Result<()> {
         self.start_agent(manager)?;
         self.start_agent(worker)?;
         self.weft(manager, "init")?;
@@ -86,7 +86,7 @@ impl Hosts {
     }
 
     /// Attaches a new namespace to a network of weft.
-    pub(super) fn attach(
+    pub(crate) fn attach(
         &self,
         host: usize,
         network: &str,
@@ -101,7 +101,7 @@ impl Hosts {
     }
 
     /// Publishes a port of a new backend on this host, in the network `web`.
-    pub(super) fn publish(&self, manager: usize, host: usize, port: u16) -> Result<Place> {
+    pub(crate) fn publish(&self, manager: usize, host: usize, port: u16) -> Result<Place> {
         let create = format!("service create port{port} --network web --publish {port}:{port}");
         self.weft(manager, &create)?;
         self.settle(manager)?;
@@ -112,7 +112,7 @@ impl Hosts {
     }
 
     /// Measures, and fails unless these networks use the fast path before and afterwards.
-    pub(super) fn on_fast_path<T>(
+    pub(crate) fn on_fast_path<T>(
         &self,
         pair: Pair,
         networks: &[&str],
@@ -137,13 +137,13 @@ impl Hosts {
         Ok(measured)
     }
 
-    pub(super) fn start_docker(&self, host: usize) -> Result<()> {
+    pub(crate) fn start_docker(&self, host: usize) -> Result<()> {
         self.sh(host, &["sh", "-c", DAEMON, "docker", "start"])
             .map(drop)
     }
 
     /// Starts a container of Docker in the network `web`.
-    pub(super) fn docker_run(&self, host: usize, flags: &str) -> Result<Place> {
+    pub(crate) fn docker_run(&self, host: usize, flags: &str) -> Result<Place> {
         let run = format!("docker run --detach --network web {flags} box sleep infinity");
         self.docker_container(host, &run)
     }
@@ -163,7 +163,7 @@ impl Hosts {
     }
 
     /// Forms a Swarm with a container on each host, in one overlay network.
-    pub(super) fn swarm(&self, [manager, worker]: Pair) -> Result<[Place; 2]> {
+    pub(crate) fn swarm(&self, [manager, worker]: Pair) -> Result<[Place; 2]> {
         for host in [manager, worker] {
             self.start_docker(host)?;
         }
@@ -182,7 +182,7 @@ impl Hosts {
     }
 
     /// Adds a service to [`Self::swarm`]. Returns its task on the worker, and its virtual IP.
-    pub(super) fn swarm_service(&self, [manager, worker]: Pair) -> Result<(Place, Ipv4Addr)> {
+    pub(crate) fn swarm_service(&self, [manager, worker]: Pair) -> Result<(Place, Ipv4Addr)> {
         let create = "docker service create --quiet --no-resolve-image --name api --network web \
                 --constraint node.role==worker box sleep infinity >/dev/null
             docker service inspect --format '{{range .Endpoint.VirtualIPs}}{{.Addr}}{{end}}' api";
@@ -193,7 +193,7 @@ impl Hosts {
     }
 
     /// Gives each host a container behind a bridge, and the tunnel, routes and rules that flannel would.
-    pub(super) fn routed(&self, [first, second]: Pair) -> Result<[Place; 2]> {
+    pub(crate) fn routed(&self, [first, second]: Pair) -> Result<[Place; 2]> {
         let side = |own: usize, other: usize| {
             let pid = self.namespace(own)?;
             let (local, remote) = (self.host(own)?.address(), self.host(other)?.address());
@@ -224,7 +224,7 @@ impl Hosts {
     }
 
     /// Forwards a port to a container of [`Self::routed`].
-    pub(super) fn dnat(&self, host: usize, port: u16, backend: Place) -> Result<()> {
+    pub(crate) fn dnat(&self, host: usize, port: u16, backend: Place) -> Result<()> {
         let script = format!(
             "iptables -t nat -A PREROUTING -m addrtype --dst-type LOCAL -p tcp --dport {port} -j DNAT --to {}
              iptables -t nat -A POSTROUTING -o flannel.1 -p tcp --dport {port} -j MASQUERADE",
@@ -234,7 +234,7 @@ impl Hosts {
     }
 
     /// Starts a proxy for one port, and returns its process ID.
-    pub(super) fn haproxy(&self, host: usize, port: u16, backend: Place) -> Result<i32> {
+    pub(crate) fn haproxy(&self, host: usize, port: u16, backend: Place) -> Result<i32> {
         let config = format!(
             "global\n nbthread 1\n maxconn 100\n\
              listen port\n mode tcp\n option splice-auto\n \
