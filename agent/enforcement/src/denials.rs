@@ -10,7 +10,9 @@ use weft_netns::nft::{Counter, MapData, OwnedTable};
 use weft_policy::gateway::Crossing;
 use weft_policy::sandbox::SandboxPolicy;
 use weft_policy::table::{RECORDS_MAX, Record, TABLE, record_sets};
-use weft_policy::{End, Outcome, Party, Peer, Port, Verdict, likely_verdict, verdict};
+use weft_policy::{
+    End, Outcome, Party, Peer, Port, Verdict, final_verdict, likely_verdict, verdict,
+};
 
 /// Time after its last packet for which a denial remains.
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -104,11 +106,12 @@ impl<'a> Sighting<'a> {
         [client, server]: [IpAddr; 2],
         port: Port,
     ) -> Self {
+        let ends = policy.ends(client, server);
         Self {
-            ends: [policy.end(client), policy.end(server)],
+            ends,
             network: Some(&policy.network),
             port,
-            verdict: policy.verdict(client, server, port),
+            verdict: final_verdict(ends[0], ends[1], port),
         }
     }
 

@@ -53,6 +53,15 @@ impl Classes {
         class
     }
 
+    /// Returns the class of the connections that the guard of another node's endpoint does not deny.
+    pub(crate) fn add_remote(&mut self, guard: &Guard, directory: &Directory) -> u32 {
+        let class = self.numbers.of([&guard.key()[..], b"remote"].concat());
+        self.permits
+            .entry(class)
+            .or_insert_with(|| Permits::undenied(guard, directory));
+        class
+    }
+
     /// Returns a class whose ports all have the verdicts that `class` has for one. Ports with equal verdicts share it.
     pub(crate) fn add_for_port(&mut self, class: u32, port: Port) -> u32 {
         let permits = self.permits(class).as_for(port);

@@ -33,7 +33,29 @@ pub(crate) struct Permits(pub(crate) BTreeMap<IpNet, Arc<[PortPermit]>>);
 
 impl Permits {
     pub(crate) fn new(guard: &Guard, direction: Direction, directory: &Directory) -> Self {
-        let lists = guard.lists(direction, Assumption::Worst);
+        Self::assuming(guard, direction, directory, Assumption::Worst)
+    }
+
+    /// Returns the incoming connections that a guard does not finally deny, none of them audited.
+    pub(crate) fn undenied(guard: &Guard, directory: &Directory) -> Self {
+        let mut permits = Self::assuming(guard, Direction::From, directory, Assumption::Best);
+        for ports in permits.0.values_mut() {
+            let plain = ports.iter().map(|it| PortPermit {
+                is_audited: false,
+                ..it.clone()
+            });
+            *ports = plain.collect();
+        }
+        permits
+    }
+
+    fn assuming(
+        guard: &Guard,
+        direction: Direction,
+        directory: &Directory,
+        assumption: Assumption,
+    ) -> Self {
+        let lists = guard.lists(direction, assumption);
         // A large cluster has thousands of addresses.
         let needs_owners = !directory.is_external() || lists.tells_nodes_apart();
         let exact = directory

@@ -1,4 +1,7 @@
 //! Policy of one network on one node. The sender's node enforces the `to` lists, the receiver's the `from` lists.
+//!
+//! A restricted sender's node applies the receiver's `from` lists too. Otherwise it would track a connection that the
+//! receiver denies, and take the receiver's own forbidden packets for replies.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +14,9 @@ use weft_overlay::names;
 
 use crate::classes::Classes;
 use crate::syntax::{v4, v6};
-use crate::{Direction, Directory, End, Guard, Identity, PolicySet, Port, Verdict, final_verdict};
+use crate::{
+    Direction, Directory, End, Guard, Identity, Party, PolicySet, Port, Verdict, final_verdict,
+};
 
 /// Addresses of every link: multicast, broadcast and link-local ones.
 const ON_EVERY_LINK: [IpNet; 2] = [v4([224, 0, 0, 0], 3), v6([0xfe00, 0, 0, 0, 0, 0, 0, 0], 7)];
@@ -25,7 +30,15 @@ pub struct SandboxPolicy {
     pub directory: Directory,
     /// By the name of their bridge port.
     pub restricted: BTreeMap<String, RestrictedEndpoint>,
+    /// The endpoints of other nodes that may deny a connection, by their addresses.
+    pub(crate) remote: BTreeMap<IpAddr, Arc<RemoteEndpoint>>,
     pub(crate) classes: Classes,
+}
+
+#[derive(Debug)]
+pub(crate) struct RemoteEndpoint {
+    guard: Guard,
+    pub(crate) class: u32,
 }
 
 /// A local endpoint whose policies concern its network.
@@ -84,6 +97,7 @@ impl SandboxPolicy {
         }
         (!restricted.is_empty()).then(|| Self {
             network: network.clone(),
+            remote: remote_endpoints(&directory, policies, node, &mut classes),
             directory,
             restricted,
             classes,
@@ -94,7 +108,7 @@ impl SandboxPolicy {
     pub fn end(&self, address: IpAddr) -> End<'_> {
         let peer = self.directory.peer(address);
         let guard = match peer.party {
-            crate::Party::Container(identity) => {
+            Party::Container(identity) => {
                 let port = names::port(&identity.endpoint.id.to_string());
                 self.restricted.get(&port).map(|local| &local.guard)
             }
@@ -107,6 +121,48 @@ impl SandboxPolicy {
     pub fn verdict(&self, client: IpAddr, server: IpAddr, port: Port) -> Verdict<'_> {
         final_verdict(self.end(client), self.end(server), port)
     }
+
+    /// Returns the ends of a connection, with all policies that this node applies to it.
+    pub fn ends(&self, client: IpAddr, server: IpAddr) -> [End<'_>; 2] {
+        let (source, mut destination) = (self.end(client), self.end(server));
+        if let (Some(_), Some(remote)) = (source.guard, self.remote.get(&server)) {
+            destination.guard = Some(&remote.guard);
+        }
+        [source, destination]
+    }
+
+    /// Whether an endpoint is a restricted one of this node.
+    pub fn restricts(&self, identity: &Identity) -> bool {
+        self.restricted
+            .contains_key(&names::port(&identity.endpoint.id.to_string()))
+    }
+}
+
+fn remote_endpoints(
+    directory: &Directory,
+    policies: &PolicySet,
+    node: NodeId,
+    classes: &mut Classes,
+) -> BTreeMap<IpAddr, Arc<RemoteEndpoint>> {
+    let mut senders = directory.clone();
+    let is_remote =
+        |party: &Party| matches!(party, Party::Container(it) if it.endpoint.node != node);
+    let remote = BTreeMap::from_iter(senders.exact.extract_if(.., |_, party| is_remote(party)));
+    let mut by_endpoint = BTreeMap::new();
+    let guarded = remote.into_iter().filter_map(|(address, party)| {
+        let Party::Container(identity) = party else {
+            return None;
+        };
+        let endpoint = by_endpoint.entry(identity.endpoint.id).or_insert_with(|| {
+            let guard = policies.guard(std::slice::from_ref(&identity));
+            guard.filters(Direction::From).then(|| {
+                let class = classes.add_remote(&guard, &senders);
+                Arc::new(RemoteEndpoint { guard, class })
+            })
+        });
+        Some((address, endpoint.clone()?))
+    });
+    guarded.collect()
 }
 
 /// Returns the addresses for which the network's endpoints may answer or forward.

@@ -84,7 +84,8 @@ pub(super) fn revise(
         let needs_reset = flow.is_open_tcp() && !sighting.has_unknown_end();
         for end in sighting.ends {
             if needs_reset
-                && let (Party::Container(identity), Some(_)) = (end.peer.party, end.guard)
+                && let Party::Container(identity) = end.peer.party
+                && policy.restricts(identity)
             {
                 let row = &identity.endpoint;
                 let (_, connections) = by_endpoint.entry(row.id).or_insert((row, BTreeSet::new()));

@@ -7,15 +7,19 @@ use std::collections::BTreeSet;
 
 use weft_netns::nft::condition::{has_any, has_none, is_family, is_frame_of, is_tcp, state, tcp};
 use weft_netns::nft::{
-    CtKey, Expr, Hook, KeyType, MetaKey, PayloadBase, TableContent, device_key, device_name,
-    priority,
+    CtKey, Expr, Hook, KeyType, MapData, MapTarget, MetaKey, PayloadBase, TableContent, device_key,
+    device_name, priority,
 };
+use weft_netns::{Family, octets};
 
-use super::{ARP, CLOSED, Check, R, TableBuilder, classify};
+use super::{ARP, CLOSED, Check, R, TableBuilder, classify, named};
 use crate::Direction;
 use crate::sandbox::SandboxPolicy;
 
 const FORWARD: &str = "forward";
+/// The restricted ports, and the classes of other nodes' addresses.
+const SENDERS: &str = "senders";
+const RECEIVERS: &str = "receivers";
 /// `NF_BR_PRI_FILTER_BRIDGED`: before bridge netfilter.
 const PRIORITY: i32 = -200;
 
@@ -75,6 +79,18 @@ pub fn bridge_table(
             }
         }
     }
+    for port in &ports.enforced {
+        table.element(SENDERS, device_key(port), MapData::Other);
+    }
+    if let Some(policy) = policy {
+        for (address, remote) in &policy.remote {
+            let map = named(RECEIVERS, Family::of(*address));
+            table.class_element(&map, octets(*address), remote.class);
+            if used.insert(remote.class) {
+                table.permits(&policy.classes, remote.class);
+            }
+        }
+    }
     add_rules(&mut table, source);
     table.content
 }
@@ -122,6 +138,18 @@ fn add_rules(table: &mut TableBuilder, source: StateSource) {
         };
         // The bridge's forward hook cannot reject.
         table.check(&check, &Expr::DROP);
+    }
+    table.map(SENDERS, &[KeyType::DEVICE], MapTarget::Nothing);
+    for family in Family::ALL {
+        let map = named(RECEIVERS, family);
+        table.class_map(&map, KeyType::address(family));
+        let is_restricted = [R.meta(MetaKey::INPUT_NAME), R.is_in(SENDERS)];
+        let receiver = classify(R.destination_address(family), &map);
+        let check = Expr::jump(Direction::From.to_string());
+        table.rule(
+            FORWARD,
+            &[&is_frame_of(family), &is_restricted, &receiver, &[check]],
+        );
     }
     table.rule(FORWARD, &[&finish]);
 }

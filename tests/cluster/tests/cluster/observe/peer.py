@@ -80,6 +80,15 @@ def streams(host, port):
         time.sleep(0.02)
 
 
+def gossip(host, port):
+    """Sends datagrams for ever, from the same port."""
+    peer = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM)
+    peer.bind(("::" if ":" in host else "", int(port)))
+    while True:
+        peer.sendto(b"secret", (host, int(port)))
+        time.sleep(0.01)
+
+
 def reset(host, port, count):
     """Aborts connections after an answer."""
     for _ in range(int(count)):
@@ -89,7 +98,7 @@ def reset(host, port, count):
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
-OTHER_CLIENTS = {"chat": chat, "streams": streams, "reset": reset}
+OTHER_CLIENTS = {"chat": chat, "streams": streams, "gossip": gossip, "reset": reset}
 
 if sys.argv[1] == "serve":
     serve()

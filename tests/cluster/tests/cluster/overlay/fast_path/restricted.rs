@@ -15,6 +15,7 @@ cases![
     permitted_connections_bypass_the_bridges,
     tracking_outlasts_the_leases,
     forbidden_flows_end_with_the_command,
+    mutual_senders_are_no_connection,
     reused_address_inherits_no_lease,
     recorded_flows_are_counted_exactly,
 ];
@@ -159,6 +160,33 @@ fn forbidden_flows_end_with_the_command() -> Result<()> {
     // Longer than a lease.
     std::thread::sleep(Duration::from_millis(1100));
     ensure!(counts() == before && !before.contains(&None), "{before:?}");
+    Ok(())
+}
+
+/// Each host tracks its own container as the client, so the other one's datagrams look like replies.
+fn mutual_senders_are_no_connection() -> Result<()> {
+    let pair = restricted()?;
+    let ends = [(1, "a", "far"), (2, "far", "a")];
+    let mut senders = Vec::new();
+    for (host, name, other) in ends {
+        witness(&pair, host, name, "udp dport 9000-9002")?;
+        let shown = pair.json(1, &format!("endpoint inspect {other}"))?;
+        // Only the first port is permitted.
+        for (family, port) in [("ipv4", 9000), ("ipv4", 9001), ("ipv6", 9002)] {
+            let to = shown[family].as_str().context("no address")?;
+            let script = format!("exec weft exec {name} -- {PEER} gossip {to} {port}");
+            senders.push(pair.spawn(host, &["sh", "-c", &script])?);
+        }
+    }
+    let counts = || ends.map(|(host, name, _)| witnessed(&pair, host, name).ok());
+    eventually("datagrams arrive at both ends", || {
+        ensure!(counts().iter().all(|it| *it > Some(100)));
+        Ok(())
+    })?;
+    pair.weft(1, "policy update only --allow-from none")?;
+    let before = counts();
+    std::thread::sleep(Duration::from_millis(1100));
+    ensure!(counts() == before, "{:?} after {before:?}", counts());
     Ok(())
 }
 
