@@ -37,6 +37,7 @@ struct flow {
 struct segment {
     struct flow flow; // The sender comes first.
     __u32 flags;      // Those above. A datagram has only ACK.
+    bool is_bare;     // TCP without data.
 };
 
 struct lease {
@@ -84,6 +85,7 @@ static __always_inline bool describe(struct __sk_buff *skb, struct frame *frame,
     if (flow->protocol == IPPROTO_TCP && !bpf_skb_load_bytes(skb, offset, &header, TCP_HEADER)) {
         __u32 size = (header.tcp[TCP_DATA_OFFSET] >> 4) * 4;
         segment->flags = header.tcp[TCP_FLAGS] & (FIN | SYN | RST | ACK);
+        segment->is_bare = size == length;
         if (size < TCP_HEADER || size > length)
             return false;
     } else if (flow->protocol != IPPROTO_UDP || bpf_skb_load_bytes(skb, offset, &header, sizeof header.udp) ||

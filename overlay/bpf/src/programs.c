@@ -26,9 +26,10 @@
 #define DECAP_L3_IPV6 (1 << 8)
 #define DECAP_L4_UDP (1 << 10)
 
-// Flags beside an interface index, which is positive: for weft_send, and for weft_deliver.
+// Flags beside an interface index: one for weft_send, and two for weft_deliver.
 #define ON_LINK (1U << 31)
 #define TO_BRIDGE (1U << 31)
+#define TO_HOST (1U << 30)
 
 #define AF_INET 2
 #define VXLAN_HAS_VNI 0x08000000
@@ -156,9 +157,9 @@ static __always_inline int cross(struct __sk_buff *skb, __u32 portal, __u32 next
     return bpf_redirect_peer(portal, 0);
 }
 
-// Writes the headers that the kernel's VXLAN device would write.
+// Writes the headers that the kernel's VXLAN device would write, and sends the packet to the host.
 static __always_inline int wrap(struct __sk_buff *skb, struct frame *frame, const struct packet *packet, __u32 vni,
-                                struct station *from, struct station *to) {
+                                struct station *from, struct station *to, bool is_egress) {
     __u32 length = skb->len - ETH_HLEN + OVERHEAD, hash = skb->hash;
     if (length > 0xffff)
         return PASS;
@@ -187,7 +188,15 @@ static __always_inline int wrap(struct __sk_buff *skb, struct frame *frame, cons
         return PASS;
     if (bpf_skb_store_bytes(skb, ETH_HLEN, &outer, OVERHEAD, BPF_F_RECOMPUTE_CSUM))
         return DROP;
-    return cross(skb, from->portal, to->device | (to->is_on_link ? ON_LINK : 0));
+    __u32 uplink = to->device | (to->is_on_link ? ON_LINK : 0);
+    if (!is_egress)
+        return cross(skb, from->portal, uplink);
+    // Only a program at an ingress can cross. On the way there, the kernel reads the protocol again.
+    __be16 protocol = bpf_htons(ETH_P_IP);
+    if (bpf_skb_store_bytes(skb, __builtin_offsetof(struct frame, protocol), &protocol, sizeof protocol, 0))
+        return DROP;
+    skb->mark = uplink | TO_HOST;
+    return bpf_redirect(from->portal, BPF_F_INGRESS);
 }
 
 // On the sandbox's end of an endpoint's veth pair.
@@ -207,7 +216,7 @@ SEC("classifier") int weft_port(struct __sk_buff *skb) {
     struct charge charge;
     if (!admit(skb, frame, 0, (struct conditions){vni, watch, from->is_restricted || to->is_restricted}, &charge))
         return PASS;
-    return settle(&charge, to->port ? deliver(skb, to) : wrap(skb, frame, &packet, vni, from, to));
+    return settle(&charge, to->port ? deliver(skb, to) : wrap(skb, frame, &packet, vni, from, to, false));
 }
 
 // On the VXLAN device, for packets that weft_uplink has not taken.
@@ -231,13 +240,22 @@ SEC("classifier") int weft_tunnel(struct __sk_buff *skb) {
 
 // On the egress of the ports and the VXLAN device of a sandbox with policies. Its packets have passed their filter.
 SEC("classifier") int weft_exit(struct __sk_buff *skb) {
-    __u32 generation = take_application(skb);
+    __u32 generation = take_application(skb), vni = own_vni();
     struct frame *frame = start_of(skb);
     struct packet packet;
     struct segment segment;
-    if (generation && parse(skb, frame, skb->len, &packet) && describe(skb, frame, 0, own_vni(), &segment))
+    if (!parse(skb, frame, skb->len, &packet) || !describe(skb, frame, 0, vni, &segment))
+        return PASS;
+    if (generation)
         grant_lease(&segment, generation);
-    return PASS;
+    // A handshake needs no more of the ordinary path. Data could be overtaken on this detour.
+    struct station *from = segment.is_bare ? find(vni, frame->from) : 0;
+    if (!from || from->tunnel != skb->ifindex || !from->is_restricted || from->watch == PAUSED)
+        return PASS;
+    struct station *to = find(vni, frame->to);
+    if (!to || to->port || to->device >= TO_HOST || packet.length > to->mtu)
+        return PASS;
+    return wrap(skb, frame, &packet, vni, from, to, true);
 }
 
 // Returns whether a packet may be VXLAN without a checksum, which only the kernel could verify. Most packets of the
@@ -334,6 +352,8 @@ SEC("classifier") int weft_send(struct __sk_buff *skb) {
 // On the sandbox's end of a portal.
 SEC("classifier") int weft_deliver(struct __sk_buff *skb) {
     __u32 next = take_mark(skb);
+    if (next & TO_HOST)
+        return cross(skb, skb->ifindex, next & ~TO_HOST);
     if (next & TO_BRIDGE)
         return bpf_redirect(next & ~TO_BRIDGE, BPF_F_INGRESS);
     return next ? bpf_redirect_peer(next, 0) : DROP;

@@ -148,7 +148,10 @@ fn build(talk: &Conversation, [from, to]: [End; 2], flags: u8, number: u16) -> V
     if talk.is_tcp {
         let sequence = u32::from(talk.sent) * 100;
         rest.extend([sequence, 0].map(u32::to_be_bytes).concat());
-        rest.extend([0x50, flags, 0xff, 0xff]);
+        // In a segment without data, the tag follows the end of the options.
+        let is_bare = flags != ACK || number.is_multiple_of(4);
+        let header = if is_bare { LENGTH as u8 } else { 20 };
+        rest.extend([header << 2, flags, 0xff, 0xff]);
     } else {
         rest.extend(LENGTH.to_be_bytes());
     }
