@@ -107,24 +107,23 @@ static __always_inline bool sort(const struct flow *flow, struct flow *key) {
     return is_swapped;
 }
 
-// Returns whether a segment has a lease. If not, it may apply for one: it carries the present generation through the
+// Returns whether a segment has a lease. If not, it applies for one: it carries the present generation through the
 // bridge, so that a verdict from before a change of the policies yields no valid lease.
 static __always_inline bool has_lease(struct __sk_buff *skb, const struct segment *segment) {
     __u32 first = 0, flags = segment->flags;
     __u32 *present = bpf_map_lookup_elem(&weft_generation, &first);
-    if (!present || !(flags & (ACK | RST)))
+    if (!present)
         return false;
     __u32 generation = *present;
     struct flow key;
     bool is_swapped = sort(&segment->flow, &key);
-    struct lease *lease = bpf_map_lookup_elem(&weft_leases, &key);
+    struct lease *lease = flags & (ACK | RST) ? bpf_map_lookup_elem(&weft_leases, &key) : 0;
     if (lease && flags & (SYN | RST))
         *lease = (struct lease){};
     else if (lease && lease->generation == generation && (!(flags & FIN) || lease->is_closing) &&
              bpf_ktime_get_coarse_ns() < (is_swapped ? lease->until[1] : lease->until[0]))
         return true;
-    if (!(flags & RST))
-        skb->tc_index = generation;
+    skb->tc_index = generation;
     return false;
 }
 
@@ -136,6 +135,8 @@ static __always_inline __u32 take_application(struct __sk_buff *skb) {
 }
 
 static __always_inline void grant_lease(const struct segment *segment, __u32 generation) {
+    if ((segment->flags & (ACK | RST)) != ACK)
+        return;
     struct flow key;
     bool is_swapped = sort(&segment->flow, &key);
     struct lease *lease = bpf_map_lookup_elem(&weft_leases, &key), next = {.generation = generation};

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 
 use aya::programs::{ProgramError, ProgramInfo, SchedClassifier, TcAttachType};
 
-use crate::{Program, sys};
+use crate::{Program, Side, sys};
 
 /// Name prefix of weft's programs. All others stay.
 const PREFIX: &[u8] = b"weft_";
@@ -20,15 +20,6 @@ pub struct Hook<'a> {
     pub index: u32,
     /// The packets that its programs get.
     pub side: Side,
-}
-
-/// A direction of an interface's packets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
-    /// Received ones.
-    Ingress,
-    /// Sent ones.
-    Egress,
 }
 
 /// Checks that this process can attach programs.
@@ -65,7 +56,7 @@ impl<'a> Hook<'a> {
     pub fn set(self, program: Option<&Program>) -> io::Result<bool> {
         let (is_set, mut has_changed) = self.replace(program)?;
         if let Some(program) = program.filter(|_| !is_set) {
-            sys::attach(self, program.fd.as_fd(), None)?;
+            sys::attach(self.index, self.side, program.fd.as_fd(), None)?;
             has_changed = true;
         }
         Ok(has_changed)
@@ -84,10 +75,15 @@ impl<'a> Hook<'a> {
         let last = program.zip(others.pop_if(|info| program.is_some() && is_own(info)));
         others.retain(is_own);
         for other in &others {
-            sys::detach(self, fd(other)?.as_fd())?;
+            sys::detach(self.index, self.side, fd(other)?.as_fd())?;
         }
         if let Some((program, last)) = last.as_ref().filter(|(it, last)| it.id != last.id()) {
-            sys::attach(self, program.fd.as_fd(), Some(fd(last)?.as_fd()))?;
+            sys::attach(
+                self.index,
+                self.side,
+                program.fd.as_fd(),
+                Some(fd(last)?.as_fd()),
+            )?;
         }
         Ok((last.is_some(), !others.is_empty()))
     }

@@ -21,10 +21,11 @@ use aya::programs::{ProgramFd, SchedClassifier};
 use aya::{Ebpf, EbpfLoader};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
-pub use self::hook::{Hook, Side, probe};
+pub use self::hook::{Hook, probe};
 pub use self::lookup::{LookupLoader, SocketLookup};
 pub use self::meter::{MeteredFlow, Meters};
 pub use self::station::{LocalStation, RemoteStation, Station, StationKey, Watch};
+pub use self::sys::Side;
 
 static OBJECT: &[u8] = aya::include_bytes_aligned!("programs.o");
 const STATIONS: &str = "weft_stations";

@@ -240,14 +240,17 @@ SEC("classifier") int weft_tunnel(struct __sk_buff *skb) {
 
 // On the egress of the ports and the VXLAN device of a sandbox with policies. Its packets have passed their filter.
 SEC("classifier") int weft_exit(struct __sk_buff *skb) {
-    __u32 generation = take_application(skb), vni = own_vni();
+    __u32 generation = take_application(skb);
+    // After a rollback, no packet has one: release 0.4.0 replaces the other programs, but does not know this one.
+    if (!generation)
+        return PASS;
+    __u32 vni = own_vni();
     struct frame *frame = start_of(skb);
     struct packet packet;
     struct segment segment;
     if (!parse(skb, frame, skb->len, &packet) || !describe(skb, frame, 0, vni, &segment))
         return PASS;
-    if (generation)
-        grant_lease(&segment, generation);
+    grant_lease(&segment, generation);
     // A handshake needs no more of the ordinary path. Data could be overtaken on this detour.
     struct station *from = segment.is_bare ? find(vni, frame->from) : 0;
     if (!from || from->tunnel != skb->ifindex || !from->is_restricted || from->watch == PAUSED)

@@ -4,14 +4,21 @@
 use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
-use crate::{Hook, Side};
-
 // linux/bpf.h
 const BPF_PROG_ATTACH: libc::c_int = 8;
 const BPF_PROG_DETACH: libc::c_int = 9;
 const BPF_TCX_INGRESS: u32 = 46;
 const BPF_TCX_EGRESS: u32 = 47;
 const BPF_F_REPLACE: u32 = 1 << 2;
+
+/// A direction of an interface's packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    /// Received ones.
+    Ingress,
+    /// Sent ones.
+    Egress,
+}
 
 /// The start of `union bpf_attr` for both commands. The kernel takes the rest for zero.
 #[repr(C)]
@@ -23,17 +30,18 @@ struct Attachment {
     replaced: i32,
 }
 
-/// Appends a program to a hook, or puts it in the place of another.
+/// Appends a program to one side of an interface, or puts it in the place of another.
 pub(crate) fn attach(
-    hook: Hook<'_>,
+    interface: u32,
+    side: Side,
     program: BorrowedFd<'_>,
     replaced: Option<BorrowedFd<'_>>,
 ) -> io::Result<()> {
-    call(BPF_PROG_ATTACH, hook, program, replaced)
+    call(BPF_PROG_ATTACH, interface, side, program, replaced)
 }
 
-pub(crate) fn detach(hook: Hook<'_>, program: BorrowedFd<'_>) -> io::Result<()> {
-    call(BPF_PROG_DETACH, hook, program, None)
+pub(crate) fn detach(interface: u32, side: Side, program: BorrowedFd<'_>) -> io::Result<()> {
+    call(BPF_PROG_DETACH, interface, side, program, None)
 }
 
 /// Lets the calling thread change its root directory alone.
@@ -47,14 +55,15 @@ pub(crate) fn unshare_root() -> io::Result<()> {
 
 fn call(
     command: libc::c_int,
-    hook: Hook<'_>,
+    interface: u32,
+    side: Side,
     program: BorrowedFd<'_>,
     replaced: Option<BorrowedFd<'_>>,
 ) -> io::Result<()> {
     let attachment = Attachment {
-        interface: hook.index,
+        interface,
         program: program.as_raw_fd(),
-        kind: match hook.side {
+        kind: match side {
             Side::Ingress => BPF_TCX_INGRESS,
             Side::Egress => BPF_TCX_EGRESS,
         },
