@@ -68,7 +68,9 @@ pub(crate) fn flows(table: &mut Table) -> Result<()> {
             ("recorded", Role::Weft, path(recorded)?),
         ];
         record(&hosts, recorded)?;
-        let measure = || Comparison::measure(&hosts, title, OVERLAY_WORK, &rows);
+        let once = || Comparison::measure(&hosts, title, OVERLAY_WORK, &rows);
+        // A flow gets its meter after some seconds, which would be most rounds of the first column.
+        let measure = || once().and_then(|_| once());
         let fast: &[&str] = if flags.is_empty() { &["web"] } else { &[] };
         table.append(
             &hosts.on_fast_path(plain, fast, || hosts.on_fast_path(recorded, fast, measure))?,
@@ -165,7 +167,9 @@ fn overlays(is_wire: bool) -> Result<Comparison> {
     let [to_container, to_service] = with_docker(&hosts, weft, ORDINARY)?;
     let [fast_to_container, fast_to_service] = with_docker(&hosts, fast, "")?;
     let [with_policy, with_policy_to_service] = with_docker(&hosts, restricted, "")?;
-    let rules = "--for network=web --allow-from network=web --allow-to network=web";
+    // Lists that permit everything within the network would restrict no endpoint there.
+    let peers = "network=web,port=7000-7001,port=7000-7001/udp";
+    let rules = format!("--for network=web --allow-from {peers} --allow-to {peers}");
     hosts.weft(restricted[0], &format!("policy create main {rules}"))?;
     record(&hosts, restricted)?;
     #[rustfmt::skip]
