@@ -34,7 +34,8 @@ const FAULTS: [(&str, &str, &str); 6] = [
     ),
 ];
 
-pub(crate) fn broken_paths(table: &mut Table) -> Result<()> {
+/// Each run has a new cluster, because a path that has failed repeatedly stays suspect for minutes.
+fn start() -> Result<Cluster> {
     let cluster = Cluster::up(HOSTS)?;
     for (network, flags) in [("plain", ""), ("secret", " --encrypted")] {
         cluster.weft(1, &format!("network create {network}{flags}"))?;
@@ -55,8 +56,12 @@ pub(crate) fn broken_paths(table: &mut Table) -> Result<()> {
             )?;
         }
     }
+    Ok(cluster)
+}
+
+pub(crate) fn broken_paths(table: &mut Table) -> Result<()> {
     for (name, network, packets) in FAULTS {
-        let runs = (0..RUNS).map(|_| suffer(&cluster, network, packets));
+        let runs = (0..RUNS).map(|_| suffer(&start()?, network, packets));
         let runs: Vec<Outcome> = runs.collect::<Result<_>>()?;
         let listed = Vec::from_iter(runs.iter().map(|it| it.listed));
         let lost = Vec::from_iter(runs.iter().map(|it| it.last_loss));
@@ -78,8 +83,7 @@ fn suffer(cluster: &Cluster, network: &str, packets: &str) -> Result<Outcome> {
         let shown = serde_json::to_string(&findings)?;
         anyhow::Ok(shown.contains("h4") && shown.contains("h5"))
     };
-    let healed = Duration::from_secs(300);
-    weft_cluster_tests::eventually_within(healed, "the path works", || {
+    eventually("the path works", || {
         ensure!(!is_listed()?);
         Ok(())
     })?;
