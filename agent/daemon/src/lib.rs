@@ -306,6 +306,8 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
     tasks.spawn("idle services", expiring);
     let naming = api::runtime_containers::keep_names(daemon.clone(), stop.clone());
     tasks.spawn("missing names", naming);
+    let joining = api::pod_networks::keep(daemon.clone(), stop.clone());
+    tasks.spawn("networks for pods", joining);
     tasks.spawn(
         "former host ports",
         api::portmap::take_over(daemon.clone(), stop.clone()),

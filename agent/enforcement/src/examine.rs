@@ -100,6 +100,7 @@ impl Enforcer {
         let rows = view.endpoints.values().filter(|row| row.node == node);
         GatewayPolicy::new(
             view,
+            &EndpointIndex::of(view),
             policies,
             rows,
             LocalFacts {

@@ -116,7 +116,9 @@ impl PolicyPlane {
                 }
             };
             self.dirty.networks.extend(row.map(|row| row.network));
-            self.dirty.gateway |= row.is_some_and(|row| Some(row.node) == local);
+            let network = row.and_then(|row| before.networks.get(&row.network));
+            self.dirty.gateway |= row.is_some_and(|row| Some(row.node) == local)
+                || network.is_some_and(|it| it.driver.is_for_pods());
         }
     }
 
@@ -168,7 +170,7 @@ impl PolicyPlane {
                 inventory: &self.inventory,
                 resolvers: &name_servers(),
             };
-            let policy = GatewayPolicy::new(view, &self.policies, rows, local);
+            let policy = GatewayPolicy::new(view, index, &self.policies, rows, local);
             let gaps = gaps::of_rows(view, &policy);
             (Arc::new(policy), gaps)
         });
@@ -184,6 +186,10 @@ impl PolicyPlane {
                     false,
                 );
             }
+            // No other table filters the first packets of a pod.
+            let has_pods = gateway
+                .as_ref()
+                .is_some_and(|(policy, _)| !policy.pod_devices.is_empty());
             if let Some((policy, gaps)) = gateway {
                 if is_first && policy.restricted().any(|it| it.guard.audits()) {
                     kernel.ledger.restarted = Some(Instant::now().into_std());
@@ -192,7 +198,7 @@ impl PolicyPlane {
                 kernel.gateway.want(policy, gaps, &dirty.containers);
             }
             // `close_new_legs` extends the rules, so it must know them.
-            if is_first {
+            if is_first || has_pods {
                 kernel.gateway.apply(&mut kernel.ledger, false);
             }
         })

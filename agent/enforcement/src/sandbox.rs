@@ -17,7 +17,7 @@ use weft_netns::rtnl::Rtnl;
 use weft_netns::{EntryState, NamespaceIdentity, Netns};
 use weft_overlay::fast::FastPath;
 use weft_policy::sandbox::SandboxPolicy;
-use weft_policy::table::sandbox::{PortSelection, bridge_table, ports_in};
+use weft_policy::table::sandbox::{PortSelection, bridge_table, isolating_table, ports_in};
 
 use self::connections::{adopt, expire_resets, revise};
 use crate::denials::{DenialLedger, RecordReader, Sighting};
@@ -155,6 +155,13 @@ impl SandboxEnforcer {
             .restrict(&self.network.to_string(), &restricted | &closed);
         if restricted.is_empty() && closed.is_empty() {
             return self.remove(&netns, &mut rtnl);
+        }
+        if let Some(router) = policy.as_ref().and_then(|it| it.router.as_ref()) {
+            let ports = PortSelection {
+                enforced: restricted,
+                closed,
+            };
+            return self.write(&netns, isolating_table(router, &ports), verify);
         }
         self.changes.ops += tracking.start(&netns, &mut rtnl)?;
         // A running container keeps its connections: they are tracked first, and its port is restricted last.

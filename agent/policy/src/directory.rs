@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use weft_model::{Endpoint, Network, View};
+use weft_model::{Endpoint, EndpointIndex, Network, NodeId, View};
 use weft_overlay::Mac;
 
 use crate::peer::lasting_addresses;
@@ -61,7 +61,8 @@ impl Directory {
 
     /// Whether it describes only machines, and no network of containers.
     pub(crate) fn is_external(&self) -> bool {
-        matches!(self.rest, Party::Outside)
+        let is_network = |(_, owner): &(IpNet, Party)| matches!(owner, Party::Unknown(_));
+        matches!(self.rest, Party::Outside) && !self.ranges.iter().any(is_network)
     }
 
     /// Describes a network with these endpoints.
@@ -99,6 +100,30 @@ impl Directory {
             ranges: subnets.chain(routes).collect(),
             rest: unknown,
         }
+    }
+
+    /// Describes the networks for pods, and everything that their hosts route to.
+    pub(crate) fn of_pods(view: &View, index: &EndpointIndex) -> Self {
+        let mut all = Self::all(Party::Outside);
+        for network in view.networks.values().filter(|it| it.driver.is_for_pods()) {
+            let own = Self::of_network(view, network, index.endpoints(network.id));
+            all.exact.extend(own.exact);
+            all.ranges.extend(own.ranges);
+        }
+        all
+    }
+
+    /// Omits the containers of other nodes.
+    pub(crate) fn without_remote(&self, node: NodeId) -> Self {
+        let mut local = self.clone();
+        local.exact.retain(|_, party| party.remote(node).is_none());
+        local
+    }
+
+    /// Returns the containers of other nodes, once for each address.
+    pub(crate) fn remote(&self, node: NodeId) -> impl Iterator<Item = (IpAddr, &Identity)> {
+        let all = self.exact.iter();
+        all.filter_map(move |(address, party)| Some((*address, party.remote(node)?)))
     }
 
     /// Returns the owner of an address, with the address.

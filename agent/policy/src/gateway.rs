@@ -1,6 +1,7 @@
 //! Policy of gateway interfaces: egress, published ports and the host's programs.
 //!
 //! A gateway interface is one whose other end is on the host: on weft's gateway, on Docker's, or on another of its bridges.
+//! The interface of a pod counts too, because the host routes all its packets.
 
 mod passage;
 mod rules;
@@ -10,7 +11,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::plugin::{DockerContainer, DockerPort, Inventory};
-use weft_model::{CONTAINER_NAME, Endpoint, EndpointKind, LABEL_TASK, NodeId, SourceMode, View};
+use weft_model::{
+    CONTAINER_NAME, Endpoint, EndpointIndex, EndpointKind, LABEL_TASK, NodeId, SourceMode, View,
+};
+use weft_overlay::Mac;
 
 pub use self::passage::{Directories, Passage};
 pub use self::rules::{Crossing, DockerLink, GatewayRules, Interface, Owner, TrackedFlow};
@@ -64,6 +68,18 @@ impl GuardedContainer {
     /// Returns its endpoints, or its stand-in.
     pub fn rows(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
         self.identities.iter().map(|it| &it.endpoint)
+    }
+
+    /// Returns its addresses on networks for pods.
+    pub fn pod_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let pods = self.identities.iter().filter(|it| {
+            let network = it.network.as_ref();
+            network.is_some_and(|network| network.driver.is_for_pods())
+        });
+        pods.flat_map(|it| {
+            let link_local = Mac(it.endpoint.mac.0).link_local().into();
+            it.endpoint.addresses().chain([link_local])
+        })
     }
 
     /// Whether Docker gives it its gateway interface.
@@ -126,7 +142,7 @@ impl GuardedContainer {
                 .collect();
         }
         // The clients of Docker's proxy are judged at the host's ports, as soon as those are known.
-        if self.docker.is_some() {
+        if self.docker.is_some() || interface == Interface::Pod {
             return BTreeSet::new();
         }
         let ports = self.rows().flat_map(|row| ports_of_docker(&row.labels));
@@ -187,12 +203,17 @@ pub struct GatewayPolicy {
     pub directories: Directories,
     /// See [`Inventory::bridges`].
     pub named_bridges: BTreeSet<String>,
+    /// The host's interfaces in networks for pods.
+    pub pod_devices: BTreeSet<String>,
+    /// The pods of other nodes that may deny a connection, by their addresses.
+    pub remote_pods: BTreeMap<IpAddr, Owner>,
 }
 
 impl GatewayPolicy {
     /// `rows` are the endpoints of the node.
     pub fn new<'a>(
         view: &View,
+        index: &EndpointIndex,
         policies: &PolicySet,
         rows: impl Iterator<Item = &'a Arc<Endpoint>>,
         local: LocalFacts<'_>,
@@ -224,15 +245,51 @@ impl GatewayPolicy {
                     ..container
                 }))
             });
+        let directories = Directories::new(view, index, local.node);
+        let hosts = index.endpoints_on(local.node).filter(|row| {
+            let network = view.networks.get(&row.network);
+            row.kind == EndpointKind::Host && network.is_some_and(|it| it.driver.is_for_pods())
+        });
+        let pod_devices = BTreeSet::from_iter(hosts.map(|row| row.ifname.clone()));
+        let remote_pods = if pod_devices.is_empty() {
+            BTreeMap::new()
+        } else {
+            remote_pods(&directories, policies, local.node)
+        };
         Self {
             containers: guarded.collect(),
-            directories: Directories::new(view, local.node),
+            pod_devices,
+            remote_pods,
+            directories,
             named_bridges: local.inventory.bridges.clone(),
         }
+    }
+
+    /// Returns the addresses of this node's containers on networks for pods.
+    pub fn local_pods(&self) -> impl Iterator<Item = IpAddr> {
+        self.containers.iter().flat_map(|it| it.pod_addresses())
     }
 
     /// Returns the containers whose gateway interfaces need rules.
     pub fn restricted(&self) -> impl Iterator<Item = &Arc<GuardedContainer>> {
         self.containers.iter().filter(|it| it.is_restricted())
     }
+}
+
+fn remote_pods(
+    directories: &Directories,
+    policies: &PolicySet,
+    node: NodeId,
+) -> BTreeMap<IpAddr, Owner> {
+    let remote = directories.of(Passage::ToPod).remote(node);
+    let guarded = remote.filter_map(|(address, identity)| {
+        let pod = Arc::new(GuardedContainer::new(
+            policies,
+            vec![identity.clone()],
+            &[],
+        )?);
+        let filters = pod.guard.filters(Direction::From);
+        filters.then(|| (address, Owner::new(&pod, Interface::Pod)))
+    });
+    guarded.collect()
 }

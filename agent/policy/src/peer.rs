@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use weft_api::types::{FlowPeer, PeerKind};
 use weft_model::protocol::BRIDGE_POLICIES;
-use weft_model::{Network, Node, View};
+use weft_model::{Network, Node, NodeId, View};
 
 use crate::Identity;
 use crate::identity::{Match, Stack};
@@ -49,6 +49,14 @@ impl Party {
         Self::NodeClient {
             name: node.name.clone(),
             addresses: lasting_addresses(view, node).collect(),
+        }
+    }
+
+    /// Returns the container, unless it is on this node.
+    pub(crate) fn remote(&self, node: NodeId) -> Option<&Identity> {
+        match self {
+            Self::Container(identity) if identity.endpoint.node != node => Some(identity),
+            _ => None,
         }
     }
 

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use weft_model::{EndpointIndex, Network, NodeId, View};
+use weft_model::{Endpoint, EndpointIndex, EndpointKind, Network, NodeId, View};
 use weft_netns::Family;
 use weft_overlay::names;
 
@@ -33,6 +33,8 @@ pub struct SandboxPolicy {
     /// The endpoints of other nodes that may deny a connection, by their addresses.
     pub(crate) remote: BTreeMap<IpAddr, Arc<RemoteEndpoint>>,
     pub(crate) classes: Classes,
+    /// The host's port on a network for pods. The host's table then applies the policies.
+    pub router: Option<String>,
 }
 
 #[derive(Debug)]
@@ -95,7 +97,12 @@ impl SandboxPolicy {
                 },
             );
         }
+        let is_router = |row: &&Endpoint| {
+            network.driver.is_for_pods() && row.node == node && row.kind == EndpointKind::Host
+        };
+        let router = index.endpoints(network.id).find(is_router);
         (!restricted.is_empty()).then(|| Self {
+            router: router.map(|row| names::port(&row.id.to_string())),
             network: network.clone(),
             remote: remote_endpoints(&directory, policies, node, &mut classes),
             directory,
@@ -144,17 +151,11 @@ fn remote_endpoints(
     node: NodeId,
     classes: &mut Classes,
 ) -> BTreeMap<IpAddr, Arc<RemoteEndpoint>> {
-    let mut senders = directory.clone();
-    let is_remote =
-        |party: &Party| matches!(party, Party::Container(it) if it.endpoint.node != node);
-    let remote = BTreeMap::from_iter(senders.exact.extract_if(.., |_, party| is_remote(party)));
+    let senders = directory.without_remote(node);
     let mut by_endpoint = BTreeMap::new();
-    let guarded = remote.into_iter().filter_map(|(address, party)| {
-        let Party::Container(identity) = party else {
-            return None;
-        };
+    let guarded = directory.remote(node).filter_map(|(address, identity)| {
         let endpoint = by_endpoint.entry(identity.endpoint.id).or_insert_with(|| {
-            let guard = policies.guard(std::slice::from_ref(&identity));
+            let guard = policies.guard(std::slice::from_ref(identity));
             guard.filters(Direction::From).then(|| {
                 let class = classes.add_remote(&guard, &senders);
                 Arc::new(RemoteEndpoint { guard, class })

@@ -6,7 +6,7 @@ use weft_model::{NetworkId, View};
 use weft_overlay::EndpointChanges;
 
 use super::services::LocalNode;
-use super::{Dirty, device, has_interface, hosts, local_endpoint, mac, remote};
+use super::{Dirty, device, has_interface, local_endpoint, mac, remote};
 
 /// Returns the changes of each [`sandbox`](super::sandbox) in which only endpoints differ. Adds networks that must be
 /// translated as a whole to `dirty`.
@@ -28,7 +28,7 @@ pub fn endpoint_changes(
         let has_rebooted = is_local && is_attached && row.attachment.boot_id != here.boot_id;
         // Routed endpoints depend on each other.
         let network = view.networks.get(&row.network).filter(|network| {
-            !hosts::is_routed(network) && device(&network.driver).is_none() && !has_rebooted
+            !network.driver.is_routed() && device(&network.driver).is_none() && !has_rebooted
         });
         let Some(network) = network else {
             dirty.networks.insert(row.network);

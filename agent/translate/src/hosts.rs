@@ -1,5 +1,5 @@
 //! Networks whose hosts have endpoints of their own: derives the routes that a host forwards on, and the
-//! routes of endpoints on networks without tunnels.
+//! routes of endpoints on routed networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -7,21 +7,17 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_model::{Driver, Endpoint, EndpointKind, Network, NetworkId, NodeId, View};
 use weft_overlay::StaticRoute;
-use weft_overlay::router::{Hop, RouterSpec};
+use weft_overlay::gateway::Family;
+use weft_overlay::router::{Hop, PodNetwork, RouterSpec};
 
 use super::EndpointIndex;
 
-/// Whether traffic between endpoints is routed by their hosts instead of tunnelled.
-pub(super) fn is_routed(network: &Network) -> bool {
-    network.driver == Driver::HostGw
-}
-
-/// Whether this node routes packets for endpoints on networks without tunnels.
+/// Whether this node routes packets for the endpoints of a network.
 pub fn forwards<'a>(view: &View, mut here: impl Iterator<Item = &'a Endpoint>) -> bool {
     here.any(|row| {
         view.networks
             .get(&row.network)
-            .is_some_and(|network| is_routed(network))
+            .is_some_and(|network| network.driver.is_routed())
     })
 }
 
@@ -38,11 +34,24 @@ pub fn router(view: &View, index: &EndpointIndex, local: NodeId) -> RouterSpec {
             continue;
         };
         let passes = spec.devices.entry(host.ifname.clone()).or_default();
-        if !is_routed(network) {
+        if !network.driver.is_routed() {
             continue;
         }
         passes.extend(network.subnets.iter().map(|subnet| subnet.cidr));
         passes.extend(network.routes.iter().map(|route| route.destination));
+        if network.driver.is_for_pods() {
+            let here = endpoints.iter().filter(|row| row.node == local);
+            let pods = PodNetwork {
+                local: here.flat_map(|row| row.addresses()).collect(),
+                is_internal: network.settings.internal,
+            };
+            spec.pods.insert(host.ifname.clone(), pods);
+            if let Some(node) = view.nodes.get(&local) {
+                spec.addresses.extend(&node.addresses);
+                spec.addresses.extend([node.addr.ip(), node.data_path_addr]);
+            }
+            continue;
+        }
         for row in endpoints.iter().filter(|row| row.node != local) {
             let Some(node) = view.nodes.get(&row.node) else {
                 continue;
@@ -75,7 +84,10 @@ pub fn blocked(
         .nodes
         .get(&local)
         .map(|node| node.data_path_addr.to_string());
-    let networks = view.networks.values().filter(|network| is_routed(network));
+    let networks = view
+        .networks
+        .values()
+        .filter(|network| network.driver == Driver::HostGw);
     for network in networks.filter(|_| !apart.is_empty()) {
         let endpoints: Vec<&Endpoint> = index.endpoints(network.id).collect();
         if host_of(&endpoints, local).is_none() {
@@ -125,7 +137,11 @@ pub(super) fn routes(
     if endpoint.kind == EndpointKind::Host {
         let here =
             { endpoints.iter() }.filter(|row| row.node == endpoint.node && row.id != endpoint.id);
-        return here.flat_map(|row| to_own(network, row)).collect();
+        let mut routes: BTreeSet<_> = here.flat_map(|row| to_own(network, row)).collect();
+        if network.driver.is_for_pods() {
+            routes.extend(through_tunnels(network, endpoint, endpoints));
+        }
+        return routes;
     }
     let Some(host) = host_of(endpoints, endpoint.node) else {
         return BTreeSet::new();
@@ -133,12 +149,43 @@ pub(super) fn routes(
     let own: Vec<IpNet> = routes_via(network, endpoint).map(|(to, _)| to).collect();
     let subnets = network.subnets.iter().map(|subnet| subnet.cidr);
     let others = { network.routes.iter() }.map(|route| route.destination);
-    let all = subnets.chain(others.filter(|to| !own.contains(to)));
-    let by_host = all.filter_map(|destination| {
+    let mut all: Vec<IpNet> = subnets
+        .chain(others.filter(|to| !own.contains(to)))
+        .collect();
+    // Services have addresses that weft does not know. Docker sets the default route of its containers itself.
+    if network.driver.is_for_pods() && !matches!(endpoint.kind, EndpointKind::Docker { .. }) {
+        all.extend(Family::ALL.map(Family::everything));
+    }
+    let by_host = all.into_iter().filter_map(|destination| {
         let via = Some(address_for(host, destination)?);
         Some(StaticRoute { destination, via })
     });
     by_host.collect()
+}
+
+/// Returns a host's routes to the other hosts of a network for pods, and through them to their pods. A packet then passes
+/// both hosts in each direction, so that either can translate its addresses.
+fn through_tunnels(
+    network: &Network,
+    host: &Endpoint,
+    endpoints: &[&Endpoint],
+) -> Vec<StaticRoute> {
+    let remote = endpoints.iter().filter(|row| row.node != host.node);
+    let (hosts, pods): (Vec<&Endpoint>, Vec<&Endpoint>) =
+        remote.partition(|row| row.kind == EndpointKind::Host);
+    let hosts: BTreeMap<NodeId, &Endpoint> = hosts.into_iter().map(|row| (row.node, row)).collect();
+    let on_link = network.subnets.iter().map(|subnet| StaticRoute {
+        destination: subnet.cidr,
+        via: None,
+    });
+    let mut routes: Vec<StaticRoute> = on_link.collect();
+    for pod in pods {
+        routes.extend(pod.addresses().map(IpNet::from).filter_map(|destination| {
+            let via = Some(address_for(hosts.get(&pod.node)?, destination)?);
+            Some(StaticRoute { destination, via })
+        }));
+    }
+    routes
 }
 
 /// Returns a host's routes to a local endpoint and to the ranges behind it. For IPv4, the endpoint is its own
@@ -255,6 +302,37 @@ mod tests {
             panic!("{lines:?}");
         };
         assert!(line.starts_with("no traffic with "), "{line}");
+    }
+
+    #[test]
+    fn routes_of_pods_lead_through_both_hosts() {
+        let mut view = with_hosts(Driver::PodOverlay(()));
+        Arc::make_mut(view.networks.get_mut(&NETWORK).unwrap())
+            .routes
+            .clear();
+        let index = EndpointIndex::of(&view);
+        let made = sandbox(&view, &index, NETWORK, HERE).unwrap();
+        let routes = |number| shown(&made.locals[&endpoint(number, 1, 1).id.to_string()].routes);
+        assert_eq!(
+            routes(2),
+            [
+                "route to 0.0.0.0/0 via 10.0.1.10",
+                "route to 10.0.1.0/24 via 10.0.1.10"
+            ]
+        );
+        assert_eq!(
+            routes(10),
+            [
+                "route to 10.0.1.0/24",
+                "route to 10.0.1.2/32 via 10.0.1.2",
+                "route to 10.0.1.3/32 via 10.0.1.11",
+                "route to 10.0.1.5/32 via 10.0.1.5"
+            ]
+        );
+        let router = router(&view, &index, HERE);
+        assert!(router.routes.is_empty());
+        let local = [2, 5, 10].map(|last| IpAddr::from([10, 0, 1, last]));
+        assert_eq!(router.pods["wfhaaa"].local, local.into());
     }
 
     #[test]

@@ -287,7 +287,7 @@ fn local_endpoint(
     endpoint: &Endpoint,
     endpoints: &[&Endpoint],
 ) -> LocalEndpoint {
-    let routed = hosts::is_routed(network);
+    let routed = network.driver.is_routed();
     let handover = handover(endpoint);
     LocalEndpoint {
         netns: netns(&endpoint.attachment),
@@ -309,7 +309,7 @@ fn local_endpoint(
 
 /// Addresses of an endpoint's interface, with their prefix lengths.
 pub fn interface_addresses(network: &Network, endpoint: &Endpoint) -> Vec<IpNet> {
-    if hosts::is_routed(network) {
+    if network.driver.is_routed() {
         return hosts::addresses(endpoint);
     }
     let addresses = endpoint.addresses();

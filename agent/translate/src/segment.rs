@@ -57,7 +57,11 @@ pub fn device(driver: &Driver) -> Option<SegmentDevice> {
             IpvlanMode::L3s => IpVlanMode::L3S,
         })),
         Driver::Vlan(_) => Some(SegmentDevice::Macvlan(MacVlanMode::Bridge)),
-        Driver::Overlay | Driver::HostOverlay | Driver::Bridge | Driver::HostGw => None,
+        Driver::Overlay
+        | Driver::HostOverlay
+        | Driver::PodOverlay(())
+        | Driver::Bridge
+        | Driver::HostGw => None,
     }
 }
 

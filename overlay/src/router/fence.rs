@@ -1,18 +1,15 @@
 //! Packet filter between the host's interfaces in networks and all other interfaces.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use ipnet::IpNet;
 use weft_netns::nft::condition::{destination_is, has_any, is_device, source_is, state};
 use weft_netns::nft::{
     Chain, CompareOp, CtKey, Expr, Hook, MetaKey, Register, Rule, TableContent, priority,
 };
 
-use super::{DEVICE_PREFIX, TABLE};
+use super::{DEVICE_PREFIX, RouterSpec, TABLE, pods};
 use crate::names::ENCRYPTED_MESH;
 
-const FORWARD: &str = "forward";
-const REFUSED: &str = "refused";
+pub(super) const FORWARD: &str = "forward";
+pub(super) const REFUSED: &str = "refused";
 const R: Register = Register::R1;
 
 /// Returns the desired content of the table:
@@ -30,7 +27,10 @@ const R: Register = Register::R1;
 /// chain wfh1 { ip saddr 10.0.1.0/24 goto wfh1-to; goto refused }
 /// chain wfh1-to { ip daddr 10.0.1.0/24 accept; goto refused }
 /// ```
-pub(super) fn content(devices: &BTreeMap<String, BTreeSet<IpNet>>) -> TableContent {
+///
+/// `uplink` is the interface with the host's data-path address.
+pub(super) fn content(spec: &RouterSpec, uplink: Option<&str>) -> TableContent {
+    let devices = &spec.devices;
     let chain = |name: &str| Chain::new(TABLE, name);
     let rule = |chain: &str, exprs| Rule::new(TABLE, chain, exprs);
     let refused = || vec![Expr::goto(REFUSED)];
@@ -60,6 +60,13 @@ pub(super) fn content(devices: &BTreeMap<String, BTreeSet<IpNet>>) -> TableConte
     // ICMP errors about packets that a host could not forward.
     let is_related = has_any(CtKey::STATE, state::RELATED);
     rules.push(rule(FORWARD, ending(is_related.into(), Expr::ACCEPT)));
+    let mut content = TableContent {
+        chains,
+        rules,
+        ..TableContent::default()
+    };
+    pods::add(&mut content, spec, uplink);
+    let rules = &mut content.rules;
     for device in devices.keys() {
         for key in [MetaKey::INPUT_NAME, MetaKey::OUTPUT_NAME] {
             let is_device = is_device(key, device).into();
@@ -75,11 +82,7 @@ pub(super) fn content(devices: &BTreeMap<String, BTreeSet<IpNet>>) -> TableConte
         rules.push(rule(FORWARD, ending(conditions.concat(), Expr::ACCEPT)));
     }
     rules.push(rule(FORWARD, refused()));
-    TableContent {
-        chains,
-        rules,
-        ..TableContent::default()
-    }
+    content
 }
 
 /// `iifname != "wfh*"`, or `oifname`.

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::IpAddr;
 
+use nix::net::if_::if_indextoname;
+use weft_netns::Netns;
 use weft_netns::engine::{self, ApplyError, Objects, Place, Reconciler, Session, State, Step};
+use weft_netns::rtnl::Rtnl;
 
 use super::plan::{Uplink, objects};
 use super::{PROTOCOL, RouterSpec, link_local};
@@ -52,6 +55,18 @@ fn read(session: &mut Session, local: Option<IpAddr>) -> Result<(Objects, Option
     }
     objects.routes = session.routes(&Place::Host, PROTOCOL)?;
     Ok((objects, uplink))
+}
+
+/// Returns the name of the interface that has an address.
+pub(super) fn device_of(address: Option<IpAddr>) -> Result<Option<String>, String> {
+    let host = Netns::current().map_err(|e| e.to_string())?;
+    let addresses = Rtnl::open(&host)?.interface_addresses();
+    let addresses = addresses.map_err(|e| e.to_string())?;
+    let own = addresses
+        .iter()
+        .find(|(_, net)| Some(net.addr()) == address);
+    let name = own.and_then(|(index, _)| if_indextoname(*index).ok());
+    Ok(name.map(|name| name.to_string_lossy().into_owned()))
 }
 
 /// Whether [`link_local`] generated an address.

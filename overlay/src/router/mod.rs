@@ -12,10 +12,13 @@
 //! Packets stay within one network: a packet filter (table [`TABLE`]) drops packets between the host's
 //! interfaces in networks and any other interface. A sender on the nodes' segment that uses an address of the
 //! network counts as an endpoint, because its packets are indistinguishable from an endpoint's.
+//!
+//! A network for pods is the exception ([`PodNetwork`]): the host is its gateway.
 
 mod fence;
 mod kernel;
 mod plan;
+mod pods;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -25,6 +28,7 @@ use ipnet::IpNet;
 use weft_netns::Netns;
 use weft_netns::nft::OwnedTable;
 
+pub use self::pods::PodNetwork;
 use crate::ApplyError;
 
 /// Name of the packet filter's table.
@@ -51,6 +55,10 @@ pub struct RouterSpec {
     pub routes: BTreeMap<IpNet, Hop>,
     /// The host's interfaces in networks, each with the prefixes that may communicate through it.
     pub devices: BTreeMap<String, BTreeSet<IpNet>>,
+    /// Those of `devices` that lead to networks for pods.
+    pub pods: BTreeMap<String, PodNetwork>,
+    /// The host's addresses, if it has `pods`. Local containers reach pods through ports at these addresses only.
+    pub addresses: BTreeSet<IpAddr>,
 }
 
 /// Next hop to a prefix behind another node.
@@ -123,7 +131,12 @@ impl Router {
             table.remove().map_err(|e| e.to_string())?;
             return Ok(usize::from(there));
         }
-        let done = table.reconcile(&fence::content(&spec.devices));
+        let uplink = if spec.pods.is_empty() {
+            None
+        } else {
+            kernel::device_of(spec.local)?
+        };
+        let done = table.reconcile(&fence::content(spec, uplink.as_deref()));
         let ops = done.map_err(|e| e.to_string())?.ops;
         self.table = Some(table);
         Ok(ops)

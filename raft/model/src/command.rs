@@ -15,12 +15,12 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
-pub use self::network::{NetworkChange, NetworkSpec, SubnetSpec};
+pub use self::network::{HostSpec, NetworkChange, NetworkSpec, SubnetSpec};
 pub use self::outcome::{CommandResult, Object, Outcome, Refusal, RefusalKind};
 use crate::codec::{self, OLDEST_VERSION, since};
 use crate::protocol::{
     ADDRESS_RANGES, ENCRYPTED_PORTS, FLOATING_IPS, GROWING_NETWORKS, HISTORIES, HOST_PORTS,
-    POLICIES, REPLICAS, REQUESTS, SITES, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
+    POD_NETWORKS, POLICIES, REPLICAS, REQUESTS, SITES, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
 };
 use crate::rows::name::{is_alias, is_name, is_plain};
 use crate::rows::{
@@ -179,6 +179,8 @@ pub enum Command {
     RemoveFloatingIp(#[serde(serialize_with = "since::always::<13, _, _>")] IpAddr),
     /// Changes [`Cluster::encryption`].
     SetEncryption(#[serde(serialize_with = "since::always::<14, _, _>")] EncryptionChange),
+    /// Creates a host's endpoint on a network for pods, or updates its namespace.
+    AttachHost(#[serde(serialize_with = "since::always::<14, _, _>")] Box<HostSpec>),
 }
 
 impl Command {
@@ -214,6 +216,8 @@ impl Command {
         let needs_host_ports = match self {
             Self::SetUnlockKey(_) => return 8,
             Self::SetEncryption(_) => return SITES,
+            Self::AttachHost(_) => return POD_NETWORKS,
+            Self::CreateNetwork(spec) if spec.driver.is_for_pods() => return POD_NETWORKS,
             Self::UpdateNode { change, .. }
                 if change.public_addr.is_some() || change.readiness.is_some() =>
             {

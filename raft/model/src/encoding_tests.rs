@@ -308,6 +308,12 @@ fn commands() -> Vec<Command> {
         Command::PutFloatingIp(Box::new(floating_ip("192.0.2.100"))),
         Command::RemoveFloatingIp([192, 0, 2, 100].into()),
         Command::SetEncryption(crate::command::EncryptionChange::Begin),
+        Command::AttachHost(Box::new(crate::command::HostSpec {
+            id: endpoint_spec(1, 1, "").id,
+            network: network_id(1),
+            node: endpoint_spec(1, 1, "").node,
+            attachment: endpoint_spec(1, 1, "").attachment,
+        })),
     ]
 }
 
@@ -344,6 +350,7 @@ fn name(command: &Command) -> &'static str {
         Command::PutFloatingIp(_) => "PutFloatingIp",
         Command::RemoveFloatingIp(_) => "RemoveFloatingIp",
         Command::SetEncryption(_) => "SetEncryption",
+        Command::AttachHost(_) => "AttachHost",
     }
 }
 

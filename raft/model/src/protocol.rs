@@ -94,3 +94,6 @@ pub const SITES: u16 = 14;
 
 /// Volumes move, services are rebalanced, and nodes announce their shutdown.
 pub const UPKEEP: u16 = 14;
+
+/// Overlay networks can be the pod network of Kubernetes.
+pub const POD_NETWORKS: u16 = 14;

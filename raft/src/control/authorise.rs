@@ -146,6 +146,7 @@ pub(super) fn command(
             false => Err("a manager may do this only for itself".to_owned()),
         },
         Command::UpdateNode { id, .. } | Command::RemoveNode { id } => own(node, role, *id, view),
+        Command::AttachHost(spec) => own(node, role, spec.node, view),
         Command::CreateEndpoint(spec) | Command::RestoreHost(spec) => {
             own(node, role, spec.node, view)?;
             let made = spec.new_service.as_ref();

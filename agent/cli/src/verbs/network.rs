@@ -171,8 +171,8 @@ pub(super) async fn cni(
         .is_some_and(|value| value == "true");
     if !has_access && network.driver != "host-gw" {
         weft_base::terminal::warn(&format!(
-            "hosts do not reach the containers of network {}, so a kubelet's probes fail; for Kubernetes, create an \
-             overlay network with --opt host-access=true",
+            "hosts do not reach the containers of network {}, so health probes fail; create an overlay network \
+             with --opt host-access=true, or with --opt kubernetes=true for the pods of Kubernetes",
             network.name
         ));
     }

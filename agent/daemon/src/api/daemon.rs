@@ -39,6 +39,7 @@ use super::findings::Findings;
 use super::former::FormerAddresses;
 use super::numbers::GATHERINGS;
 use super::paths::OtherPaths;
+use super::pod_networks::JoinFailures;
 use crate::events::EventBroadcaster;
 use crate::task_report::TaskReader;
 
@@ -75,6 +76,7 @@ pub(crate) struct Daemon {
     pub(super) probes: watch::Receiver<health::ProbeCounters>,
     /// Former addresses of this node's endpoints.
     pub(crate) former: FormerAddresses,
+    pub(super) join_failures: JoinFailures,
     /// Files that the agent shares with the plugins.
     pub(super) records: Records,
     /// Tests the paths to other nodes.
@@ -155,6 +157,7 @@ impl Daemon {
             passes: parts.passes,
             probes: parts.probes,
             former: FormerAddresses::open(&config.data_dir),
+            join_failures: JoinFailures::default(),
             records: Records::of(&config.socket),
             tunnels: parts.tunnels,
             findings: Findings::default(),

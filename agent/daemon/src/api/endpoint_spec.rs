@@ -142,7 +142,7 @@ fn complete_spec(
     })
 }
 
-fn host_attachment() -> Result<Attachment, ApiError> {
+pub(super) fn host_attachment() -> Result<Attachment, ApiError> {
     let failed = |error: &dyn Display| {
         ApiError::failed(format!(
             "cannot identify this host's network namespace: {error}"
@@ -158,7 +158,10 @@ fn host_attachment() -> Result<Attachment, ApiError> {
 }
 
 /// Refuses a network with IPv6 on a host without: its endpoints would have addresses that do not work.
-fn check_ipv6(network: &weft_model::Network, host_has_ipv6: bool) -> Result<(), ApiError> {
+pub(super) fn check_ipv6(
+    network: &weft_model::Network,
+    host_has_ipv6: bool,
+) -> Result<(), ApiError> {
     if host_has_ipv6 || !network.has(weft_model::IpFamily::V6) {
         return Ok(());
     }

@@ -29,6 +29,7 @@ mod observe;
 mod own_ports;
 mod paths;
 mod plugin;
+pub(crate) mod pod_networks;
 mod policies;
 pub(super) mod portmap;
 mod reserve;

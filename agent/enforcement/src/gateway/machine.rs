@@ -167,6 +167,7 @@ impl GatewayMachine {
             .map(IpNet::from);
         let sources = own
             .chain(host.bridges.values().flatten().copied())
+            .chain(policy.local_pods().map(IpNet::from))
             .chain([LOOPBACK]);
         let rules = GatewayRules {
             host_addresses: host.addresses.clone(),
@@ -177,6 +178,8 @@ impl GatewayMachine {
                 .cloned()
                 .chain([DOCKER_GATEWAY.to_owned()])
                 .collect(),
+            pod_devices: policy.pod_devices.clone(),
+            remote_pods: policy.remote_pods.clone(),
             ..GatewayRules::new(policy.directories.clone().with_local(sources))
         };
         let mut plan = GatewayPlan {
@@ -189,6 +192,10 @@ impl GatewayMachine {
         for container in policy.restricted() {
             let known = &self.examined[&key(container)];
             plan.add_leg(container, host);
+            for address in container.pod_addresses() {
+                let owner = Owner::new(container, Interface::Pod);
+                plan.rules.claim(address, owner);
+            }
             plan.add_docker_links(container, &known.links, known.is_starting(container, now));
             plan.add_announced(container, host);
             let own = known.awaited(container, now);

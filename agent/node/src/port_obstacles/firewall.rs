@@ -7,7 +7,7 @@ use weft_encrypt::datapath::ESP_PORT;
 use weft_encrypt::host::TAP;
 use weft_host::facts::MESH_IF;
 use weft_model::cause::{Advice, Cause};
-use weft_model::{Driver, Node, NodeId, View};
+use weft_model::{Node, NodeId, View};
 use weft_netns::Family;
 use weft_overlay::gateway::layout::HOST_END as GATEWAY_IF;
 use weft_overlay::host::firewall::{
@@ -24,7 +24,7 @@ pub(super) struct Needs {
     pub(super) tunnels: Option<u16>,
     /// The port at which the firewall sees decrypted packets, if there are any.
     pub(super) inner: Option<u16>,
-    /// Whether the cluster has a `host-gw` network.
+    /// Whether the cluster has a network whose packets the hosts route.
     pub(super) routed: bool,
 }
 
@@ -43,7 +43,7 @@ impl Needs {
             routed: view
                 .networks
                 .values()
-                .any(|network| network.driver == Driver::HostGw),
+                .any(|network| network.driver.is_routed()),
         })
     }
 }

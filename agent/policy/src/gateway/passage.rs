@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use weft_model::{NodeId, View};
+use weft_model::{EndpointIndex, NodeId, View};
 use weft_overlay::gateway::layout::mesh6;
 
 use crate::{Direction, Directory, Party};
@@ -25,10 +25,17 @@ pub enum Passage {
     Masked,
     /// From a client to Docker's proxy, which serves IPv6, the host itself and the containers of the same bridge.
     Proxied,
+    /// From a pod to the destination that the host has chosen, such as the backend of a Service.
+    FromPod,
+    /// From any client to a pod.
+    ToPod,
+    /// From a restricted pod to the pod of another node, whose denials apply here too. Otherwise this node would track
+    /// the connection, and take the other pod's own forbidden packets for replies.
+    ToRemotePod,
 }
 
 impl Passage {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Egress,
         Self::ToHost,
         Self::Published,
@@ -36,12 +43,15 @@ impl Passage {
         Self::Meshed,
         Self::Masked,
         Self::Proxied,
+        Self::FromPod,
+        Self::ToPod,
+        Self::ToRemotePod,
     ];
 
     /// Returns the direction of the lists that apply.
     pub fn direction(self) -> Direction {
         match self {
-            Self::Egress | Self::ToHost => Direction::To,
+            Self::Egress | Self::ToHost | Self::FromPod => Direction::To,
             _ => Direction::From,
         }
     }
@@ -57,10 +67,14 @@ pub struct Directories {
     published: Directory,
     meshed: Directory,
     masked: Directory,
+    /// Knows the endpoints of the networks for pods.
+    pods: Directory,
+    /// Knows only those on this node.
+    local_pods: Directory,
 }
 
 impl Directories {
-    pub(crate) fn new(view: &View, node: NodeId) -> Self {
+    pub(crate) fn new(view: &View, index: &EndpointIndex, node: NodeId) -> Self {
         let both = |address: Option<Ipv4Addr>| {
             address
                 .into_iter()
@@ -74,7 +88,10 @@ impl Directories {
             masked.assign(both(row.ingress), &Party::Masked);
         }
         meshed.assign(both(view.returning_address()), &this);
+        let pods = Directory::of_pods(view, index);
         Self {
+            local_pods: pods.without_remote(node),
+            pods,
             this,
             beyond: Directory::beyond_host(view),
             host: Directory::all(Party::Host(
@@ -111,6 +128,8 @@ impl Directories {
             Passage::Published | Passage::Proxied => &self.published,
             Passage::Meshed => &self.meshed,
             Passage::Masked => &self.masked,
+            Passage::FromPod | Passage::ToPod => &self.pods,
+            Passage::ToRemotePod => &self.local_pods,
         }
     }
 }

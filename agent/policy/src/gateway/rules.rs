@@ -20,6 +20,8 @@ pub enum Interface {
     DockerGateway,
     /// On another of Docker's bridges, whose containers reach each other unfiltered.
     DockerBridge,
+    /// On a network for pods.
+    Pod,
 }
 
 impl Interface {
@@ -70,7 +72,7 @@ impl Owner {
 
     /// Returns the ports to which Docker's proxy connects, for clients that have passed [`Passage::Proxied`].
     pub(crate) fn relayed_ports(&self) -> impl Iterator<Item = Port> {
-        let ports = if self.interface == Interface::Leg {
+        let ports = if matches!(self.interface, Interface::Leg | Interface::Pod) {
             &[]
         } else {
             self.container.docker_ports()
@@ -99,6 +101,10 @@ pub struct GatewayRules {
     pub host_addresses: BTreeSet<IpAddr>,
     /// Docker's bridges.
     pub bridges: BTreeSet<String>,
+    /// The host's interfaces in networks for pods.
+    pub pod_devices: BTreeSet<String>,
+    /// The pods of other nodes that may deny a connection.
+    pub remote_pods: BTreeMap<IpAddr, Owner>,
     /// The owner of each address; `None` closes it.
     pub owners: BTreeMap<IpAddr, Option<Owner>>,
     /// The ports that Docker publishes, by their number on the host.
@@ -158,6 +164,8 @@ impl GatewayRules {
             directories,
             host_addresses: BTreeSet::new(),
             bridges: BTreeSet::new(),
+            pod_devices: BTreeSet::new(),
+            remote_pods: BTreeMap::new(),
             owners: BTreeMap::new(),
             docker_ports: BTreeMap::new(),
             pinned: BTreeMap::new(),
@@ -201,6 +209,9 @@ impl GatewayRules {
     ) -> Option<Crossing<'_>> {
         match passage.direction() {
             _ if passage == Passage::Proxied => self.proxied(client, server, port),
+            _ if passage == Passage::ToRemotePod => {
+                Some(self.crossing(self.remote_pods.get(&server)?, passage, client, port))
+            }
             Direction::From => Some(self.crossing(self.owner(server)?, passage, client, port)),
             Direction::To => Some(self.crossing(self.owner(client)?, passage, server, port)),
         }
@@ -213,12 +224,27 @@ impl GatewayRules {
         let (owner, target) = (self.owner(flow.client.ip())?, flow.target.ip());
         let passage = if target.is_multicast() || self.is_local(target) {
             Passage::ToHost
+        } else if owner.interface == Interface::Pod {
+            return Some(self.leaving_pod(owner, flow));
         } else if owner.neighbours.is_some_and(|it| it.contains(&target)) {
             return None;
         } else {
             Passage::Egress
         };
         Some(self.crossing(owner, passage, target, port))
+    }
+
+    fn leaving_pod<'a>(&'a self, owner: &'a Owner, flow: TrackedFlow) -> Crossing<'a> {
+        let port = Port {
+            protocol: flow.protocol,
+            number: flow.server.port(),
+        };
+        let passage = if self.is_local(flow.server.ip()) {
+            Passage::ToHost
+        } else {
+            Passage::FromPod
+        };
+        self.crossing(owner, passage, flow.server.ip(), port)
     }
 
     fn entering(&self, flow: TrackedFlow) -> Option<Crossing<'_>> {
@@ -244,6 +270,8 @@ impl GatewayRules {
             Passage::Masked
         } else if is_of_host {
             Passage::FromHost
+        } else if owner.interface == Interface::Pod {
+            Passage::ToPod
         } else if flow.is_meshed {
             Passage::Meshed
         } else {

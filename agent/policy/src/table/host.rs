@@ -4,6 +4,7 @@
 //! bridges, [another table](super::docker) does. [`GatewayRules::crossings`] must choose the same passages.
 
 mod elements;
+mod pods;
 
 use weft_netns::Family;
 use weft_netns::nft::condition::tcp::SYN;
@@ -26,6 +27,7 @@ const GROUP_ROUTES: [u32; 3] = [3, 4, 5];
 
 /// The host's interfaces towards containers.
 pub(super) const GATEWAYS: &str = "gateways";
+const REJECT: &str = "reject-client";
 const NEIGHBOURS: &str = "neighbours";
 const RELAYED: &str = "relayed";
 const MASKED: &str = "masked-ports";
@@ -54,6 +56,9 @@ impl Passage {
             Self::Meshed => "meshed",
             Self::Masked => "masked",
             Self::Proxied => PROXIED,
+            Self::FromPod => "from-pod",
+            Self::ToPod => "to-pod",
+            Self::ToRemotePod => "to-remote-pod",
         }
     }
 
@@ -92,7 +97,8 @@ impl Record {
 pub fn inet_table(rules: &GatewayRules) -> TableContent {
     let mut table = elements::of(rules);
     table.map(GATEWAYS, &[KeyType::DEVICE], MapTarget::Nothing);
-    for name in rules.bridges.iter().map(String::as_str).chain([HOST_END]) {
+    let devices = rules.bridges.union(&rules.pod_devices);
+    for name in devices.map(String::as_str).chain([HOST_END]) {
         table.element(GATEWAYS, device_key(name), MapData::Other);
     }
     for family in Family::ALL {
@@ -103,8 +109,12 @@ pub fn inet_table(rules: &GatewayRules) -> TableContent {
         );
     }
     add_hold(&mut table, rules);
-    add_leaving(&mut table);
-    add_entering(&mut table);
+    let has_pods = !rules.pod_devices.is_empty();
+    add_leaving(&mut table, has_pods);
+    add_entering(&mut table, has_pods);
+    if has_pods {
+        pods::add_checks(&mut table, &rules.pod_devices);
+    }
     add_input(&mut table);
     table.content
 }
@@ -248,23 +258,29 @@ fn add_entry(table: &mut TableBuilder, direction: Direction, passages: &[Passage
         &[&is_tcp(), &lacks_syn, std::slice::from_ref(refusal)],
     );
     for passage in passages {
-        for family in Family::ALL {
-            table.class_map(&named(passage.chain(), family), KeyType::address(family));
-            table.rule(
-                passage.chain(),
-                &[&is_family(family), &passage.classify(family)],
-            );
-        }
-        table.check(&passage.check(), refusal);
+        add_passage(table, *passage, refusal);
     }
 }
 
-fn add_leaving(table: &mut TableBuilder) {
-    const REJECT: &str = "reject-client";
+fn add_passage(table: &mut TableBuilder, passage: Passage, refusal: &Expr) {
+    for family in Family::ALL {
+        table.class_map(&named(passage.chain(), family), KeyType::address(family));
+        table.rule(
+            passage.chain(),
+            &[&is_family(family), &passage.classify(family)],
+        );
+    }
+    table.check(&passage.check(), refusal);
+}
+
+fn add_leaving(table: &mut TableBuilder, has_pods: bool) {
     add_entry(table, Direction::To, &LEAVING, &Expr::goto(REJECT));
     let chain = &Direction::To.to_string();
     for kind in [ROUTE_LOCAL].into_iter().chain(GROUP_ROUTES) {
         table.rule(chain, &[&has_route(kind), &Passage::ToHost.goto()]);
+    }
+    if has_pods {
+        pods::defer(table, chain);
     }
     table.rule(chain, &[&Passage::Egress.goto()]);
     table.chain(REJECT);
@@ -284,7 +300,7 @@ fn add_leaving(table: &mut TableBuilder) {
     table.rule(REJECT, &[&[Expr::RejectPort]]);
 }
 
-fn add_entering(table: &mut TableBuilder) {
+fn add_entering(table: &mut TableBuilder, has_pods: bool) {
     add_entry(table, Direction::From, &ENTERING, &Expr::DROP);
     let chain = &Direction::From.to_string();
     let is_own = [
@@ -310,6 +326,10 @@ fn add_entering(table: &mut TableBuilder) {
         }
     }
     table.rule(chain, &[&is_of_host, &Passage::FromHost.goto()]);
+    if has_pods {
+        let is_to_pod = pods::is_pod_device(MetaKey::OUTPUT_NAME);
+        table.rule(chain, &[&is_to_pod, &Passage::ToPod.goto()]);
+    }
     // Each entry node has a zone.
     table.rule(
         chain,

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use weft_netns::nft::condition::{has_any, has_none, is_family, is_frame_of, is_tcp, state, tcp};
+use weft_netns::nft::condition::{
+    has_any, has_none, is_device, is_family, is_frame_of, is_tcp, state, tcp,
+};
 use weft_netns::nft::{
     CtKey, Expr, Hook, KeyType, MapData, MapTarget, MetaKey, PayloadBase, TableContent, device_key,
     device_name, priority,
@@ -152,6 +154,33 @@ fn add_rules(table: &mut TableBuilder, source: StateSource) {
         );
     }
     table.rule(FORWARD, &[&finish]);
+}
+
+/// Returns the table of family `bridge` on a network for pods. Restricted pods exchange frames only with the port of
+/// their host, which applies the policies.
+pub fn isolating_table(router: &str, ports: &PortSelection) -> TableContent {
+    let mut table = TableBuilder::new(is_frame_of);
+    let all = &Direction::From.to_string();
+    for set in [all, SENDERS] {
+        table.map(set, &[KeyType::DEVICE], MapTarget::Nothing);
+    }
+    for port in ports.enforced.union(&ports.closed) {
+        table.element(all, device_key(port), MapData::Other);
+    }
+    for port in &ports.enforced {
+        table.element(SENDERS, device_key(port), MapData::Other);
+    }
+    table.filter(FORWARD, Hook::FORWARD, PRIORITY);
+    for (own, other) in [
+        (MetaKey::INPUT_NAME, MetaKey::OUTPUT_NAME),
+        (MetaKey::OUTPUT_NAME, MetaKey::INPUT_NAME),
+    ] {
+        let is_enforced = [R.meta(own), R.is_in(SENDERS)];
+        let is_routed = is_device(other, router);
+        table.rule(FORWARD, &[&is_enforced, &is_routed, &[Expr::ACCEPT]]);
+        table.rule(FORWARD, &[&[R.meta(own), R.is_in(all), Expr::DROP]]);
+    }
+    table.content
 }
 
 /// Returns the table of family `inet` for [`StateSource::Netfilter`].

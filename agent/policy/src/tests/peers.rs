@@ -28,8 +28,12 @@ fn label(view: &mut View, number: u8, pairs: &[(&str, &str)]) {
 fn at_gateway(view: &View, interface: Interface, passage: Passage, address: &str) -> [Outcome; 2] {
     let container =
         GuardedContainer::new(&PolicySet::of(view), vec![identity(view, 4)], &[]).unwrap();
-    let directories = Directories::new(view, NodeId::new([1; 10]))
-        .with_local(["172.18.0.0/16".parse().unwrap()].into_iter());
+    let directories = Directories::new(
+        view,
+        &weft_model::EndpointIndex::of(view),
+        NodeId::new([1; 10]),
+    )
+    .with_local(["172.18.0.0/16".parse().unwrap()].into_iter());
     let [client, server] = container.ends(
         interface,
         passage.direction(),

@@ -103,6 +103,8 @@ pub fn egress(view: &View, row: &Endpoint) -> &'static [Family] {
         // Docker sets the default route for IPv4 itself, and would fail if there was one. Its gateway has no IPv6.
         EndpointKind::Docker { .. } if row.ipv6.is_some() => &[Family::V6],
         EndpointKind::Docker { .. } => &[],
+        // Its default route leads through the network.
+        _ if network.is_some_and(|network| network.driver.is_for_pods()) => &[],
         _ => &Family::ALL,
     }
 }

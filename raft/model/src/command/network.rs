@@ -9,9 +9,12 @@ use serde::{Deserialize, Serialize};
 #[cfg(doc)]
 use super::Command;
 use crate::codec::since;
+use crate::rows::{
+    Attachment, Driver, EndpointId, Labels, NetworkId, NetworkSettings, NetworkSettingsChange,
+    NodeId, Route, Vni,
+};
 #[cfg(doc)]
 use crate::rows::{Cluster, Network};
-use crate::rows::{Driver, Labels, NetworkId, NetworkSettings, NetworkSettingsChange, Route, Vni};
 
 /// Network to create.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,4 +145,17 @@ pub struct SubnetSpec {
     pub gateway: Option<IpAddr>,
     /// See [`Subnet::range`](crate::rows::Subnet::range).
     pub range: Option<IpNet>,
+}
+
+/// A host for [`Command::AttachHost`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostSpec {
+    /// ID of the endpoint, unless the host has one already.
+    pub id: EndpointId,
+    /// The network.
+    pub network: NetworkId,
+    /// The host's node.
+    pub node: NodeId,
+    /// Its network namespace.
+    pub attachment: Attachment,
 }

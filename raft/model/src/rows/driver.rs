@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub use options::{Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
 use options::{Options, listed};
 
+use crate::codec::since;
+
 /// Network driver: how the endpoints of a network are connected. Variants are only ever appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Driver {
@@ -25,6 +27,8 @@ pub enum Driver {
     HostGw,
     /// Like `Overlay`, with the endpoints' hosts attached as well.
     HostOverlay,
+    /// Like `HostOverlay`, for Kubernetes: every host is attached, and routes the packets of its endpoints.
+    PodOverlay(#[serde(serialize_with = "since::always::<14, _, _>")] ()),
 }
 
 impl Driver {
@@ -44,8 +48,7 @@ impl Driver {
             "ipvlan" => Self::Ipvlan(Ipvlan::read(&mut options)?),
             "vlan" => Self::Vlan(Vlan::read(&mut options)?),
             "host-gw" => Self::HostGw,
-            _ if options.host_access()? => Self::HostOverlay,
-            _ => Self::Overlay,
+            _ => options.overlay()?,
         };
         options.finish()?;
         Ok(driver)
@@ -76,7 +79,7 @@ impl Driver {
     /// The name that [`Driver::new`] accepts.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Overlay | Self::HostOverlay => "overlay",
+            Self::Overlay | Self::HostOverlay | Self::PodOverlay(()) => "overlay",
             Self::Bridge => "bridge",
             Self::Macvlan(_) => "macvlan",
             Self::Ipvlan(_) => "ipvlan",
@@ -91,6 +94,7 @@ impl Driver {
             Self::Bridge | Self::HostGw => BTreeMap::new(),
             Self::Overlay => options::host_access(false),
             Self::HostOverlay => options::host_access(true),
+            Self::PodOverlay(()) => options::of_pods(),
             Self::Macvlan(options) => options.list(),
             Self::Ipvlan(options) => options.list(),
             Self::Vlan(options) => options.list(),
@@ -99,13 +103,26 @@ impl Driver {
 
     /// Whether nodes exchange frames through tunnels, which have a VNI and can be encrypted.
     pub fn has_tunnels(&self) -> bool {
-        matches!(self, Self::Overlay | Self::HostOverlay)
+        matches!(
+            self,
+            Self::Overlay | Self::HostOverlay | Self::PodOverlay(())
+        )
     }
 
     /// Whether each host with endpoints on a network is an endpoint too, through which host and containers
     /// reach each other.
     pub fn has_hosts(&self) -> bool {
-        matches!(self, Self::HostOverlay | Self::HostGw)
+        *self == Self::HostOverlay || self.is_routed()
+    }
+
+    /// Whether all packets between endpoints pass the routing of their hosts.
+    pub fn is_routed(&self) -> bool {
+        *self == Self::HostGw || self.is_for_pods()
+    }
+
+    /// Whether the network has `--opt kubernetes=true`.
+    pub fn is_for_pods(&self) -> bool {
+        *self == Self::PodOverlay(())
     }
 
     /// Whether endpoints of different nodes are isolated from each other.
@@ -147,7 +164,11 @@ impl Driver {
     /// The parent interface on each node, if the driver uses one.
     pub fn parent(&self) -> Option<&str> {
         match self {
-            Self::Overlay | Self::HostOverlay | Self::Bridge | Self::HostGw => None,
+            Self::Overlay
+            | Self::HostOverlay
+            | Self::PodOverlay(())
+            | Self::Bridge
+            | Self::HostGw => None,
             Self::Macvlan(options) => Some(&options.parent),
             Self::Ipvlan(options) => Some(&options.parent),
             Self::Vlan(options) => Some(&options.parent),

@@ -23,9 +23,7 @@ impl State {
         check_spec(spec)?;
         let network = self.known_network(spec.network)?;
         self.known_node(spec.node)?;
-        let members = self.index.members.get(&network.id).ok_or_else(|| {
-            not_found(format_args!("network {} has no address pool", network.name))
-        })?;
+        let members = self.members_of(network)?;
         self.check_endpoint(network, members, spec)?;
         if let Some(service) = spec.service {
             self.check_membership(network, service)?;
@@ -78,6 +76,12 @@ impl State {
         Ok(CommandDecision::new(Object::Endpoint(endpoint), changes))
     }
 
+    pub(super) fn members_of(&self, network: &Network) -> Result<&NetworkIndex, Refusal> {
+        let members = self.index.members.get(&network.id);
+        members
+            .ok_or_else(|| not_found(format_args!("network {} has no address pool", network.name)))
+    }
+
     /// A new task gets no requests until its node releases it.
     fn first_hold(&self, spec: &EndpointSpec) -> Option<Hold> {
         let is_task = self.is_own_task(spec.node, &spec.labels, spec.service);
@@ -119,10 +123,20 @@ impl State {
         spec: &EndpointSpec,
     ) -> Result<(), Refusal> {
         self.check_name(network, members, &spec.name)?;
-        if self.view.endpoints.contains_key(&spec.id) {
+        self.check_endpoint_room(network, members, spec.id)?;
+        self.check_namespace(network, (spec.node, &spec.attachment))
+    }
+
+    /// Checks whether the cluster and the network can have a further endpoint with this ID.
+    pub(super) fn check_endpoint_room(
+        &self,
+        network: &Network,
+        members: &NetworkIndex,
+        id: EndpointId,
+    ) -> Result<(), Refusal> {
+        if self.view.endpoints.contains_key(&id) {
             return Err(conflict(format_args!(
-                "endpoint id {} is already taken; generate another",
-                spec.id
+                "endpoint id {id} is already taken; generate another"
             )));
         }
         if self.view.endpoints.len() >= limits::ENDPOINTS {
@@ -138,7 +152,7 @@ impl State {
                 limits::ENDPOINTS_PER_NETWORK
             )));
         }
-        self.check_namespace(network, (spec.node, &spec.attachment))
+        Ok(())
     }
 
     /// Checks whether no endpoint of the network has a name.

@@ -1,4 +1,5 @@
-//! Endpoints of the hosts themselves, which exist while the network has other endpoints on the host.
+//! Endpoints of the hosts themselves. On a network for pods, they last as long as the network. Elsewhere, they exist
+//! while the network has other endpoints on the host.
 
 use std::mem::replace;
 use std::net::IpAddr;
@@ -6,9 +7,9 @@ use std::sync::Arc;
 
 use super::endpoint::free_mac;
 use super::index::NetworkIndex;
-use super::refuse::in_use;
-use super::{State, address, check};
-use crate::command::{EndpointSpec, Refusal};
+use super::refuse::{in_use, invalid};
+use super::{CommandDecision, Object, State, address, check, cost};
+use crate::command::{EndpointSpec, HostSpec, Refusal};
 use crate::limits;
 use crate::protocol::WRITTEN_NAMES;
 use crate::rows::name::{is_alias, is_name, is_plain};
@@ -38,46 +39,91 @@ impl State {
         let Some(attachment) = spec.host.as_ref().filter(|_| network.driver.has_hosts()) else {
             return Ok(None);
         };
-        check::attachment(attachment)?;
-        let (revision, node) = (endpoint.revision, self.node_name(endpoint.node));
-        if let Some(there) = self.host_on(network.id, endpoint.node) {
+        let host = HostSpec {
+            id: EndpointId::new(endpoint.id.bytes().map(|byte| !byte)),
+            network: network.id,
+            node: endpoint.node,
+            attachment: attachment.clone(),
+        };
+        self.changed_host(endpoint.revision, &host, members, Some(endpoint), held)
+    }
+
+    pub(super) fn attach_host(
+        &self,
+        index: Revision,
+        spec: &HostSpec,
+    ) -> Result<CommandDecision, Refusal> {
+        let network = self.known_network(spec.network)?;
+        self.known_node(spec.node)?;
+        if !network.driver.is_for_pods() {
+            return Err(invalid(format_args!(
+                "hosts join network {} only with a container; attach one instead",
+                network.name
+            )));
+        }
+        let members = self.members_of(network)?;
+        if self.host_on(spec.network, spec.node).is_none() {
+            self.check_endpoint_room(network, members, spec.id)?;
+        }
+        let Some(host) = self.changed_host(index, spec, members, None, &[])? else {
+            return Ok(CommandDecision::new(Object::None, Vec::new()));
+        };
+        self.check_room(cost::of_endpoint(&host))?;
+        let changes = vec![Change::Endpoint(Arc::new(host))];
+        Ok(CommandDecision::new(Object::None, changes))
+    }
+
+    /// Returns a host's new or updated endpoint; `None` if nothing needs to change. `beside` is an endpoint that the same
+    /// request creates.
+    fn changed_host(
+        &self,
+        revision: Revision,
+        spec: &HostSpec,
+        members: &NetworkIndex,
+        beside: Option<&Endpoint>,
+        held: &[IpAddr],
+    ) -> Result<Option<Endpoint>, Refusal> {
+        check::attachment(&spec.attachment)?;
+        let (network, node) = (self.known_network(spec.network)?, self.node_name(spec.node));
+        if let Some(there) = self.host_on(network.id, spec.node) {
             let mut host = Endpoint {
-                attachment: attachment.clone(),
+                attachment: spec.attachment.clone(),
                 ..Endpoint::clone(there)
             };
             // Earlier protocols could not derive a name from every node's.
             if self.is_at(WRITTEN_NAMES) {
-                let names = self.host_names(members, host.id, node, Some(endpoint));
+                let names = self.host_names(members, host.id, node, beside);
                 rename(&mut host, names);
             }
             return Ok((host != **there).then_some(Endpoint { revision, ..host }));
         }
-        let held: Vec<IpAddr> = held.iter().copied().chain(endpoint.addresses()).collect();
+        let mut held = held.to_vec();
+        held.extend(beside.into_iter().flat_map(Endpoint::addresses));
         let assigned = |family| match network.has(family) {
             true => address::free(&self.view, network, members, family, &held).map(Some),
             false => Ok(None),
         };
         let ipv4 = assigned(IpFamily::V4)?.and_then(address::v4);
         let ipv6 = assigned(IpFamily::V6)?.and_then(address::v6);
-        let id = EndpointId::new(endpoint.id.bytes().map(|byte| !byte));
+        let id = spec.id;
         let mac = match (ipv4, ipv6) {
             (Some(ipv4), _) => MacAddr::from_ipv4(ipv4),
             (None, ipv6) => free_mac(members, ipv6.unwrap_or(std::net::Ipv6Addr::UNSPECIFIED)),
         };
         let network_id: String = network.id.to_string().chars().take(IFNAME_ID).collect();
-        let (name, alias) = self.host_names(members, id, node, Some(endpoint));
+        let (name, alias) = self.host_names(members, id, node, beside);
         Ok(Some(Endpoint {
             id,
             name: name.unwrap_or_else(|| format!("{NAME_PREFIX}{id}")),
             network: network.id,
-            node: endpoint.node,
+            node: spec.node,
             ipv4,
             ipv6,
             mac,
             ifname: format!("{IFNAME_PREFIX}{network_id}"),
             aliases: alias.into_iter().collect(),
             labels: Labels::new(),
-            attachment: attachment.clone(),
+            attachment: spec.attachment.clone(),
             kind: EndpointKind::Host,
             service: None,
             weight: 0,
@@ -149,7 +195,14 @@ impl State {
         let mut others = { self.on(endpoint.network, endpoint.node) }
             .filter(|other| other.id != host.id && other.id != endpoint.id);
         let other = others.next();
+        let is_lasting = self.is_lasting(host);
         match other {
+            Some(other) if endpoint.id == host.id && is_lasting => Err(in_use(format_args!(
+                "endpoint {} routes the packets of {}, and is removed with network {}",
+                host.name,
+                other.name,
+                self.network_name(host.network)
+            ))),
             Some(other) if endpoint.id == host.id => Err(in_use(format_args!(
                 "endpoint {} connects the host to network {} and is removed with the last other \
                  endpoint on its node; {} still exists",
@@ -157,9 +210,15 @@ impl State {
                 self.network_name(host.network),
                 other.name
             ))),
-            None if endpoint.id != host.id => Ok(Some(host.id)),
+            None if endpoint.id != host.id && !is_lasting => Ok(Some(host.id)),
             _ => Ok(None),
         }
+    }
+
+    /// Whether this is a host's endpoint that needs no container beside it.
+    pub(super) fn is_lasting(&self, row: &Endpoint) -> bool {
+        let network = self.view.networks.get(&row.network);
+        row.kind == EndpointKind::Host && network.is_some_and(|it| it.driver.is_for_pods())
     }
 
     pub(super) fn host_on(&self, network: NetworkId, node: NodeId) -> Option<&Arc<Endpoint>> {

@@ -215,6 +215,7 @@ impl State {
             Command::RemoveService { id } => self.remove_service(index, *id),
             Command::ExpireService(id) => Ok(self.expire_service(*id)),
             Command::RestoreService(spec, vips) => self.restore_service(index, spec, vips),
+            Command::AttachHost(spec) => self.attach_host(index, spec),
             Command::RestoreHost(spec) => self.restore_host(index, spec),
             Command::UpdateEndpoint { id, change } => self.update_endpoint(index, *id, change),
             Command::SetBackends(heard) => self.set_backends(index, heard),

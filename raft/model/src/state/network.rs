@@ -49,6 +49,7 @@ impl State {
         subnet::check_aux(&network)?;
         check_mtu(&network)?;
         route::change(&mut network, &[], &spec.routes)?;
+        check_pods(&network)?;
         let network = Arc::new(network);
         self.check_room(cost::of_network(&network))?;
         let mut changes = vec![Change::Network(network.clone())];
@@ -211,6 +212,7 @@ impl State {
         self.grow(&mut network, change)?;
         check_mtu(&network)?;
         route::change(&mut network, &change.routes_remove, &change.routes_add)?;
+        check_pods(&network)?;
         for key in &change.labels_remove {
             network.labels.remove(key);
         }
@@ -306,11 +308,12 @@ impl State {
             true => self.leave_ingress(index, network)?,
             false => Vec::new(),
         };
-        if let Some(members) = self.index.members.get(&id)
-            && let Some(example) = members.names.values().next()
-            && let Some(example) = self.view.endpoints.get(example)
-        {
-            let count = members.names.len();
+        let members = self.index.members.get(&id).into_iter();
+        let ids = members.flat_map(|members| members.names.values());
+        let rows = ids.filter_map(|id| self.view.endpoints.get(id));
+        let (hosts, others): (Vec<_>, Vec<_>) = rows.partition(|row| self.is_lasting(row));
+        if let Some(example) = others.first() {
+            let count = others.len();
             return Err(in_use(format_args!(
                 "network {} has {count} endpoint{} (such as {} on node {}); detach {} first",
                 network.name,
@@ -330,6 +333,7 @@ impl State {
                 network.name
             )));
         }
+        changes.extend(hosts.iter().map(|row| Change::EndpointGone(row.id)));
         changes.push(Change::NetworkGone(id));
         Ok(CommandDecision::new(
             Object::Network(network.clone()),
@@ -384,6 +388,23 @@ fn check_settings(
             "it carries no multicast traffic",
         ),
     ])
+}
+
+/// Hosts route to the pods' own addresses only, and their policies identify pods by these.
+fn check_pods(network: &Network) -> Result<(), Refusal> {
+    let options = [
+        (network.ingress, "--ingress"),
+        (network.settings.multicast, "--multicast"),
+        (!network.routes.is_empty(), "--route"),
+        (!network.aux_addresses.is_empty(), "--aux-address"),
+    ];
+    match options.into_iter().find(|(is_set, _)| *is_set) {
+        Some((_, flag)) if network.driver.is_for_pods() => Err(invalid(format_args!(
+            "{flag} is not supported with --opt kubernetes=true, where hosts route each packet to one \
+             endpoint's own address; omit it, or use a further network"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Checks the other options that require a driver with tunnels.

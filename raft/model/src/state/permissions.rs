@@ -49,6 +49,7 @@ impl State {
             Command::CreateEndpoint(spec) | Command::RestoreHost(spec) => {
                 worker.may_create_endpoint(spec)
             }
+            Command::AttachHost(spec) => worker.may_use_network(self.known_network(spec.network)?),
             Command::UpdateEndpoint { id, change } => worker.may_change_endpoint(*id, change),
             Command::CreateService(spec) | Command::RestoreService(spec, _) => {
                 worker.may_create_service(spec)

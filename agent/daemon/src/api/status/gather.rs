@@ -8,7 +8,7 @@ use weft_overlay::guard::Guard;
 use super::{LocalState, status};
 use crate::api::daemon::{ASK_LEADER, Daemon};
 use crate::api::wait::AppliedMap;
-use crate::api::{source_filter, underlay};
+use crate::api::{pod_networks, source_filter, underlay};
 use crate::task_report;
 
 impl Daemon {
@@ -72,6 +72,8 @@ impl Daemon {
         let mut status = self.control.with_view(|view| status(&known, view));
         let of_underlay = underlay::problems(self, &status).await;
         status.problems.extend(of_underlay);
+        let of_pods = pod_networks::faults(self);
+        status.problems.extend(of_pods.into_iter().map(Into::into));
         self.add_floating_ips(&mut status);
         status.paths = self.own_paths();
         status

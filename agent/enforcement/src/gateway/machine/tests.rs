@@ -143,6 +143,7 @@ impl Lab {
         };
         let policy = GatewayPolicy::new(
             &self.view,
+            &weft_model::EndpointIndex::of(&self.view),
             &PolicySet::of(&self.view),
             self.view.endpoints.values(),
             local,

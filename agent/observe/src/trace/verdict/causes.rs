@@ -159,7 +159,11 @@ impl Evidence<'_> {
                 format!("{allow}; {list} shows the rules"),
             );
         };
-        let remedy = if rule.table.starts_with("weft") {
+        let remedy = if rule.table == weft_overlay::router::TABLE {
+            "hosts do not forward into a network; publish a port, or give the pods of Kubernetes a network with \
+             --opt kubernetes=true, whose Services are closed only to other containers"
+                .to_owned()
+        } else if rule.table.starts_with("weft") {
             "weft owns this rule; check the port's allow-from, and run 'weft doctor' there"
                 .to_owned()
         } else {

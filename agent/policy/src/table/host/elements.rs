@@ -11,7 +11,7 @@ use super::{
     DOCKER_PORTS, ENTERING, LEAVING, MASKED, NEIGHBOURS, PROVISIONAL, PROXIED, PROXIED_AT, RELAYED,
 };
 use crate::classes::{CLOSED, Classes};
-use crate::gateway::{GatewayRules, Owner, Passage};
+use crate::gateway::{GatewayRules, Interface, Owner, Passage};
 use crate::table::docker::{HELD, HELD_TO_HOST};
 use crate::table::{TableBuilder, named, port_key};
 use crate::{Direction, Port};
@@ -27,6 +27,7 @@ pub(super) fn of(rules: &GatewayRules) -> TableBuilder {
     for (address, owner) in &rules.owners {
         elements.add_address(*address, owner.as_ref());
     }
+    elements.add_remote_pods();
     elements.add_docker_ports();
     elements.add_held();
     elements.table
@@ -61,7 +62,12 @@ impl HostElements<'_> {
 
     fn add_address(&mut self, address: IpAddr, owner: Option<&Owner>) {
         let (family, key) = (Family::of(address), octets(address));
-        for passage in LEAVING.into_iter().chain(ENTERING) {
+        let mut passages = [&LEAVING[..], &ENTERING].concat();
+        let is_pod = owner.is_none_or(|owner| owner.interface == Interface::Pod);
+        if is_pod && !self.rules.pod_devices.is_empty() {
+            passages.extend([Passage::FromPod, Passage::ToPod]);
+        }
+        for passage in passages {
             let class = owner.map_or(CLOSED, |owner| self.class(owner, passage));
             self.assign(&named(passage.chain(), family), key.clone(), class);
         }
@@ -87,6 +93,16 @@ impl HostElements<'_> {
                 [subnet.network(), subnet.broadcast()].map(|it| [key.clone(), octets(it)].concat());
             self.table
                 .element(&named(NEIGHBOURS, family), first, MapData::RangeEnd(last));
+        }
+    }
+
+    fn add_remote_pods(&mut self) {
+        let passage = Passage::ToRemotePod;
+        for (address, owner) in &self.rules.remote_pods {
+            let senders = self.rules.directories.of(passage);
+            let class = self.classes.add_remote(&owner.container.guard, senders);
+            let map = named(passage.chain(), Family::of(*address));
+            self.assign(&map, octets(*address), class);
         }
     }
 

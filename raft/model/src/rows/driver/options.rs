@@ -4,6 +4,8 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use super::Driver;
+
 /// Options of driver `macvlan`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Macvlan {
@@ -72,11 +74,13 @@ const IPVLAN_MODES: [(&str, IpvlanMode); 3] = [
     ("l3", IpvlanMode::L3),
     ("l3s", IpvlanMode::L3s),
 ];
+const FLAGS: [(&str, bool); 2] = [("true", true), ("false", false)];
 const VLAN_IDS: RangeInclusive<u16> = 1..=4094;
 
 const PARENT: &str = "parent";
 const MODE: &str = "mode";
 const HOST_ACCESS: &str = "host-access";
+const KUBERNETES: &str = "kubernetes";
 const ID: &str = "id";
 
 impl Macvlan {
@@ -155,6 +159,11 @@ pub(super) fn host_access(is_there: bool) -> BTreeMap<String, String> {
     list([(HOST_ACCESS, is_there.to_string())])
 }
 
+/// Options of an overlay network for pods.
+pub(super) fn of_pods() -> BTreeMap<String, String> {
+    list([HOST_ACCESS, KUBERNETES].map(|key| (key, true.to_string())))
+}
+
 fn list<const N: usize>(options: [(&str, String); N]) -> BTreeMap<String, String> {
     options.map(|(key, value)| (key.to_owned(), value)).into()
 }
@@ -175,8 +184,18 @@ impl<'a> Options<'a> {
         }
     }
 
-    pub(super) fn host_access(&mut self) -> Result<bool, String> {
-        self.flag(HOST_ACCESS)
+    /// Reads the options of driver `overlay`.
+    pub(super) fn overlay(&mut self) -> Result<Driver, String> {
+        let host_access = self.choice(HOST_ACCESS, &FLAGS)?;
+        match (self.flag(KUBERNETES)?, host_access) {
+            (true, Some(false)) => Err(format!(
+                "option `{HOST_ACCESS}=false` contradicts `{KUBERNETES}=true`, because nodes must reach \
+                 their pods; omit it"
+            )),
+            (true, _) => Ok(Driver::PodOverlay(())),
+            (false, Some(true)) => Ok(Driver::HostOverlay),
+            (false, _) => Ok(Driver::Overlay),
+        }
     }
 
     fn take(&mut self, key: &'static str) -> Option<&'a str> {
@@ -196,7 +215,7 @@ impl<'a> Options<'a> {
     }
 
     fn flag(&mut self, key: &'static str) -> Result<bool, String> {
-        let value = self.choice(key, &[("true", true), ("false", false)])?;
+        let value = self.choice(key, &FLAGS)?;
         Ok(value.unwrap_or_default())
     }
 
@@ -249,7 +268,6 @@ pub(super) fn listed(names: &[&str], word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Driver;
     use super::*;
 
     fn given(text: &str) -> BTreeMap<String, String> {
@@ -291,6 +309,9 @@ mod tests {
         let defaults = read("macvlan", "parent=eth1", Macvlan::read).unwrap();
         assert_eq!(defaults.mode, MacvlanMode::Bridge);
         assert!(!defaults.host_access);
+        let pods = Driver::new("overlay", &given("kubernetes=true")).unwrap();
+        assert!(pods.is_for_pods());
+        assert_eq!(Driver::new("overlay", &pods.options()), Ok(pods));
     }
 
     #[test]
@@ -319,7 +340,12 @@ mod tests {
             ),
             (
                 Driver::new("overlay", &given("parent=a")).map(drop),
-                "driver overlay has no option `parent`; it accepts host-access",
+                "driver overlay has no option `parent`; it accepts host-access and kubernetes",
+            ),
+            (
+                Driver::new("overlay", &given("kubernetes=true host-access=false")).map(drop),
+                "option `host-access=false` contradicts `kubernetes=true`, because nodes must reach \
+                 their pods; omit it",
             ),
         ];
         for (refused, said) in refusals {

@@ -1,5 +1,6 @@
 use super::*;
-use crate::command::NodeChange;
+use crate::command::{HostSpec, NodeChange};
+use crate::protocol::POD_NETWORKS;
 use crate::rows::{Attachment, Driver, EndpointKind};
 
 /// Returns the host's own namespace during one boot.
@@ -151,4 +152,67 @@ fn renamed_host_keeps_former_names() {
     assert_eq!(hosts(&pair)[0].name, before);
     let refused = pair.refused(rename("a b"));
     assert!(refused.1.contains("is not a host name"), "{refused:?}");
+}
+
+fn upgraded(driver: Driver) -> ReplicatedState {
+    let mut pair = ReplicatedState::cluster();
+    pair.upgrade(POD_NETWORKS);
+    pair.network(NetworkSpec {
+        driver,
+        ..network_spec(1, "pods")
+    });
+    pair
+}
+
+fn attach_host(boot: &str) -> Command {
+    let spec = endpoint_spec(9, 1, "");
+    Command::AttachHost(Box::new(HostSpec {
+        id: spec.id,
+        network: spec.network,
+        node: spec.node,
+        attachment: host(boot).unwrap(),
+    }))
+}
+
+#[test]
+fn host_stays_in_a_network_for_pods() {
+    let mut pair = upgraded(Driver::PodOverlay(()));
+    pair.done(attach_host("boot"));
+    let [row] = hosts(&pair).try_into().unwrap();
+    assert_eq!(row.name, "host-h1");
+    let pod = pair.endpoint(beside(1, "a", "boot"));
+    let removal = || Command::RemoveNetwork { id: row.network };
+    let refused = pair.refused(removal());
+    assert!(
+        refused.1.contains("has 1 endpoint (such as a "),
+        "{refused:?}"
+    );
+    let refused = pair.refused(Command::RemoveEndpoint { id: row.id });
+    assert!(refused.1.contains("routes the packets of a"), "{refused:?}");
+    pair.done(Command::RemoveEndpoint { id: pod.id });
+    pair.done(attach_host("boot"));
+    assert_eq!(hosts(&pair), std::slice::from_ref(&row));
+
+    pair.done(attach_host("later"));
+    let [rebooted] = hosts(&pair).try_into().unwrap();
+    assert_eq!(rebooted.attachment.boot_id, "later");
+    assert_eq!((rebooted.id, rebooted.ipv4), (row.id, row.ipv4));
+    pair.done(removal());
+    assert!(pair.state.view().endpoints.is_empty());
+}
+
+#[test]
+fn host_joins_no_other_network_alone() {
+    let refused = upgraded(Driver::HostOverlay).refused(attach_host("boot"));
+    assert!(refused.1.contains("only with a container"), "{refused:?}");
+}
+
+#[test]
+fn networks_for_pods_need_their_protocol() {
+    let create = Command::CreateNetwork(Box::new(NetworkSpec {
+        driver: Driver::PodOverlay(()),
+        grows: Some(true),
+        ..network_spec(1, "pods")
+    }));
+    assert_eq!(create.protocol(), POD_NETWORKS);
 }

@@ -39,7 +39,7 @@ fn reaches(cluster: &Cluster, host: usize, from: Option<&str>, to: IpAddr) -> Re
 }
 
 /// Returns both addresses of an endpoint.
-fn addresses(cluster: &Cluster, endpoint: &str) -> Result<[IpAddr; 2]> {
+pub(super) fn addresses(cluster: &Cluster, endpoint: &str) -> Result<[IpAddr; 2]> {
     let row = cluster.json(1, &format!("endpoint inspect {endpoint}"))?;
     let read = |key: &str| -> Result<IpAddr> {
         Ok(row[key]
@@ -70,7 +70,7 @@ fn pair(options: &str, name: &str) -> Result<Cluster> {
 }
 
 /// Waits until both hosts have removed all state of their networks.
-fn nothing_left(cluster: &Cluster) -> Result<()> {
+pub(super) fn nothing_left(cluster: &Cluster) -> Result<()> {
     for host in 1..=2 {
         eventually(&format!("h{host} has removed it"), || {
             let links = cluster.sh(host, &["ip", "-o", "link"])?;

@@ -11,6 +11,7 @@ mod host_networks;
 mod macvlan;
 mod networks;
 mod path_mtu;
+mod pod_networks;
 mod underlays;
 
 /// Test cases of this folder.
@@ -28,5 +29,6 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     growth::CASES,
     networks::CASES,
     path_mtu::CASES,
+    pod_networks::CASES,
     underlays::CASES,
 ];
