@@ -173,11 +173,7 @@ impl GatewayEnforcer {
     }
 
     fn change(&mut self, ledger: &mut DenialLedger, verify: bool) -> Result<()> {
-        let Some(policy) = self
-            .wanted
-            .clone()
-            .filter(|it| it.restricted().next().is_some())
-        else {
+        let Some(policy) = self.wanted.clone().filter(|it| it.has_rules()) else {
             return self.remove();
         };
         let host = observe(&mut self.machine, &policy, &self.hub, verify)?;

@@ -270,6 +270,11 @@ impl GatewayPolicy {
         self.containers.iter().flat_map(|it| it.pod_addresses())
     }
 
+    /// Whether the host needs any rule.
+    pub fn has_rules(&self) -> bool {
+        self.restricted().next().is_some() || !self.remote_pods.is_empty()
+    }
+
     /// Returns the containers whose gateway interfaces need rules.
     pub fn restricted(&self) -> impl Iterator<Item = &Arc<GuardedContainer>> {
         self.containers.iter().filter(|it| it.is_restricted())
@@ -283,13 +288,11 @@ fn remote_pods(
 ) -> BTreeMap<IpAddr, Owner> {
     let remote = directories.of(Passage::ToPod).remote(node);
     let guarded = remote.filter_map(|(address, identity)| {
-        let pod = Arc::new(GuardedContainer::new(
-            policies,
-            vec![identity.clone()],
-            &[],
-        )?);
+        let mut pod = GuardedContainer::new(policies, vec![identity.clone()], &[])?;
+        // Its node's probes do not come this way.
+        pod.guard.prober = None;
         let filters = pod.guard.filters(Direction::From);
-        filters.then(|| (address, Owner::new(&pod, Interface::Pod)))
+        filters.then(|| (address, Owner::new(&Arc::new(pod), Interface::Pod)))
     });
     guarded.collect()
 }

@@ -39,5 +39,5 @@ pub use guard::Guard;
 pub use identity::Identity;
 pub use peer::{Party, Peer};
 pub use policy::{Policy, PolicySet, has_policies};
-pub use syntax::{PeerEntry, Selector};
+pub use syntax::{PeerEntry, Selector, is_private};
 pub use verdict::{End, Outcome, Verdict, final_verdict, likely_verdict, verdict};

@@ -53,7 +53,7 @@ pub(crate) const fn v6([a, b, c, d, e, f, g, h]: [u16; 8], length: u8) -> IpNet 
 }
 
 /// Whether a subnet lies within [`PRIVATE`].
-pub(crate) fn is_private(subnet: IpNet) -> bool {
+pub fn is_private(subnet: IpNet) -> bool {
     PRIVATE.iter().any(|private| private.contains(&subnet))
 }
 

@@ -21,6 +21,22 @@ pub fn forwards<'a>(view: &View, mut here: impl Iterator<Item = &'a Endpoint>) -
     })
 }
 
+/// Whether an endpoint's default route leads through its host's. Pods need that, because weft does not know the addresses
+/// of Services. Docker sets the default route of its containers itself.
+pub(super) fn has_default_route(network: &Network, row: &Endpoint) -> bool {
+    network.driver.is_for_pods()
+        && matches!(row.kind, EndpointKind::Attached | EndpointKind::Run { .. })
+}
+
+/// Returns an endpoint's addresses if it has the default route. Its published UDP ports then lead there. Otherwise all
+/// replies from these ports would leave through its leg, also those to the clients of a Service.
+pub(super) fn default_sources(view: &View, row: &Endpoint) -> Vec<IpAddr> {
+    match view.networks.get(&row.network) {
+        Some(network) if has_default_route(network, row) => row.addresses().collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// Returns the routing configuration of this node's host.
 pub fn router(view: &View, index: &EndpointIndex, local: NodeId) -> RouterSpec {
     let mut spec = RouterSpec {
@@ -152,8 +168,7 @@ pub(super) fn routes(
     let mut all: Vec<IpNet> = subnets
         .chain(others.filter(|to| !own.contains(to)))
         .collect();
-    // Services have addresses that weft does not know. Docker sets the default route of its containers itself.
-    if network.driver.is_for_pods() && !matches!(endpoint.kind, EndpointKind::Docker { .. }) {
+    if has_default_route(network, endpoint) {
         all.extend(Family::ALL.map(Family::everything));
     }
     let by_host = all.into_iter().filter_map(|destination| {

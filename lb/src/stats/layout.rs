@@ -264,6 +264,7 @@ mod tests {
             leg: "wfgw".to_owned(),
             leg_mark: 7,
             ports: [(Protocol::Udp, NonZeroU16::new(0x1234).unwrap())].into(),
+            ..StatsSpec::default()
         };
         let table = "weft-stats".to_owned();
         let sockets = true;

@@ -21,7 +21,7 @@ const REDIRECTED: &str = "redirected";
 impl StatsLayout {
     /// Whether there are ports to redirect, and the kernel supports it.
     pub(super) fn redirects(&self) -> bool {
-        self.sockets && !self.spec.ports.is_empty()
+        (self.sockets || !self.spec.default_sources.is_empty()) && !self.spec.ports.is_empty()
     }
 
     pub(super) fn redirect_chains(&self) -> Vec<Chain> {
@@ -30,22 +30,21 @@ impl StatsLayout {
         }
         let chain = Chain::new(&self.table, REDIRECT);
         let mut chains = vec![chain.at("nat", Hook::PREROUTING, priority::DESTINATION_NAT)];
-        chains.extend(self.has_udp().then(|| Chain::new(&self.table, REDIRECTED)));
+        chains.extend(self.refuses().then(|| Chain::new(&self.table, REDIRECTED)));
         chains
     }
 
-    fn has_udp(&self) -> bool {
-        self.spec
-            .ports
-            .iter()
-            .any(|(protocol, _)| *protocol == Protocol::Udp)
+    /// Whether the table has [`Self::refusal_rules`].
+    fn refuses(&self) -> bool {
+        let mut ports = self.spec.ports.iter();
+        self.sockets && ports.any(|(protocol, _)| *protocol == Protocol::Udp)
     }
 
     /// Refuses a redirected datagram without a socket, as the kernel would, but before its flow is recorded. A server
     /// that later listens at all addresses replies from the leg's. Its replies would never match that flow, and leave
     /// the host as egress.
     pub(super) fn refusal_rules(&self) -> Vec<(&'static str, Vec<Expr>)> {
-        if !self.redirects() || !self.has_udp() {
+        if !self.refuses() {
             return Vec::new();
         }
         let mut is_new = has_any(CtKey::STATUS, status::DESTINATION_NAT).to_vec();
@@ -64,9 +63,17 @@ impl StatsLayout {
             return Vec::new();
         }
         let by_leg = || is_device(MetaKey::INPUT_NAME, &self.spec.leg).to_vec();
+        let mut rules = vec![(OUTPUT, mark_reply(self.spec.leg_mark))];
+        for own in &self.spec.default_sources {
+            let redirect = to_address(Family::of(*own), *own);
+            rules.push((REDIRECT, [&by_leg()[..], &is_udp(), &redirect].concat()));
+        }
+        if !self.sockets {
+            return rules;
+        }
         let mut served = by_leg();
         served.extend([Expr::Socket { register: R }, Expr::ACCEPT]);
-        let mut rules = vec![(REDIRECT, served)];
+        rules.push((REDIRECT, served));
         for family in Family::ALL {
             let mut addresses = self.spec.addresses.iter();
             // With several addresses, the one that the server listens at is unknown.
@@ -76,7 +83,6 @@ impl StatsLayout {
                 rules.push((REDIRECT, exprs));
             }
         }
-        rules.push((OUTPUT, mark_reply(self.spec.leg_mark)));
         rules
     }
 }

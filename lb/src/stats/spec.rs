@@ -23,6 +23,9 @@ pub struct StatsSpec {
     pub leg_mark: u32,
     /// Published ports of backends, for traffic through the leg.
     pub ports: BTreeSet<(Protocol, NonZeroU16)>,
+    /// Addresses that receive all datagrams from the leg, because the default route leaves through their interface. A
+    /// server that listens at all addresses replies from them.
+    pub default_sources: BTreeSet<IpAddr>,
 }
 
 /// Counters of one backend address or port.

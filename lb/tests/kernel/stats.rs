@@ -33,6 +33,7 @@ fn spec(addresses: &[&str]) -> StatsSpec {
         leg: "wfgw".to_owned(),
         leg_mark: 0x700,
         ports: [(Protocol::Tcp, NonZeroU16::new(PORT).unwrap())].into(),
+        ..StatsSpec::default()
     }
 }
 

@@ -33,6 +33,9 @@ pub struct GatewaySpec {
     /// Additional container addresses, besides the leg's, on which servers listen for these clients, by
     /// the keys of `legs`.
     pub listening: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// Those of `listening` whose interface has the container's default route. Packet rules in the container redirect
+    /// datagrams there, and its servers reply from there, so `udp_ports` do not apply to their families.
+    pub default_sources: BTreeMap<String, BTreeSet<IpAddr>>,
     /// UDP ports of containers that serve clients through their legs, by the keys of `legs`. A server
     /// that listens on all addresses lets the kernel choose the source address of a reply, and the
     /// kernel looks up the route first. Replies from these ports to clients outside the container's
@@ -184,7 +187,7 @@ impl GatewaySpec {
                 .filter(|ports| !ports.is_empty())
                 .cloned();
             let is = (spec.published.contains(key), spec.egress.get(key).cloned());
-            let listening = spec.listening.get(key).cloned();
+            let listening = [&spec.listening, &spec.default_sources].map(|it| it.get(key).cloned());
             let mtu = spec.reply_mtu.get(key).copied();
             (spec.legs.get(key).cloned(), is, ports, listening, mtu)
         };
@@ -218,6 +221,7 @@ impl GatewaySpec {
             self.published.remove(key);
             self.egress.remove(key);
             self.listening.remove(key);
+            self.default_sources.remove(key);
             self.udp_ports.remove(key);
             self.reply_mtu.remove(key);
         }
@@ -225,6 +229,7 @@ impl GatewaySpec {
         self.published.extend(part.published);
         self.egress.extend(part.egress);
         self.listening.extend(part.listening);
+        self.default_sources.extend(part.default_sources);
         self.udp_ports.extend(part.udp_ports);
         self.reply_mtu.extend(part.reply_mtu);
         Some(differing)
@@ -245,6 +250,7 @@ impl GatewaySpec {
             published: &self.published & keys,
             egress: select(&self.egress, keys),
             listening: select(&self.listening, keys),
+            default_sources: select(&self.default_sources, keys),
             udp_ports: select(&self.udp_ports, keys),
             reply_mtu: select(&self.reply_mtu, keys),
             access: select(&self.access, keys),
@@ -305,6 +311,7 @@ pub fn host_addresses(subnet4: Ipv4Net, subnet6: Ipv6Net) -> (Ipv4Addr, Ipv6Addr
         published: BTreeSet::new(),
         egress: BTreeMap::new(),
         listening: BTreeMap::new(),
+        default_sources: BTreeMap::new(),
         udp_ports: BTreeMap::new(),
         reply_mtu: BTreeMap::new(),
         access: BTreeMap::new(),

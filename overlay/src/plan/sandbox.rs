@@ -154,7 +154,9 @@ impl Containers {
             .interfaces
             .get(&(local.netns.device, local.netns.inode));
         let sibling = SIBLING.into_iter().filter(|_| count != Some(&1));
-        let settings = settings.chain(gso).chain(sibling);
+        // The reverse path of a packet for the gateway is that of an outside client. The router's filter checks sources.
+        let loose = local.forwards.then_some(Setting::LooseSources);
+        let settings = settings.chain(gso).chain(sibling).chain(loose);
         interface::objects(id, local, Link::new(Kind::Borrowed, settings))
     }
 }

@@ -19,7 +19,7 @@ pub(crate) fn for_each<'a>(
     rules: &'a GatewayRules,
     mut visit: impl FnMut(&Flow, Crossing<'a>),
 ) -> Result<()> {
-    if rules.owners.is_empty() {
+    if rules.owners.is_empty() && rules.remote_pods.is_empty() {
         return Ok(());
     }
     Conntrack::open_in(&Netns::current()?)?.flows(|flow| {
@@ -79,6 +79,12 @@ pub(super) fn revise(rules: &GatewayRules, ledger: &mut DenialLedger) -> Result<
             Direction::To => (ends(&flow.original), flow.original.source.port),
         };
         match sighting.verdict.outcome {
+            // The pod's own node audits it and resets its socket.
+            outcome if crossing.passage == Passage::ToRemotePod => {
+                if outcome == Outcome::Denied {
+                    forbidden.push(flow.clone());
+                }
+            }
             // The entry may be that of the address's former owner.
             Outcome::Audited
                 if is_in_use(flow) && ports.may_have(row, flow.original.protocol, own_port) =>

@@ -11,7 +11,7 @@ use weft_overlay::fast::FastPathMeter;
 use weft_overlay::names::FLOWS_TABLE;
 
 use super::key::{FlowKey, Tally};
-use super::rules::{self, Bridges};
+use super::rules::{self, Bridges, PodRouter};
 use crate::place::{Place, TemporaryTable};
 
 /// Time after which an idle element is deleted. With the kernel's timeouts, a new counter could not be told from
@@ -29,6 +29,7 @@ pub(super) struct FlowCounters {
     pub(super) netns: NamespaceIdentity,
     /// Packets that found their set full.
     pub(super) uncounted: u64,
+    pub(super) router: Option<PodRouter>,
     table: TemporaryTable,
     sets: BTreeMap<String, Readings>,
 }
@@ -39,6 +40,7 @@ impl FlowCounters {
         place: Place,
         servers: &[SocketAddr],
         bridges: &Bridges,
+        router: Option<PodRouter>,
     ) -> Result<Self> {
         Ok(Self {
             netns: netns.identity(),
@@ -47,9 +49,10 @@ impl FlowCounters {
                 netns,
                 place,
                 FLOWS_TABLE,
-                &rules::content(place, servers, bridges),
+                &rules::content(place, servers, bridges, router.as_ref()),
             )?,
             sets: BTreeMap::new(),
+            router,
         })
     }
 
@@ -97,7 +100,8 @@ impl FlowCounters {
                 }
                 news.push((key, tally, amount));
                 *last = (value, now);
-                if let (Some(meter), Some(flow)) = (&mut meter, flow)
+                // A meter would count the packets of pods twice.
+                if let (Some(meter), Some(flow), None) = (&mut meter, flow, &self.router)
                     && value >= BUSY
                 {
                     meter.add(flow, now);

@@ -27,7 +27,7 @@ use super::directory::Directory;
 use super::gateways::Count;
 use super::key::Tally;
 use super::ledger::{FlowId, Ledger, RETENTION, ROWS_MAX};
-use super::rules::{Bridges, SET_SIZE};
+use super::rules::{Bridges, PodRouter, SET_SIZE};
 use super::standing::StandingFlows;
 use crate::Observer;
 use crate::place::Place;
@@ -164,7 +164,7 @@ impl Recorder {
         self.counters.retain(|place, _| places.contains(place));
         self.meters.retain(|place, _| places.contains(place));
         for place in places {
-            if let Err(error) = self.reconcile(observer, place) {
+            if let Err(error) = self.reconcile(observer, this, place) {
                 self.error = Some((format!("{error:#}"), now));
             }
         }
@@ -283,9 +283,13 @@ impl Recorder {
         })
     }
 
-    fn reconcile(&mut self, observer: &Observer, place: Place) -> Result<()> {
+    fn reconcile(&mut self, observer: &Observer, this: NodeId, place: Place) -> Result<()> {
         // It also applies to a sandbox that appears later.
+        let mut router = None;
         if let Place::Sandbox(network) = place {
+            router = observer
+                .plugin()
+                .with_index(|view, index| PodRouter::of(view, index, network, this));
             let meter = || observer.meter_fast_path(network);
             self.meters.entry(place).or_insert_with(meter);
         }
@@ -305,7 +309,7 @@ impl Recorder {
         if self
             .counters
             .get(&place)
-            .is_none_or(|it| it.netns != netns.identity())
+            .is_none_or(|it| it.netns != netns.identity() || it.router != router)
         {
             // Only flows of the new sets are reported.
             if let Some(meter) = self.meters.get_mut(&place) {
@@ -313,7 +317,13 @@ impl Recorder {
             }
             self.counters.insert(
                 place,
-                FlowCounters::create(&netns, place, &self.directory.servers(place), &self.bridges)?,
+                FlowCounters::create(
+                    &netns,
+                    place,
+                    &self.directory.servers(place),
+                    &self.bridges,
+                    router,
+                )?,
             );
         }
         Ok(())

@@ -6,6 +6,8 @@
 
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
+mod pods;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -21,6 +23,7 @@ use weft_netns::nft::{
 use weft_netns::{Family, octets};
 use weft_overlay::names::{DOCKER_GATEWAY, FLOWS_TABLE, HOST_END};
 
+pub(super) use self::pods::PodRouter;
 use super::key::Tally;
 use crate::headers::{ACK, ACKNOWLEDGEMENT, FLAGS, RST, SEQUENCE, SYN};
 use crate::place::Place;
@@ -40,7 +43,12 @@ const GATEWAYS: &str = "gateways";
 pub(super) type Bridges = BTreeMap<String, Vec<IpNet>>;
 
 /// `servers` are listening TCP sockets; they orient connections that are older than the table.
-pub(super) fn content(place: Place, servers: &[SocketAddr], bridges: &Bridges) -> TableContent {
+pub(super) fn content(
+    place: Place,
+    servers: &[SocketAddr],
+    bridges: &Bridges,
+    router: Option<&PodRouter>,
+) -> TableContent {
     let mut content = TableContent::default();
     let hooks: &[_] = if place.is_bridge() {
         // After all filters. The bridge answers requests for known addresses without forwarding them.
@@ -90,6 +98,9 @@ pub(super) fn content(place: Place, servers: &[SocketAddr], bridges: &Bridges) -
         layout.sets();
         if place.is_bridge() {
             layout.servers(servers);
+            if let Some(router) = router {
+                layout.skip_repeats(router);
+            }
             layout.bridge();
             layout.resolution();
         } else {

@@ -110,6 +110,14 @@ impl<'a> RequestPlan<'a> {
                     "its name server".to_owned(),
                 ));
             }
+            if network.driver.is_for_pods() {
+                // The trap for probes of egress is behind the gateway.
+                plan.untested.add(
+                    "pods use no gateway interface",
+                    format!("egress of network {}", network.name),
+                );
+                continue;
+            }
             for family in row.addresses().map(Family::of) {
                 if !network.settings.internal && leaving.insert((containers::key(row), family)) {
                     plan.add_egress(row, family);

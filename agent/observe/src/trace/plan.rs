@@ -80,6 +80,8 @@ pub(super) struct TracePlan {
     is_docker_port: bool,
     /// Whether the destination's name means several services or containers on one network.
     is_ambiguous: bool,
+    /// Whether kube-proxy may translate the destination to any pod.
+    may_be_service: bool,
 }
 
 impl TracePlan {
@@ -184,6 +186,7 @@ impl TracePlan {
             published: None,
             is_docker_port: false,
             is_ambiguous: false,
+            may_be_service: false,
         }
     }
 
@@ -265,6 +268,7 @@ impl TracePlan {
                 "weft does not publish port {}/{}.",
                 to.port, to.protocol
             ));
+            self.add_pods(view);
         }
         Ok(self)
     }

@@ -29,8 +29,8 @@ pub enum Passage {
     FromPod,
     /// From any client to a pod.
     ToPod,
-    /// From a restricted pod to the pod of another node, whose denials apply here too. Otherwise this node would track
-    /// the connection, and take the other pod's own forbidden packets for replies.
+    /// From any client to the pod of another node, whose denials apply here too: kube-proxy may hide the client from that
+    /// node. This node would also track the connection, and take the pod's own forbidden packets for replies.
     ToRemotePod,
 }
 
@@ -69,8 +69,6 @@ pub struct Directories {
     masked: Directory,
     /// Knows the endpoints of the networks for pods.
     pods: Directory,
-    /// Knows only those on this node.
-    local_pods: Directory,
 }
 
 impl Directories {
@@ -88,10 +86,8 @@ impl Directories {
             masked.assign(both(row.ingress), &Party::Masked);
         }
         meshed.assign(both(view.returning_address()), &this);
-        let pods = Directory::of_pods(view, index);
         Self {
-            local_pods: pods.without_remote(node),
-            pods,
+            pods: Directory::of_pods(view, index),
             this,
             beyond: Directory::beyond_host(view),
             host: Directory::all(Party::Host(
@@ -128,8 +124,7 @@ impl Directories {
             Passage::Published | Passage::Proxied => &self.published,
             Passage::Meshed => &self.meshed,
             Passage::Masked => &self.masked,
-            Passage::FromPod | Passage::ToPod => &self.pods,
-            Passage::ToRemotePod => &self.local_pods,
+            Passage::FromPod | Passage::ToPod | Passage::ToRemotePod => &self.pods,
         }
     }
 }

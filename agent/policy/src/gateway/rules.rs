@@ -134,6 +134,15 @@ pub struct TrackedFlow {
     pub is_meshed: bool,
 }
 
+impl TrackedFlow {
+    fn server_port(&self) -> Port {
+        Port {
+            protocol: self.protocol,
+            number: self.server.port(),
+        }
+    }
+}
+
 /// One check of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Crossing<'a> {
@@ -235,24 +244,20 @@ impl GatewayRules {
     }
 
     fn leaving_pod<'a>(&'a self, owner: &'a Owner, flow: TrackedFlow) -> Crossing<'a> {
-        let port = Port {
-            protocol: flow.protocol,
-            number: flow.server.port(),
-        };
         let passage = if self.is_local(flow.server.ip()) {
             Passage::ToHost
         } else {
             Passage::FromPod
         };
-        self.crossing(owner, passage, flow.server.ip(), port)
+        self.crossing(owner, passage, flow.server.ip(), flow.server_port())
     }
 
     fn entering(&self, flow: TrackedFlow) -> Option<Crossing<'_>> {
-        let (owner, client) = (self.owner(flow.server.ip())?, flow.client.ip());
-        let port = Port {
-            protocol: flow.protocol,
-            number: flow.server.port(),
-        };
+        let (client, port) = (flow.client.ip(), flow.server_port());
+        if let Some(pod) = self.remote_pods.get(&flow.server.ip()) {
+            return Some(self.crossing(pod, Passage::ToRemotePod, client, port));
+        }
+        let owner = self.owner(flow.server.ip())?;
         let is_direct = flow.server.ip() == flow.target.ip();
         let is_of_host = is_direct && self.is_local(client);
         let is_exempt = if is_of_host {

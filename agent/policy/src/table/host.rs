@@ -27,6 +27,7 @@ const GROUP_ROUTES: [u32; 3] = [3, 4, 5];
 
 /// The host's interfaces towards containers.
 pub(super) const GATEWAYS: &str = "gateways";
+const ENTERING_BASE: &str = "entering";
 const REJECT: &str = "reject-client";
 const NEIGHBOURS: &str = "neighbours";
 const RELAYED: &str = "relayed";
@@ -209,7 +210,7 @@ fn add_entry(table: &mut TableBuilder, direction: Direction, passages: &[Passage
         ),
         // Before source NAT, which hides the client.
         Direction::From => (
-            "entering",
+            ENTERING_BASE,
             Hook::POSTROUTING,
             priority::SOURCE_NAT - 10,
             MetaKey::OUTPUT_NAME,

@@ -92,12 +92,8 @@ fn prefixes_agree_with_the_verdict() {
             .resolvers
             .extend(random.bool().then(|| IpAddr::from([198, 18, 0, 53])));
         let directory = if random.bool() {
-            let clients = Directories::new(
-                &view,
-                &weft_model::EndpointIndex::of(&view),
-                own.endpoint.node,
-            )
-            .with_local(["10.0.0.0/23".parse().unwrap()].into_iter());
+            let clients = Directories::new(&view, &EndpointIndex::of(&view), own.endpoint.node)
+                .with_local(["10.0.0.0/23".parse().unwrap()].into_iter());
             clients.of(random.choice(Passage::ALL).unwrap()).clone()
         } else {
             Directory::of_network(

@@ -12,7 +12,7 @@ use weft_overlay::NetnsRef;
 use weft_overlay::gateway::layout::{LEG, MARK_LEG};
 
 use super::index::identity;
-use crate::netns;
+use crate::{hosts, netns};
 
 /// A container of this node with backends, and their counters' keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub struct CountedContainer {
     /// is one backend there, represented by the first endpoint. If two services share a target port, their
     /// connections cannot be distinguished and count for both.
     pub ports: BTreeMap<TargetPort, BTreeSet<EndpointId>>,
+    /// See [`StatsSpec::default_sources`].
+    pub default_sources: BTreeSet<IpAddr>,
 }
 
 /// Target port of a published port in a container.
@@ -93,6 +95,9 @@ fn of_rows(view: &View, rows: &[&Endpoint]) -> BTreeMap<NamespaceIdentity, Count
         if let Some(counted) = found.get_mut(&identity(&row.attachment)) {
             counted.netns.insert(netns(&row.attachment));
             counted.own.extend(row.addresses());
+            counted
+                .default_sources
+                .extend(hosts::default_sources(view, row));
         }
     }
     found
@@ -106,6 +111,7 @@ impl CountedContainer {
             leg: LEG.to_owned(),
             leg_mark: MARK_LEG,
             ports: self.ports.keys().copied().collect(),
+            default_sources: self.default_sources.clone(),
         }
     }
 

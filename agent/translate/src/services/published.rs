@@ -29,7 +29,7 @@ pub use self::mesh::{Mesh, encrypted_mesh, mesh, mesh_mtu, mesh_sandboxes, mesh_
 pub use self::site::Site;
 use super::index::identity;
 use super::{DownBackends, LocalNode, ServiceIndex};
-use crate::netns;
+use crate::{hosts, netns};
 
 // `weft_lb` sets the marks that `weft_overlay` routes.
 const _: () = assert!(
@@ -87,6 +87,8 @@ pub struct GatewayContainer {
     pub access: BTreeSet<IpAddr>,
     /// Its addresses on the networks from which it has published ports.
     pub listening: BTreeSet<IpAddr>,
+    /// Those of `listening` whose interface has its default route.
+    pub default_sources: BTreeSet<IpAddr>,
     /// Its own ports that are published over UDP.
     pub udp_ports: BTreeSet<u16>,
 }
@@ -103,8 +105,7 @@ pub fn egress(view: &View, row: &Endpoint) -> &'static [Family] {
         // Docker sets the default route for IPv4 itself, and would fail if there was one. Its gateway has no IPv6.
         EndpointKind::Docker { .. } if row.ipv6.is_some() => &[Family::V6],
         EndpointKind::Docker { .. } => &[],
-        // Its default route leads through the network.
-        _ if network.is_some_and(|network| network.driver.is_for_pods()) => &[],
+        _ if network.is_some_and(|network| hosts::has_default_route(network, row)) => &[],
         _ => &Family::ALL,
     }
 }
@@ -136,6 +137,9 @@ pub fn targets<'a>(
                 .flat_map(|it| it.ingress_ports().map(|port| Mesh::of(view, it, port)));
             target.mesh = meshes.max().max(target.mesh);
             target.listening.extend(row.addresses());
+            target
+                .default_sources
+                .extend(hosts::default_sources(view, row));
             target.udp_ports.extend(over_udp.map(|port| port.target));
         }
         let network = view.networks.get(&row.network);

@@ -31,7 +31,9 @@ impl Gateway<'_> {
                 objects
                     .rules
                     .insert(to_leg(family, LEG_PRIORITY, RuleSelector::From(from)));
-                objects.rules.extend(self.answers(key, family));
+                if self.default_source(key, family).is_none() {
+                    objects.rules.extend(self.answers(key, family));
+                }
                 objects.rules.extend(self.listening(key, family));
                 objects.routes.extend(self.replies(key, via));
             }
@@ -56,7 +58,8 @@ impl Gateway<'_> {
             mtu: self.spec.reply_mtu.get(key).map(|mtu| least.max(*mtu)),
             ..default_route(LEG_TABLE, via)
         };
-        if to_clients.mtu.is_none() {
+        let source = self.default_source(key, Family::of(via));
+        if to_clients.mtu.is_none() && source.is_none() {
             return vec![to_clients];
         }
         // Masqueraded clients have the host's address, and the main table routes their datagrams.
@@ -64,9 +67,15 @@ impl Gateway<'_> {
             table: MAIN_TABLE,
             destination: via.into(),
             via: None,
+            source,
             ..to_clients.clone()
         };
         vec![to_clients, to_host]
+    }
+
+    fn default_source(&self, key: &str, family: Family) -> Option<IpAddr> {
+        let mut own = self.spec.default_sources.get(key)?.iter().copied();
+        own.find(|address| Family::of(*address) == family)
     }
 
     /// Returns a container's routes to the host's own addresses through the host's address on the

@@ -56,6 +56,7 @@ fn spec(legs: &[(&str, &PathBuf)]) -> GatewaySpec {
         legs: legs.collect(),
         udp_ports: BTreeMap::new(),
         listening: BTreeMap::new(),
+        default_sources: BTreeMap::new(),
         access: BTreeMap::new(),
         host: BTreeSet::new(),
         source_rules: BTreeSet::new(),

@@ -43,6 +43,7 @@ impl PublishedPorts {
             egress: BTreeMap::new(),
             udp_ports: BTreeMap::new(),
             listening: BTreeMap::new(),
+            default_sources: BTreeMap::new(),
             reply_mtu: BTreeMap::new(),
             access: BTreeMap::new(),
             host: BTreeSet::new(),
@@ -66,6 +67,10 @@ impl PublishedPorts {
             }
             if !target.listening.is_empty() {
                 spec.listening.insert(key.clone(), target.listening);
+            }
+            if !target.default_sources.is_empty() {
+                spec.default_sources
+                    .insert(key.clone(), target.default_sources);
             }
             if !target.udp_ports.is_empty() {
                 spec.udp_ports.insert(key.clone(), target.udp_ports);

@@ -52,6 +52,9 @@ impl TracePlan {
                 "; {name} has several meanings on this network, and others may be allowed"
             );
         }
+        if self.may_be_service {
+            check.reason += "; if this is a Service of Kubernetes, check its backend pod instead";
+        }
         check
     }
 

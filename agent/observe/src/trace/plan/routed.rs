@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use weft_api::lookup;
 use weft_api::types::TraceOutcome;
-use weft_model::{Network, NodeId, PublishMode, SourceMode, has_address};
+use weft_model::{Endpoint, Network, NodeId, PublishMode, SourceMode, View, has_address};
+use weft_policy::is_private;
 
 use super::{Stop, TracePlan};
 use crate::place::Place;
@@ -58,11 +59,16 @@ impl TracePlan {
             .nodes
             .values()
             .filter(|row| has_address(row, ip) || (is_hosts_loopback && row.id == node));
+        // Other containers reach only the NodePorts.
+        let may_use_services = matches!(self.origin, Origin::Inside(_, Place::Host))
+            || networks.iter().any(|it| it.driver.is_for_pods());
         // Several hosts may have an address, such as that of docker0, or a floating IP that has left a failed host.
         if let Some(host) = hosts.min_by_key(|row| (row.id != node, view.is_down(row.id))) {
             self.explanation
                 .push(format!("{ip} is an address of node {}.", host.name));
-            self.add_published(scope, &[host.id], Some(ip))?;
+            if !self.add_published(scope, &[host.id], Some(ip))? {
+                self.add_pods(view);
+            }
         } else if let Some((row, _)) = scope.surveys.owner(view, node, ip) {
             self.explanation.push(format!(
                 "{ip} is container {} on a bridge of its host.",
@@ -73,8 +79,28 @@ impl TracePlan {
             self.explanation.push(format!(
                 "{ip} is no address of a node, service or container."
             ));
+            if may_use_services && is_private(ip.into()) {
+                self.add_pods(view);
+            }
         }
         Ok(())
+    }
+
+    /// Observes the networks for pods, for a destination that may be a Service of Kubernetes.
+    pub(super) fn add_pods(&mut self, view: &View) {
+        let is_of_pods = |row: &&Arc<Endpoint>| {
+            let network = view.networks.get(&row.network);
+            network.is_some_and(|it| it.driver.is_for_pods())
+        };
+        for row in view.endpoints.values().filter(is_of_pods) {
+            self.may_be_service = true;
+            self.add_network(view, row.node, row.network);
+            let is_new = !self.endpoints.iter().any(|known| known.id == row.id);
+            if is_new && containers::is_container(row) {
+                self.add(row.node, Place::Container(row.id));
+                self.endpoints.push(row.clone());
+            }
+        }
     }
 
     /// Adds the path from entry nodes to the backends of their port. Returns whether the port is published.

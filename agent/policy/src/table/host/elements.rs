@@ -99,8 +99,8 @@ impl HostElements<'_> {
     fn add_remote_pods(&mut self) {
         let passage = Passage::ToRemotePod;
         for (address, owner) in &self.rules.remote_pods {
-            let senders = self.rules.directories.of(passage);
-            let class = self.classes.add_remote(&owner.container.guard, senders);
+            let clients = self.rules.directories.of(passage);
+            let class = self.classes.add_remote(&owner.container.guard, clients);
             let map = named(passage.chain(), Family::of(*address));
             self.assign(&map, octets(*address), class);
         }

@@ -8,7 +8,7 @@ use weft_netns::nft::{
     CtKey, Expr, Hook, KeyType, MapData, MapTarget, MetaKey, device_key, priority,
 };
 
-use super::{REJECT, add_passage, has_route};
+use super::{ENTERING_BASE, REJECT, add_passage, has_route};
 use crate::gateway::Passage;
 use crate::table::{R, TableBuilder, set_priority};
 
@@ -61,12 +61,17 @@ pub(super) fn add_checks(table: &mut TableBuilder, devices: &BTreeSet<String>) {
         DEFERRED_CHECK,
         &[&has_route(ROUTE_LOCAL), &Passage::ToHost.goto()],
     );
-    table.rule(DEFERRED_CHECK, &[&[Expr::jump(Passage::FromPod.chain())]]);
+    table.rule(DEFERRED_CHECK, &[&Passage::FromPod.goto()]);
     for family in Family::ALL {
-        let remote = Passage::ToRemotePod;
+        let (is_to_pod, remote) = (is_pod_device(MetaKey::OUTPUT_NAME), Passage::ToRemotePod);
         table.rule(
-            DEFERRED_CHECK,
-            &[&is_family(family), &remote.classify(family), &remote.goto()],
+            ENTERING_BASE,
+            &[
+                &is_to_pod,
+                &is_family(family),
+                &remote.classify(family),
+                &remote.goto(),
+            ],
         );
     }
     add_passage(table, Passage::FromPod, &Expr::goto(REJECT));

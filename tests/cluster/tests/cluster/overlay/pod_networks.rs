@@ -7,8 +7,8 @@ use serde_json::Value;
 use weft_cluster_tests::backend::Client;
 use weft_cluster_tests::capture::Capture;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
-use weft_cluster_tests::eventually;
 use weft_cluster_tests::talk::Talk;
+use weft_cluster_tests::{eventually, power};
 
 use super::host_networks::{addresses, nothing_left};
 
@@ -18,6 +18,8 @@ cases![
     policies_judge_the_backend,
     restricted_pods_cannot_evade_their_host,
     hosts_stay_until_the_network_ends,
+    published_ports_work_beside_services,
+    services_are_traced_and_counted_once,
 ];
 
 /// The addresses of a Service whose backend is `web`, and of one whose backend is the outside host.
@@ -28,6 +30,7 @@ const LOCAL_PORT: u16 = 30081;
 const CLUSTER_PORT: u16 = 30080;
 const VXLAN: u16 = 4789;
 const H2: &str = "198.18.0.2";
+const H3: &str = "198.18.0.3";
 const OUTSIDE4: &str = "198.18.0.254";
 
 /// Starts `far` on the manager h1, and `near` and `web` on the worker h2. The worker h3 has no pod.
@@ -67,6 +70,7 @@ fn with_pods(network_options: &str) -> Result<Cluster> {
     );
     for host in 1..=3 {
         cluster.sh(host, &["nft", &rules])?;
+        cluster.sh(host, &["sysctl", "net.ipv4.conf.all.rp_filter=1"])?;
         cluster.sh(
             host,
             &["ip", "route", "replace", "default", "via", OUTSIDE4],
@@ -154,7 +158,7 @@ fn services_keep_their_clients() -> Result<()> {
         // Replies to the node's own address would leave the tunnel.
         let [h3, _] = addresses(&cluster, "host-h3")?;
         ensure!(seen(&cluster.client(3), SERVICE[0], 80)? == h3);
-        ensure!(seen(&cluster.client(OUTSIDE), "198.18.0.3", LOCAL_PORT)? == h3);
+        ensure!(seen(&cluster.client(OUTSIDE), H3, LOCAL_PORT)? == h3);
         anyhow::Ok(())
     };
     check()?;
@@ -260,7 +264,14 @@ fn policies_judge_the_backend() -> Result<()> {
     cluster.weft(1, "policy update client --allow-to outside")?;
     seen(&outside, H2, LOCAL_PORT)?;
     seen(&far, EXTERNAL_SERVICE, 80)?;
-    is_closed(&far, SERVICE[0], 80)
+    is_closed(&far, SERVICE[0], 80)?;
+
+    // web sees only h3, which has no restricted container.
+    let mut masqueraded = outside.hold(H3, CLUSTER_PORT)?;
+    cluster.weft(1, &format!("policy update server --deny-from {OUTSIDE4}"))?;
+    ensure!(!masqueraded.ask().is_ok_and(|it| it.starts_with("web")));
+    seen(&cluster.client(3), SERVICE[0], 80)?;
+    is_closed(&outside, H3, CLUSTER_PORT)
 }
 
 fn restricted_pods_cannot_evade_their_host() -> Result<()> {
@@ -306,10 +317,13 @@ fn hosts_stay_until_the_network_ends() -> Result<()> {
     ensure!(seen(&cluster.client(1), &web, 80)? == before);
     cluster.host(3)?.kill_agent()?;
     seen(&cluster.client(3), &web, 80)?;
-    cluster.weft(1, "detach host-h3.pods --force")?;
+    power::off(&cluster, 3, [])?;
     cluster.start_agent(3)?;
-    eventually("h3 has joined again", || cluster.address(1, "host-h3"))?;
-    cluster.settle(1)?;
+    eventually("h3 has joined again", || {
+        let routes = cluster.sh(3, &["ip", "route"])?;
+        ensure!(routes.contains(&format!("{web} via")), "{routes}");
+        Ok(())
+    })?;
     seen(&cluster.client(3), &web, 80)?;
 
     cluster.refused(
@@ -334,6 +348,54 @@ fn hosts_stay_until_the_network_ends() -> Result<()> {
     eventually("doctor names a host outside the network", || {
         let ran = cluster.try_weft(1, "doctor")?;
         ensure!(ran.stdout.contains("cannot join"), "{ran:?}");
+        Ok(())
+    })
+}
+
+fn published_ports_work_beside_services() -> Result<()> {
+    let cluster = with_pods("")?;
+    let ports = "--publish 8080:80 --publish 8080:80/udp";
+    cluster.weft(1, &format!("service create site --network pods {ports}"))?;
+    cluster.weft(1, "endpoint update web --service site")?;
+    cluster.settle(1)?;
+    let names = cluster.host(1)?.look_up("far", &["site".to_owned()])?;
+    let vip = names[0].first().context("no virtual IP")?.to_string();
+    for (host, name) in [(1, "far"), (2, "near"), (2, "web")] {
+        let (client, node) = (cluster.client_in(host, name), cluster.host(host)?.address());
+        for (to, port) in [(&vip, 80), (&node.to_string(), 8080)] {
+            seen(&client, to, port)?;
+            client.udp(to, port, 1)?;
+        }
+    }
+    // The server listens on all addresses, and must answer each client on the way that it has come.
+    cluster.sh(OUTSIDE, &["ip", "route", "add", SERVICE[0], "via", H2])?;
+    for (to, port) in [(H2, 8080), (H3, 8080), (SERVICE[0], 80)] {
+        let peer = cluster.client(OUTSIDE).udp(to, port, 1)?[0].peer;
+        ensure!(peer.to_string() == OUTSIDE4, "web sees {peer} through {to}");
+    }
+    Ok(())
+}
+
+fn services_are_traced_and_counted_once() -> Result<()> {
+    let cluster = with_pods("--flows")?;
+    let service = format!("{}:80", SERVICE[0]);
+    let trace = cluster.weft(1, &format!("trace far {service}/udp"))?;
+    ensure!(trace.contains("container web"), "{trace}");
+    cluster.weft(1, "policy create cloud --for containers --deny-to metadata")?;
+    let check = cluster.weft(1, &format!("policy check far {service}"))?;
+    ensure!(check.contains("check its backend pod"), "{check}");
+
+    for (host, name) in [(1, "far"), (2, "near")] {
+        let client = cluster.client_in(host, name);
+        client.tcp(SERVICE[0], 80, 3)?;
+        client.tcp(&cluster.address(1, "web")?, 80, 4)?;
+    }
+    eventually("each connection is counted once", || {
+        let listed = cluster.json(1, "flows --to web")?;
+        let flows = listed["flows"].as_array().context("no flows")?.iter();
+        let tcp = flows.filter(|flow| flow["protocol"] == "tcp");
+        let counts = Vec::from_iter(tcp.map(|flow| &flow["connections"]));
+        ensure!(counts == [7, 7], "{listed}");
         Ok(())
     })
 }
