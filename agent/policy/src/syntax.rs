@@ -52,7 +52,7 @@ pub(crate) const fn v6([a, b, c, d, e, f, g, h]: [u16; 8], length: u8) -> IpNet 
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(a, b, c, d, e, f, g, h)), length)
 }
 
-/// Whether a subnet lies within [`PRIVATE`].
+/// Whether a subnet lies outside the peer `internet`.
 pub fn is_private(subnet: IpNet) -> bool {
     PRIVATE.iter().any(|private| private.contains(&subnet))
 }

@@ -78,13 +78,11 @@ pub(super) fn revise(rules: &GatewayRules, ledger: &mut DenialLedger) -> Result<
             Direction::From => ((seen_client, server), crossing.port.number),
             Direction::To => (ends(&flow.original), flow.original.source.port),
         };
+        let is_remote = crossing.passage == Passage::ToRemotePod;
         match sighting.verdict.outcome {
             // The pod's own node audits it and resets its socket.
-            outcome if crossing.passage == Passage::ToRemotePod => {
-                if outcome == Outcome::Denied {
-                    forbidden.push(flow.clone());
-                }
-            }
+            Outcome::Denied if is_remote => forbidden.push(flow.clone()),
+            _ if is_remote => {}
             // The entry may be that of the address's former owner.
             Outcome::Audited
                 if is_in_use(flow) && ports.may_have(row, flow.original.protocol, own_port) =>
