@@ -25,6 +25,10 @@ pub(crate) const SYSCTLS: [(&str, &str); 4] = [
     ("ipv6/conf/default/addr_gen_mode", "1"),
 ];
 
+/// Without an address of its own, a bridge takes the lowest one of its ports. The kernel reports each such change like an
+/// external one, which causes a comparison of the whole sandbox. No frame has this address, so all bridges share it.
+const BRIDGE_MAC: Mac = Mac([0x02, 0x77, 0, 0, 0, 2]);
+
 /// The kernel's default limit of segments. Release 0.2.0 set 31, so it is stated. If a packet exceeds an interface's
 /// limit, the CPU splits it into single segments (`gso_features_check` in `net/core/dev.c`), which then also travel
 /// separately on every later hop.
@@ -53,7 +57,8 @@ pub(super) fn objects(id: &str, spec: &SandboxSpec, observed: &ObservedNetwork) 
     };
     let mut sandbox = bridged(spec.mtu);
     if let Some(bridge) = sandbox.links.get_mut(names::BRIDGE) {
-        bridge.settings.insert(Setting::Alias(names::alias(id)));
+        let alias = Setting::Alias(names::alias(id));
+        bridge.settings.extend([alias, Setting::Mac(BRIDGE_MAC)]);
     }
     tunnel(&mut sandbox, id, spec, observed);
     let containers = Containers::of(spec);

@@ -152,7 +152,8 @@ fn endpoints_are_restored() -> Result<()> {
 fn own_changes_compare_no_other_endpoint() -> Result<()> {
     /// Longer than the monitor defers a comparison.
     const DEFERRAL: Duration = Duration::from_secs(7);
-    let cluster = Cluster::looking_again_every("1h")?;
+    let verbose = ["--log-level", "info,weft_overlay::drift=debug"];
+    let cluster = Cluster::looking_again_with("1h", &verbose)?;
     let sandbox = shop(&cluster)?;
     let on = |script: &str| cluster.sh(1, &["sh", "-ec", &format!("{sandbox} {script}")]);
     // The bridge reports the tunnel again after its forward delay of 15 s.
@@ -166,12 +167,21 @@ fn own_changes_compare_no_other_endpoint() -> Result<()> {
     cluster.weft(2, "detach new2")?;
     cluster.settle(1)?;
     std::thread::sleep(DEFERRAL);
-    ensure!(!is_reverted(), "the agent has compared the sandbox");
+    ensure!(
+        !is_reverted(),
+        "the agent has compared the sandbox:\n{}",
+        cluster.host(1)?.log_tail(20).join("\n")
+    );
     on("ip link set br0 mtu 1300")?;
     eventually("another program's change is compared", || {
         ensure!(is_reverted());
         Ok(())
-    })
+    })?;
+    // Ports have random addresses. The lowest one must not become the bridge's, which would count as a change.
+    on("ip link set vxlan0 address 02:00:00:00:00:01")?;
+    let bridge = on("ip -br link show br0")?;
+    ensure!(!bridge.contains("02:00:00:00:00:01"), "{bridge}");
+    Ok(())
 }
 
 /// Lists the rules and routes that block clear text of encrypted networks.
