@@ -1,6 +1,6 @@
 //! Describes the paths between nodes for `weft status`.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -157,7 +157,7 @@ impl Daemon {
         };
         Some(PathEnds {
             local,
-            remote: remote.ip(),
+            remote: reached_at(here, peer, remote.ip()),
         })
     }
 
@@ -206,5 +206,36 @@ impl Daemon {
         paths.retain(|path| path.from == node.name);
         paths.truncate(NODES);
         Some(paths)
+    }
+}
+
+/// Returns the address of a peer whose last connection had the address `seen`.
+///
+/// On one private network, an unknown private address shows no NAT. The peer has a new address, which either its row or
+/// that connection lacks.
+fn reached_at(here: &Node, peer: &Node, seen: IpAddr) -> IpAddr {
+    if is_public(seen) || here.is_remote() || peer.is_remote() {
+        seen
+    } else {
+        peer.data_path_addr
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_model::samples::node;
+
+    use super::*;
+
+    #[test]
+    fn new_address_on_a_lan_is_no_nat() {
+        let (here, mut peer) = (node(1, 1500), node(2, 1500));
+        let is_nat = |peer: &Node, seen: &str| {
+            !peer.has_on_interface(reached_at(&here, peer, seen.parse().unwrap()))
+        };
+        assert!(!is_nat(&peer, "198.18.0.22"));
+        assert!(is_nat(&peer, "203.0.113.2"));
+        peer.site.is_remote = true;
+        assert!(is_nat(&peer, "198.18.0.22"));
     }
 }
