@@ -14,6 +14,7 @@ mod endpoints;
 pub(super) mod fast_path;
 pub(crate) mod findings;
 mod floating_ips;
+mod follow_up;
 mod former;
 mod frames;
 mod host_ports;

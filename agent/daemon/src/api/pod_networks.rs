@@ -4,23 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use weft_api::types::{Advice, ApiError, Cause, Fault, Subject};
 use weft_base::mutex::lock;
 use weft_model::command::{Command, HostSpec};
 use weft_model::{
     Attachment, EndpointId, EndpointIndex, EndpointKind, Network, NetworkId, NodeId, POD_NAMESPACE,
-    Role, View,
+    Role, View, WatchItem,
 };
 
 use super::daemon::Daemon;
 use super::endpoint_spec::{check_ipv6, host_attachment};
+use super::follow_up::after_changes;
 
 /// Time in which a burst of changes causes one check.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Interval between attempts after a failure.
-const RETRY: Duration = Duration::from_secs(3);
 /// The interface that a pod has on its primary network.
 const PRIMARY_INTERFACE: &str = "eth0";
 
@@ -30,25 +28,13 @@ pub(crate) struct JoinFailures(Arc<Mutex<BTreeMap<NetworkId, String>>>);
 
 /// Joins the networks for pods after each change of the cluster, until `stop`.
 pub(crate) async fn keep(daemon: Daemon, stop: CancellationToken) {
-    let mut subscription = daemon.control.subscribe();
-    let mut due = None;
-    let follow = async {
-        loop {
-            tokio::select! {
-                Some(_) = subscription.next() => {
-                    if due.is_none() && daemon.control.with_view(has_pod_network) {
-                        due = Some(Instant::now() + PAUSE);
-                    }
-                }
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
-                    let failures = join_all(&daemon).await;
-                    due = (!failures.is_empty()).then(|| Instant::now() + RETRY);
-                    *lock(&daemon.join_failures.0) = failures;
-                }
-                else => std::future::pending().await,
-            }
-        }
-    };
+    let is_relevant = |_: &WatchItem| daemon.control.with_view(has_pod_network);
+    let follow = after_changes(&daemon, PAUSE, is_relevant, || async {
+        let failures = join_all(&daemon).await;
+        let is_done = failures.is_empty();
+        *lock(&daemon.join_failures.0) = failures;
+        is_done
+    });
     stop.run_until_cancelled(follow).await;
 }
 
@@ -158,7 +144,11 @@ fn without_services(view: &View, index: &EndpointIndex, this: NodeId) -> Vec<Fau
         subject: Subject::Network(network.name.clone()),
         advice: Advice::new(
             Cause::Other,
-            "Kubernetes' Services do not reach the pods on this network",
+            // Other nodes get the reason without its subject.
+            format!(
+                "Kubernetes' Services do not reach the pods on {}",
+                network.name
+            ),
             "create a network with --opt kubernetes=true, choose it with 'weft network cni', and replace the pods",
         ),
     };
@@ -224,7 +214,9 @@ mod tests {
             program: "kube-proxy".to_owned(),
         });
         put(view, Change::Node(Arc::new(node)));
-        assert_eq!(count(view), 1);
+        let faults = without_services(view, &EndpointIndex::of(view), THIS);
+        assert_eq!(faults.len(), 1);
+        assert!(faults[0].advice.reason.ends_with(&network(1).name));
         put(view, Change::Network(Arc::new(for_pods())));
         assert_eq!(count(view), 0);
     }

@@ -1,9 +1,7 @@
 //! Endpoints that the CNI and netavark plugins request. These runtimes report nothing after the request.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 use weft_api::lookup;
@@ -18,9 +16,7 @@ use weft_model::{
 
 use super::attach::remove_now;
 use super::daemon::Daemon;
-
-/// Pause between attempts to add missing names.
-const RETRY: Duration = Duration::from_secs(3);
+use super::follow_up::{RETRY, after_changes};
 
 /// Labels the request, removes endpoints that it replaces, and returns the container's names.
 pub(super) async fn prepare(
@@ -96,26 +92,13 @@ pub(super) async fn set_missing(
 
 /// Adds missing names after changes that may have freed them, until `stop`.
 pub(crate) async fn keep_names(daemon: Daemon, stop: CancellationToken) {
-    let mut subscription = daemon.control.subscribe();
-    let mut due = None;
-    let follow = async {
-        loop {
-            tokio::select! {
-                Some(item) = subscription.next() => {
-                    if due.is_none() && may_free_names(&item) {
-                        due = Some(Instant::now() + RETRY);
-                    }
-                }
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
-                    due = add_missing(&daemon).await.err().map(|error| {
-                        debug!(%error, "cannot add missing names yet");
-                        Instant::now() + RETRY
-                    });
-                }
-                else => std::future::pending().await,
-            }
+    let follow = after_changes(&daemon, RETRY, may_free_names, || async {
+        let added = add_missing(&daemon).await;
+        if let Err(error) = &added {
+            debug!(%error, "cannot add missing names yet");
         }
-    };
+        added.is_ok()
+    });
     stop.run_until_cancelled(follow).await;
 }
 
