@@ -246,10 +246,8 @@ impl GatewayPolicy {
                 }))
             });
         let directories = Directories::new(view, index, local.node);
-        let hosts = index.endpoints_on(local.node).filter(|row| {
-            let network = view.networks.get(&row.network);
-            row.kind == EndpointKind::Host && network.is_some_and(|it| it.driver.is_for_pods())
-        });
+        let of_pods = view.networks.values().filter(|it| it.driver.is_for_pods());
+        let hosts = of_pods.filter_map(|network| index.host(network.id, local.node));
         let pod_devices = BTreeSet::from_iter(hosts.map(|row| row.ifname.clone()));
         let remote_pods = if pod_devices.is_empty() {
             BTreeMap::new()

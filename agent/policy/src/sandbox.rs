@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use weft_model::{Endpoint, EndpointIndex, EndpointKind, Network, NodeId, View};
+use weft_model::{EndpointIndex, Network, NodeId, View};
 use weft_netns::Family;
 use weft_overlay::names;
 
@@ -97,10 +97,11 @@ impl SandboxPolicy {
                 },
             );
         }
-        let is_router = |row: &&Endpoint| {
-            network.driver.is_for_pods() && row.node == node && row.kind == EndpointKind::Host
+        let router = if network.driver.is_for_pods() {
+            index.host(network.id, node)
+        } else {
+            None
         };
-        let router = index.endpoints(network.id).find(is_router);
         (!restricted.is_empty()).then(|| Self {
             router: router.map(|row| names::port(&row.id.to_string())),
             network: network.clone(),

@@ -105,11 +105,10 @@ pub fn blocked(
         .values()
         .filter(|network| network.driver == Driver::HostGw);
     for network in networks.filter(|_| !apart.is_empty()) {
-        let endpoints: Vec<&Endpoint> = index.endpoints(network.id).collect();
-        if host_of(&endpoints, local).is_none() {
+        if index.host(network.id, local).is_none() {
             continue;
         }
-        let nodes = { endpoints.iter() }.filter_map(|row| view.nodes.get(&row.node));
+        let nodes = index.nodes(network.id).filter_map(|id| view.nodes.get(&id));
         for node in nodes.filter(|node| apart.contains(&node.data_path_addr)) {
             let line = format!(
                 "no traffic with {}: its address {} is not on the same segment as {}, which driver {} \

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Change, Endpoint, EndpointId, NetworkId, NodeId, View};
+use super::{Change, Endpoint, EndpointId, EndpointKind, NetworkId, NodeId, View};
 
 type Rows = BTreeMap<EndpointId, Arc<Endpoint>>;
 
@@ -44,6 +44,13 @@ impl EndpointIndex {
         let networks = self.by_network.values();
         let rows = networks.filter_map(move |nodes| nodes.get(&node));
         rows.flat_map(Rows::values)
+    }
+
+    /// Returns the endpoint of a node's own host on a network.
+    pub fn host(&self, network: NetworkId, node: NodeId) -> Option<&Endpoint> {
+        let mut rows = self.by_network.get(&network)?.get(&node)?.values();
+        let host = rows.find(|row| row.kind == EndpointKind::Host)?;
+        Some(host)
     }
 
     /// Whether the index has an endpoint on the network and node of this row.

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_model::{EndpointIndex, EndpointKind, NetworkId, NodeId, View};
+use weft_model::{EndpointIndex, NetworkId, NodeId, View};
 use weft_netns::nft::condition::{is_device, is_frame_of, is_tcp};
 use weft_netns::nft::{Expr, MetaKey, Verdict};
 use weft_netns::{Family, octets};
@@ -34,8 +34,7 @@ impl PodRouter {
             .networks
             .get(&network)
             .filter(|it| it.driver.is_for_pods())?;
-        let mut own = index.endpoints_on(this);
-        let host = own.find(|it| it.network == network && it.kind == EndpointKind::Host)?;
+        let host = index.host(network, this)?;
         Some(Self {
             port: names::port(&host.id.to_string()),
             addresses: host.addresses().collect(),

@@ -92,11 +92,11 @@ impl TracePlan {
             let network = view.networks.get(&row.network);
             network.is_some_and(|it| it.driver.is_for_pods())
         };
+        let known = BTreeSet::from_iter(self.endpoints.iter().map(|row| row.id));
         for row in view.endpoints.values().filter(is_of_pods) {
             self.may_be_service = true;
             self.add_network(view, row.node, row.network);
-            let is_new = !self.endpoints.iter().any(|known| known.id == row.id);
-            if is_new && containers::is_container(row) {
+            if !known.contains(&row.id) && containers::is_container(row) {
                 self.add(row.node, Place::Container(row.id));
                 self.endpoints.push(row.clone());
             }
