@@ -8,7 +8,7 @@ use weft_cluster_tests::backend::Client;
 use weft_cluster_tests::capture::Capture;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
 use weft_cluster_tests::talk::Talk;
-use weft_cluster_tests::{eventually, power};
+use weft_cluster_tests::{disk, eventually, power};
 
 use super::host_networks::{addresses, nothing_left};
 
@@ -18,6 +18,7 @@ cases![
     policies_judge_the_backend,
     restricted_pods_cannot_evade_their_host,
     hosts_stay_until_the_network_ends,
+    pods_outlast_a_restore,
     published_ports_work_beside_services,
     services_are_traced_and_counted_once,
 ];
@@ -350,6 +351,23 @@ fn hosts_stay_until_the_network_ends() -> Result<()> {
         ensure!(ran.stdout.contains("cannot join"), "{ran:?}");
         Ok(())
     })
+}
+
+/// The backup lacks the pod `late`.
+fn pods_outlast_a_restore() -> Result<()> {
+    let cluster = with_pods("")?;
+    cluster.weft(1, "backup /run/backup")?;
+    cluster.backend(3, "pods", "late", 80, "")?;
+    let late = cluster.address(3, "late")?;
+    cluster.host(1)?.kill_agent()?;
+    disk::wipe(&cluster, 1)?;
+    cluster.start_agent(1)?;
+    cluster.weft(1, "restore /run/backup")?;
+    eventually("the pod is registered again", || cluster.address(1, "late"))?;
+    cluster.settle(1)?;
+    seen(&cluster.client(1), &late, 80)?;
+    ensure!(seen(&cluster.client_in(3, "late"), SERVICE[0], 80)?.to_string() == late);
+    Ok(())
 }
 
 fn published_ports_work_beside_services() -> Result<()> {

@@ -20,6 +20,7 @@ cases![
     ip_versions_mix,
     separate_lans_meet_once_encrypted,
     removed_node_gets_nothing_relayed,
+    pods_meet_through_a_relay,
 ];
 
 /// h2 and h3 have the same address, behind routers that choose random ports.
@@ -318,5 +319,36 @@ fn removed_node_gets_nothing_relayed() -> Result<()> {
         ensure!(!arrives()?);
         Ok(())
     })?;
+    world.was_sealed()
+}
+
+/// A NAT rule stands in for kube-proxy.
+fn pods_meet_through_a_relay() -> Result<()> {
+    const SERVICE: &str = "10.96.0.22";
+    let world = homes("worker")?;
+    world.weft(1, "network create pods --opt kubernetes=true")?;
+    world.backend(2, "pods", "client", 80, "")?;
+    world.backend(3, "pods", "server", 80, "")?;
+    let (client, server) = (world.address(1, "client")?, world.address(1, "server")?);
+    let rules = format!(
+        "table ip proxy {{
+            chain prerouting {{ type nat hook prerouting priority -100; ip daddr {SERVICE} dnat to {server}; }}
+            chain output {{ type nat hook output priority -100; ip daddr {SERVICE} dnat to {server}; }}
+        }}"
+    );
+    for host in 1..=3 {
+        world.sh(host, &["nft", &rules])?;
+        let node = world.client(host);
+        eventually("a node reaches the Service", || node.tcp(SERVICE, 80, 1))?;
+    }
+    let pod = world.client_in(2, "client");
+    let answers = eventually("a pod reaches the Service", || pod.tcp(SERVICE, 80, 1))?;
+    ensure!(answers[0].peer.to_string() == client);
+    world.weft(
+        2,
+        &format!("exec client -- ping -c 1 -W 5 -s 4000 {server}"),
+    )?;
+    is_relayed(&world, [2, 3], Some("h1"))?;
+    is_healthy(&world, 1)?;
     world.was_sealed()
 }
