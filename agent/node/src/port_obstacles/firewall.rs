@@ -133,7 +133,7 @@ fn line(obstacle: &Obstacle, passing: &RequiredTraffic<'_>) -> Advice {
     let what = |traffic: &Traffic| match traffic {
         Traffic::Published => "connections to published ports".to_owned(),
         Traffic::Egress => "containers' egress".to_owned(),
-        Traffic::Routed => "host-gw networks".to_owned(),
+        Traffic::Routed => "pod and host-gw networks".to_owned(),
         Traffic::Tunnels => format!("tunnels ({}/udp)", passing.tunnels.unwrap_or_default()),
         Traffic::Control => format!("other agents ({}/udp)", passing.control),
         Traffic::Sealed => format!("encrypted tunnels ({ESP_PORT}/udp)"),

@@ -1,4 +1,4 @@
-//! Published ports, egress and `host-gw` networks behind the firewall of host h2.
+//! Published ports, egress, pods and `host-gw` networks behind the firewall of host h2.
 
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, Running, options};
@@ -34,7 +34,7 @@ $1 -A FORWARD -o custom -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
 $1 -A FORWARD -o custom -j DOCKER
 $1 -A FORWARD -i custom ! -o custom -j ACCEPT";
 
-/// Two hosts, each with a backend of a published port and a container on a `host-gw` network.
+/// Two hosts, each with a backend of a published port, a pod, and a container on a `host-gw` network.
 struct Hosts {
     _server: Running,
     cluster: Cluster,
@@ -57,12 +57,14 @@ impl Hosts {
         cluster.weft(2, &format!("join --token {} 198.18.0.1", token.trim()))?;
         cluster.weft(1, "network create app --ipv6")?;
         cluster.weft(1, "network create routed --driver host-gw --ipv6")?;
+        cluster.weft(1, "network create pods --opt kubernetes=true --ipv6")?;
         for host in 1..=2 {
             let create = format!("service create web{host} --network app --publish 808{host}:80");
             cluster.weft(1, &create)?;
             let service = format!("--service web{host}");
             cluster.backend(host, "app", &format!("b{host}"), 80, &service)?;
             cluster.backend(host, "routed", &format!("r{host}"), 80, "")?;
+            cluster.backend(host, "pods", &format!("p{host}"), 80, "")?;
         }
         let probe = probe_exe()?;
         let probe = probe.to_str().context("a path that is not UTF-8")?;
@@ -95,10 +97,14 @@ impl Hosts {
                 }
             }
             for to in CLIENT {
-                let blocked = cluster.client_in(2, "b2").is_blocked(to, 80)?;
-                ensure!(!blocked, "egress to {to} is blocked");
+                for name in ["b2", "p2"] {
+                    let blocked = cluster.client_in(2, name).is_blocked(to, 80)?;
+                    ensure!(!blocked, "egress of {name} to {to} is blocked");
+                }
             }
-            for (host, from, to) in [(1, "r1", "r2"), (2, "r2", "r1")] {
+            let routed = [(1, "r1", "r2"), (2, "r2", "r1")];
+            let pods = [(1, "p1", "p2"), (2, "p2", "p1")];
+            for (host, from, to) in routed.into_iter().chain(pods) {
                 for version in ["-4", "-6"] {
                     cluster.weft(
                         host,
@@ -284,8 +290,12 @@ fn firewalld_is_passed() -> Result<()> {
     for to in H2 {
         ensure!(container.is_blocked(to, 7777)?, "the host's port is open");
     }
-    hosts.sh("firewall-cmd --reload")?;
+    // The manual's rule for Kubernetes' API server.
+    hosts.sh("firewall-cmd --permanent --zone=weft --add-port=6443/tcp; firewall-cmd --reload")?;
     hosts.all_pass()?;
+    let _api = hosts.cluster.spawn(2, &[probe, "serve", "api", "6443"])?;
+    let pod = hosts.cluster.client_in(2, "p2");
+    eventually("a pod reaches its node", || pod.tcp(H2[0], 6443, 1))?;
     hosts.floating_ips_pass()?;
     hosts.encrypted_ports_pass("firewall-cmd --add-port 4500/udp --add-port 4790/udp")?;
 
