@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{Cause, Finding, Status, Unexamined};
@@ -56,8 +56,12 @@ async fn examine(client: &Client) -> Examination {
     let deadline = (Instant::now() + SETTLING).min(started + read::LIMIT);
     while is_unsettled(&facts) && Instant::now() < deadline {
         discard_unanswered_tests(&mut facts);
-        sleep(SETTLING_POLL).await;
-        read::refresh(client, &mut facts).await;
+        let refreshed = async {
+            sleep(SETTLING_POLL).await;
+            read::refresh(client, &mut facts).await;
+        };
+        // A slow agent must not extend the wait. The earlier facts then remain.
+        let _ = timeout_at(deadline, refreshed).await;
     }
     // Fresh results replace those that the same nodes have reported.
     let reports = &mut facts.diagnosis.reports;
