@@ -154,6 +154,15 @@ fn full_disk_moves_leadership() -> Result<()> {
     })?;
     hears_of_others(&cluster, full, "late")?;
     cluster.weft(full, "network create by-others")?;
+    eventually("the events have a warning", || {
+        let told = cluster.sh(full, &["cat", "/run/events"])?;
+        let warned = told.lines().find(|line| line.contains("No space left"));
+        ensure!(
+            warned.is_some_and(|line| line.contains("warning")),
+            "{told}"
+        );
+        Ok(())
+    })?;
 
     // An agent that starts on a full disk behaves in the same way.
     cluster.host(full)?.kill_agent()?;
@@ -165,12 +174,6 @@ fn full_disk_moves_leadership() -> Result<()> {
     votes(&cluster, full)?;
     steady(&pinger.finish()?, 0)?;
     events.wait()?;
-    let told = cluster.sh(full, &["cat", "/run/events"])?;
-    let warned = told.lines().find(|line| line.contains("No space left"));
-    ensure!(
-        warned.is_some_and(|line| line.contains("warning")),
-        "{told}"
-    );
     Ok(())
 }
 
