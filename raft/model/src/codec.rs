@@ -32,7 +32,7 @@ pub const OLDEST_VERSION: u16 = 7;
 /// 11: changes of endpoints other than their weight, and endpoints of Docker. 12: names with `_`, dots and upper
 /// case, replicas on workers, and positions that identify their history. 13: records of volumes, and the names in a
 /// Swarm on the same hosts. 14: encrypted published ports, and the identity of data.
-pub const NEWEST_VERSION: u16 = 14;
+pub const NEWEST_VERSION: u16 = 15;
 
 /// Version limit set by [`speak_at_most`].
 static NEWEST: AtomicU16 = AtomicU16::new(NEWEST_VERSION);

@@ -485,7 +485,7 @@ fn unsupported_version_is_rejected() {
     let error = decode::<u32>(&bytes).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "message of protocol 1 refused: this agent supports protocols 7 to 14; install the version \
+        "message of protocol 1 refused: this agent supports protocols 7 to 15; install the version \
          of weft that the other hosts use"
     );
 }

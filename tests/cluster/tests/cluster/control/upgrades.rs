@@ -48,7 +48,7 @@ fn mixed_versions_interoperate() -> Result<()> {
         if host == 2 {
             // An older node cannot join a cluster that has only newer ones.
             let join = format!("join --token {} 198.18.0.1", token?.trim());
-            cluster.refused(2, &join, 1, &["protocol 14", "install the version"])?;
+            cluster.refused(2, &join, 1, &["protocol 15", "install the version"])?;
             // An upgraded cluster was created by an older version.
             cluster.weft(1, "leave --force")?;
             older(&cluster, 1)?;
