@@ -27,8 +27,6 @@ const MATRIX_INTERVAL_US: u64 = 2_000;
 pub(super) const MATRIX_MAX: usize = 6;
 /// Interval in microseconds between requests of the ping that runs while agents are killed.
 const ENDLESS_INTERVAL_US: u64 = 2_000;
-/// Most requests in flight. More would overflow the short queue of user-space ESP while it waits for a processor.
-const PING_WINDOW: usize = 8;
 /// Duration of the ping before and after an agent's downtime.
 const PING_MARGIN: Duration = Duration::from_millis(300);
 /// Time limit for a restarted agent to recover completely.
@@ -353,10 +351,7 @@ pub(super) fn check_unharmed(report: &PingReport) -> Result<(), LabError> {
 }
 
 pub(super) fn endless(to: &Endpoint) -> PingSpec {
-    PingSpec {
-        window: Some(PING_WINDOW),
-        ..PingSpec::once(ip(to)).endless(ENDLESS_INTERVAL_US)
-    }
+    PingSpec::once(ip(to)).endless(ENDLESS_INTERVAL_US)
 }
 
 /// Returns an endpoint's IPv4 address, or its IPv6 address if it has no other.

@@ -171,7 +171,7 @@ impl DemoHosts<'_> {
         let ([here, there], [from, to]) = (self.hosts, self.ends);
         let pings = PingSpec {
             size: PING_LENGTH,
-            ..endless(to).times(PINGS, 1000)
+            ..PingSpec::once(ip(to)).times(PINGS, 1000)
         };
         check_unharmed(&here.ping(Some(&from.name), &pings)?)?;
         let spec = PullSpec {

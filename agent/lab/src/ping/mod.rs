@@ -69,8 +69,6 @@ pub struct PingSpec {
     pub dont_fragment: bool,
     /// Time limit for a reply, in milliseconds.
     pub timeout_ms: u64,
-    /// Most requests that await a reply. The ping pauses at this number, and ends if none arrives in time.
-    pub window: Option<usize>,
 }
 
 impl PingSpec {
@@ -84,7 +82,6 @@ impl PingSpec {
             size: 84,
             dont_fragment: false,
             timeout_ms: 5000,
-            window: None,
         }
     }
 
@@ -174,17 +171,11 @@ fn ping(spec: &PingSpec) -> anyhow::Result<PingReport> {
             println!();
         }
         next += interval;
-        run.receive_until(next.min(Instant::now() + timeout.max(interval)), None)?;
-        if let Some(window) = spec.window {
-            run.receive_until(Instant::now() + timeout, Some(window))?;
-            if run.out.len() >= window {
-                break;
-            }
-        }
+        run.receive_until(next.min(Instant::now() + timeout.max(interval)), false)?;
     }
     // The wait for lost replies is no gap: nothing is sent any more.
     run.seen.gap_until(Instant::now());
-    run.receive_until(Instant::now() + timeout, Some(1))?;
+    run.receive_until(Instant::now() + timeout, true)?;
     Ok(run.seen.finish())
 }
 
@@ -223,16 +214,16 @@ impl PingRun {
         Ok(())
     }
 
-    /// Receives replies until a deadline; with `window`, until fewer than that are outstanding.
-    fn receive_until(&mut self, until: Instant, window: Option<usize>) -> anyhow::Result<()> {
+    /// Receives replies until a deadline; with `only_outstanding`, until all have arrived.
+    fn receive_until(&mut self, until: Instant, only_outstanding: bool) -> anyhow::Result<()> {
         let mut packet = [0; PACKET_MAX];
         loop {
-            if window.is_some_and(|window| self.out.len() < window) {
+            if only_outstanding && self.out.is_empty() {
                 return Ok(());
             }
             let wait = until.saturating_duration_since(Instant::now());
             let late = wait.is_zero();
-            if late && window.is_none() {
+            if late && !only_outstanding {
                 return Ok(());
             }
             if late {

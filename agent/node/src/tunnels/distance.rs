@@ -17,8 +17,8 @@ use super::Tunnels;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER: Duration = Duration::from_millis(900);
-/// Probes in one round. They must leave room in the queue of the encryption in user space.
-const PROBES: usize = 20;
+/// Probes in one round.
+const PROBES: usize = 50;
 /// Round trips of which the shortest counts, because a busy host delays some.
 const WINDOW: usize = 8;
 /// Rounds between the probes of a node whose window is full.
