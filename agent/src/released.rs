@@ -21,6 +21,7 @@ macro_rules! samples {
             include_str!(concat!("../testdata/0.2.0/", $name)),
             include_str!(concat!("../testdata/0.3.0/", $name)),
             include_str!(concat!("../testdata/0.4.0/", $name)),
+            include_str!(concat!("../testdata/0.5.0/", $name)),
         ]
     };
 }
@@ -119,7 +120,7 @@ fn answers_are_understood() {
 }
 
 /// Checks that the type reads an answer, as during an upgrade, and writes all its fields.
-fn understood<T: DeserializeOwned + Serialize>(answers: [&str; 4]) {
+fn understood<T: DeserializeOwned + Serialize>(answers: [&str; 5]) {
     for answer in answers {
         let before: Value = serde_json::from_str(answer).unwrap();
         let read: T = serde_json::from_str(answer).unwrap();

@@ -12,8 +12,8 @@ import fast
 import firewall
 import floating
 import guides
-import hidden_faults
 import https
+import known_faults
 import migration
 import moves
 import package
@@ -203,7 +203,7 @@ OWN_HOSTS = {
     **unusual.ALL,
     "fast_path": fast.run,
     "floating_ip": floating.run,
-    "hidden_faults": hidden_faults.run,
+    "known_faults": known_faults.run,
 }
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
 

@@ -4,7 +4,7 @@ import cases
 
 ALL = {
     "hosts": ["docker", "tutorial"],
-    "previous": ["running_tasks", "earlier", "hidden_faults"],
+    "previous": ["running_tasks", "earlier", "known_faults"],
     "guides": ["firewall", "backups", "https", "sites"],
     "swarm": ["migration", "data"],
     "upkeep": ["moves", "patching"],

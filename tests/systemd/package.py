@@ -20,6 +20,8 @@ VOLATILE = re.compile(
 )
 # Environment variable with the program of an earlier release.
 EARLIER = "WEFT_EARLIER"
+# Protocol of the previous release. Without its program, a limit makes this version speak it.
+EARLIER_PROTOCOL = 14
 # Kernel settings that installations before 0.2.0 had.
 FORMER_SETTINGS = "/etc/sysctl.d/60-weft.conf"
 # The lists of kernel modules of `weft install` and of the package.

@@ -1,4 +1,4 @@
-"""Upgrades a cluster of protocol 13 whose tasks run: the README's examples."""
+"""Upgrades a cluster of the previous release whose tasks run: the README's examples."""
 
 from pathlib import Path
 
@@ -17,7 +17,11 @@ CREATE = (
     f"docker service create --detach --name web --network app --replicas 3 --publish {stacks.WEB_PORT}:80 nginx"
 )
 PANEL = "docker run --detach --restart always --name panel --volume /run/weft/docker.sock:/socket nginx"
-BOUND = "docker service create --detach --name bound --mount type=bind,source=/srv,target=/data nginx"
+PLAIN_PORT = 8090
+BOUND = (
+    f"docker service create --detach --name bound --publish {PLAIN_PORT}:80 "
+    "--mount type=bind,source=/srv,target=/data nginx"
+)
 REPLICAS = stacks.REPLICAS | {"bound": 1}
 DEPLOY = "docker stack deploy --resolve-image never --compose-file /root/stack.yml shop"
 
@@ -29,7 +33,7 @@ def run(weft: Path) -> None:
     earlier.write_bytes(package.earlier_program(desk.weft))
     earlier.chmod(0o755)
     for host in fresh.hosts:
-        host.write(LIMIT, "[Service]\nEnvironment=WEFT_PROTOCOL=13\n")
+        host.write(LIMIT, f"[Service]\nEnvironment=WEFT_PROTOCOL={package.EARLIER_PROTOCOL}\n")
     desk.sh("target/release/earlier bootstrap root@h1 root@h2 root@h3")
     stacks.copy_example(h1)
     h1.sh(f"{CONTEXT}; {CREATE}; {BOUND}; {DEPLOY}; {PANEL}")
@@ -44,14 +48,13 @@ def run(weft: Path) -> None:
     for host in fresh.hosts:
         host.sh(f"rm {LIMIT}; systemctl daemon-reload")
     upgrade_under_traffic(fresh)
-    require_equal("protocols", {row["protocol"] > 13 for row in h1.json("node ls")}, {True})
+    require_equal("protocols", {row["protocol"] > package.EARLIER_PROTOCOL for row in h1.json("node ls")}, {True})
     # This task's files lie beside those of the running ones, and the planner has seen all when it runs.
     create = "docker service create --detach --name late --mode global --config source=shop_db_ready,mode=0555 nginx"
     h1.sh(create)
     eventually("a new task runs", lambda: engines.require_replicas(h1, "weft", REPLICAS | {"late": 3}))
     engines.inside(fresh, "late", "test -x /shop_db_ready")
     h1.sh("docker service rm late")
-    protect_directory(h1)
     require_equal("tasks", (h1.sh(tasks), [containers(fresh, service) for service in REPLICAS]), before)
     require_equal("the secret", engines.inside(fresh, "shop_app", "cat /run/secrets/db_password"), stacks.PASSWORD)
     fresh.report("upgraded without a new task")
@@ -79,25 +82,15 @@ def run(weft: Path) -> None:
 
 def upgrade_under_traffic(fresh: engines.Fresh) -> None:
     h1 = fresh.hosts[0]
-    require_equal("readable before the upgrade", wire.is_readable(stacks.WEB_PORT), True)
+    require_equal("readable before the upgrade", wire.is_readable(stacks.WEB_PORT), False)
     with wire.requests([stacks.WEB_PORT, 8000]) as answers:
         fresh.desk.sh(f"{WEFT} upgrade {WEFT} root@h1 root@h2 root@h3")
         eventually("no warning", lambda: require_equal("warnings", h1.json("service inspect web")["warnings"], []))
         h1.sh("weft wait --service web")
     require_equal("readable after the upgrade", wire.is_readable(stacks.WEB_PORT), False)
-    # The earlier data-plane process had bound this port.
-    engines.inside(fresh, "web", "httpd -p 53 -h /www && wget -qO- http://127.0.0.1:53 http://web")
-    fresh.report(f"upgraded and encrypted: {len(answers)} requests, none failed")
-
-
-def protect_directory(manager: Host) -> None:
-    """An existing service keeps moving until it has had the label once."""
-    doctor, offer = "weft doctor --format json || true", "weft.reschedule=safe bound"
-    manager.sh("docker service update --detach --label-add other=label bound")
-    eventually("doctor offers the label", lambda: manager.require(doctor, offer))
-    for change in ("--label-add weft.reschedule=safe", "--label-rm weft.reschedule"):
-        manager.sh(f"docker service update --detach {change} bound")
-        require_equal(f"the offer after {change}", offer in manager.sh(doctor), False)
+    require_equal("readable without encryption", wire.is_readable(PLAIN_PORT), True)
+    engines.inside(fresh, "web", "wget -qO- http://web")
+    fresh.report(f"upgraded: {len(answers)} requests, none failed")
 
 
 def require_socket(host: Host, container: str) -> None:

@@ -8,12 +8,13 @@ use super::files;
 use super::layout::{OPT_PROGRAM, PROGRAM};
 
 const TEXT: &str = include_str!("../../../../deploy/systemd/weft.service");
-/// SHA-256 digests of the units of 0.1.0 to 0.4.0.
-const RELEASED: [&str; 4] = [
+/// SHA-256 digests of the units of 0.1.0 to 0.5.0.
+const RELEASED: [&str; 5] = [
     "b00ae529128abae517d417a84ac30b2c9731c73a338635df6e695edc897c1241",
     "5caecae4a76d7be9171bcf68aacd6aee632c242429a3aa021cd61b81c9262d1c",
     "5e451d78848b62355f0b3a89e4eefd31960bfdf22071e79f02f26ab51e70d491",
     "d4dba691d92f66e8c093dea32997f9956e47d980947daa76c77df7ec2588026b",
+    "87f8f42bc22159858669290b656208b2f1c4487e0787531acb9322898ffac7cc",
 ];
 /// Settings that must allow at least what weft's unit allows.
 const ALLOWING: [&str; 3] = [

@@ -228,3 +228,19 @@ fn protocol_13_backup_is_read_completely() {
     assert_eq!(rows, [6, 2, 1, 4]);
     assert!(backup.write().unwrap() == file, "it is written differently");
 }
+
+#[test]
+fn protocol_14_backup_is_read_completely() {
+    let file = include_bytes!("../../../testdata/protocol-14/cluster.backup");
+    let backup = backup::Backup::read(file).unwrap();
+    let view = backup.state.view();
+    let rows = [
+        view.services.len(),
+        view.policies.len(),
+        view.floating_ips.len(),
+        backup.state.workloads().services.len(),
+    ];
+    assert_eq!(rows, [7, 3, 1, 4]);
+    assert!(view.encryption().is_complete());
+    assert!(backup.write().unwrap() == file, "it is written differently");
+}

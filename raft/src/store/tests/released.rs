@@ -29,6 +29,13 @@ const PROTOCOL_12: Sample = (
     6,
 );
 const PROTOCOL_13: Sample = ("cduqeww5p33fvpxs", PROTOCOL_12.1, 6);
+const PROTOCOL_14: Sample = (
+    "gv6nqddjhgelzgzt",
+    &[
+        "app", "ingress", "local", "mc", "pods", "priv", "quick", "routed", "secret", "shop_net",
+    ],
+    7,
+);
 
 /// Opens a manager's files and applies all entries.
 async fn check(
@@ -135,4 +142,17 @@ async fn protocol_13_log_opens_completely() {
     let (view, all) = (state.view(), state.workloads());
     assert_eq!((all.services.len(), all.files.len()), (4, 2));
     assert_eq!((view.policies.len(), view.floating_ips.len()), (2, 1));
+}
+
+#[tokio::test]
+async fn protocol_14_log_opens_completely() {
+    let files = (
+        sample!("protocol-14/log/raft.redb"),
+        sample!("protocol-14/log/seal.key"),
+    );
+    let state = check(PROTOCOL_14, "gazfv3v6i4sfeprp", files.0, files.1).await;
+    let (view, all) = (state.view(), state.workloads());
+    assert_eq!((all.services.len(), all.files.len()), (4, 2));
+    assert_eq!((view.policies.len(), view.floating_ips.len()), (3, 1));
+    assert!(view.encryption().is_complete());
 }

@@ -1,11 +1,11 @@
-"""Upgrades a cluster with faults that the previous release does not detect."""
+"""Upgrades a cluster that has faults. They must not count as results of the upgrade."""
 
 from pathlib import Path
 
 import floating
 import package
 from bootstrap import CONFIGURATION, WEFT, Fresh, remove_protocol_limit, require_program
-from hosts import Failure, eventually
+from hosts import Failure, Host, eventually
 
 # Drops clients of the published port, and TCP in the tunnel from one peer. Byte 39 is the inner packet's protocol.
 FAULTS = """
@@ -27,7 +27,7 @@ def run(weft: Path) -> None:
     earlier.write_bytes(package.earlier_program(desk.weft))
     earlier.chmod(0o755)
     for host in hosts:
-        host.write(CONFIGURATION, "protocol = 13\n")
+        host.write(CONFIGURATION, f"protocol = {package.EARLIER_PROTOCOL}\n")
     desk.sh(f"target/release/earlier bootstrap root@h1 root@h2 root@h3 --floating-ip {floating.ADDRESS}")
     hosts[0].sh("weft network create --fast-path=false web; weft service create site --network web --publish 8080:80")
     floating.serve(hosts)
@@ -35,6 +35,8 @@ def run(weft: Path) -> None:
     faulty, peer = (host for host in hosts if host is not holder)
     faulty.write("/root/faults", FAULTS.format(peer=peer.address))
     faulty.sh("nft --file /root/faults")
+    require_faults(holder)
+    fresh.report("the previous release names the faults")
 
     remove_protocol_limit(hosts)
     desk.sh(f"{WEFT} upgrade {WEFT} root@h1 root@h2 root@h3")
@@ -42,7 +44,10 @@ def run(weft: Path) -> None:
     if floating.holder(hosts) is not holder:
         raise Failure("the upgrade has moved the floating IP")
     fresh.report("upgraded")
-
-    doctor = "weft doctor --format json || true"
-    eventually("the faults are named", lambda: [holder.require(doctor, text) for text in ("ethtool", "inet closed")])
+    require_faults(holder)
     fresh.report("the new version names the faults")
+
+
+def require_faults(host: Host) -> None:
+    doctor = "weft doctor --format json || true"
+    eventually("the faults are named", lambda: [host.require(doctor, text) for text in ("ethtool", "inet closed")])
