@@ -161,7 +161,7 @@ fn describe(
 }
 
 fn pinned_image(release: &Release) -> PinnedImage {
-    let pins = release.pins.iter();
+    let pins = release.images();
     let has_origin = !release.host.is_empty();
     PinnedImage {
         digests: pins

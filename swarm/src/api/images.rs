@@ -117,9 +117,9 @@ impl<'a> Pinning<'a> {
         if self.shared.is_at(RELEASES) {
             definition.release = Some(release);
         } else {
-            let mut pins = release.pins.iter();
+            let mut pins = release.images();
             let native = pins.find(|pin| fits(&pin.architecture, std::env::consts::ARCH));
-            definition.pin = native.or(release.pins.first()).cloned();
+            definition.pin = native.or(release.images().next()).cloned();
         }
         Ok(self.warnings.iter().map(|text| short_line(text)).collect())
     }
@@ -165,7 +165,7 @@ impl<'a> Pinning<'a> {
         }
         self.check_architectures(spec, &choice.release)?;
         let mut release = Arc::unwrap_or_clone(choice.release);
-        let own = local.filter(|it| it.release.has_content(&release.pins));
+        let own = local.filter(|it| it.release.has_content(&release));
         let asking = images::ask_registry(self.shared, name, credentials);
         let (listing, ()) = tokio::join!(asking, self.secure(own.as_ref()));
         release.hides_registry = match listing {
@@ -179,7 +179,7 @@ impl<'a> Pinning<'a> {
 
     /// A global service would leave the other nodes without a word.
     fn check_architectures(&mut self, spec: &Spec, release: &Release) -> Result<(), String> {
-        let built = Vec::from_iter(release.pins.iter().map(|pin| pin.architecture.as_str()));
+        let built = Vec::from_iter(release.images().map(|pin| pin.architecture.as_str()));
         let hosts = self
             .cluster
             .workloads

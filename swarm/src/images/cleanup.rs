@@ -94,14 +94,17 @@ async fn needed_files(shared: &Shared) -> Option<BTreeSet<Digest>> {
         return None;
     }
     let reading = shared.image_use(|all| {
-        let (kept, deployable) = (all.kept(), all.deployable().flat_map(|it| &it.pins));
+        let (kept, deployable) = (
+            all.kept(),
+            all.deployable().flat_map(|release| release.images()),
+        );
         let mut needed = BTreeSet::from_iter(kept.keys().map(|pin| pin.config));
         needed.extend(deployable.map(|pin| pin.config));
         (needed, all.lingering(this, now_ms()))
     });
     let (mut needed, lingering) = reading.await?;
     for release in lingering {
-        for pin in &release.pins {
+        for pin in release.images() {
             if !local::has_name(shared, &release.name, pin).await {
                 needed.insert(pin.config);
             }

@@ -81,8 +81,13 @@ async fn describe_in_containerd(shared: &Shared, id: Digest) -> Result<Described
             unread.extend(documents.add(document));
         }
     }
+    let images = documents.images(id);
+    if images.is_empty() {
+        let message = "Docker has no image for Linux under this name".to_owned();
+        return Err(EngineError::Refused { message });
+    }
     let mut pins = Vec::new();
-    for pin in documents.images(id) {
+    for pin in images {
         pins.extend(as_stored(&store, pin).await?);
     }
     if pins.is_empty() {

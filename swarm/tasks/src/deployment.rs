@@ -65,7 +65,7 @@ pub fn changes(old: Option<&Version>, new: &Version) -> Vec<FieldChange> {
             changes.push((name.clone(), values[0].map(text), values[1].map(text)));
         }
     }
-    if !old.release.has_content(&new.release.pins) {
+    if !old.release.has_content(&new.release) {
         changes.push((PIN.to_owned(), pin(old), pin(new)));
     }
     if changes.is_empty() && old.fingerprint != new.fingerprint {

@@ -49,7 +49,7 @@ impl<'a> ImageUse<'a> {
         let current = tags(services.filter_map(|row| self.versions.current(row)));
         let mut all = BTreeMap::new();
         for version in self.in_use() {
-            for (pin, key) in version.release.pins.iter().zip(&version.images) {
+            for (pin, key) in version.release.images().zip(&version.images) {
                 let kept = all.entry(pin.clone()).or_insert_with(|| Kept {
                     key: key.clone(),
                     is_current: false,

@@ -66,7 +66,7 @@ impl Candidates<'_> {
             (None, None) => (from_registry(self.name), None),
             (None, Some(known)) if known.undone.is_some() && intent != Intent::Image => {
                 let release = kept.unwrap_or_else(|| known.offered().clone());
-                let is_behind = !release.has_content(&known.latest.pins);
+                let is_behind = !release.has_content(&known.latest);
                 (release, is_behind.then_some(Notice::RolledBack))
             }
             (None, Some(known)) => (known.latest.clone(), None),
@@ -91,7 +91,7 @@ impl Candidates<'_> {
             });
         };
         let is_newer = local.named_ms > latest.named_ms;
-        let is_fresh = if local.has_content(&latest.pins) {
+        let is_fresh = if local.has_content(latest) {
             is_newer && undone.as_ref().is_none_or(|it| local.named_ms > it.at_ms)
         } else {
             // A name that has moved on the same host needs no clock.
@@ -105,7 +105,7 @@ impl Candidates<'_> {
 }
 
 fn is_other_build(one: &Release, other: &Release) -> bool {
-    one.is_pinned() && !one.has_content(&other.pins)
+    one.is_pinned() && !one.has_content(other)
 }
 
 impl Notice {
@@ -139,7 +139,7 @@ pub fn from_registry(name: &str) -> Arc<Release> {
 
 /// Names a build by its hash, its host and its time.
 pub fn describe(release: &Release) -> String {
-    let Some(pin) = release.pins.first() else {
+    let Some(pin) = release.images().next() else {
         return "the registry's image".to_owned();
     };
     let hash = short_hex(&pin.config);
@@ -196,7 +196,7 @@ pub fn conversions(all: &Workloads, versions: &Versions) -> Vec<WorkloadCommand>
 
 /// Gives a service's pin of protocol 13 the time of its oldest task.
 fn dated(all: &Workloads, versions: &Versions, row: &Workload, release: &Release) -> Arc<Release> {
-    let runs_it = |it: &Version| release.has_content(&it.release.pins);
+    let runs_it = |it: &Version| release.has_content(&it.release);
     let tasks = all.tasks.values().filter(|task| {
         task.service == row.id && task.is_wanted() && versions.of_task(task).is_some_and(runs_it)
     });

@@ -99,18 +99,7 @@ impl Version {
         let mut networks = definition.service.networks.clone();
         networks.sort();
         let settings = json!([task, ports, version.options.host_config]).to_string();
-        version.fingerprint = BuildHasherDefault::<DefaultHasher>::new().hash_one((
-            settings,
-            networks,
-            &definition.files,
-            Vec::from_iter(definition.pins().iter().map(|pin| pin.config)),
-        ));
         let name = &version.spec.container().image;
-        let pinned = definition
-            .pins()
-            .iter()
-            .map(|pin| ImageKey::pinned(name, pin));
-        version.images = pinned.chain(ImageKey::of_registry(name)).collect();
         version.release = definition.release.clone().unwrap_or_else(|| {
             Arc::new(Release {
                 name: canonical_name(name),
@@ -118,6 +107,15 @@ impl Version {
                 ..Release::default()
             })
         });
+        version.fingerprint = BuildHasherDefault::<DefaultHasher>::new().hash_one((
+            settings,
+            networks,
+            &definition.files,
+            Vec::from_iter(version.release.images().map(|pin| pin.config)),
+        ));
+        let pins = version.release.images();
+        let pinned = pins.map(|pin| ImageKey::pinned(name, pin));
+        version.images = pinned.chain(ImageKey::of_registry(name)).collect();
         version.registry_auth = definition.registry_auth.clone();
         Ok(version)
     }
@@ -163,7 +161,7 @@ impl Version {
 
     /// Returns its pinned image for a host's architecture.
     pub fn pin_for(&self, architecture: &str) -> Option<&Arc<ImagePin>> {
-        let mut pins = self.release.pins.iter();
+        let mut pins = self.release.images();
         pins.find(|pin| fits(&pin.architecture, architecture))
     }
 }

@@ -11,11 +11,11 @@ use weft_model::workload::{Digest, ImagePin, Layer};
 
 use super::archive::{ZEROS, header, zeros_after};
 use super::files::{Blob, MANIFEST, Mismatch, Picker, Piece};
+use super::manifest::DOCKER_CONFIG;
 use super::{format_digest, sha256};
 
 /// Docker's media types, with which containerd detects the compression itself.
 const MANIFEST_TYPE: &str = "application/vnd.docker.distribution.manifest.v2+json";
-const CONFIG_TYPE: &str = "application/vnd.docker.container.image.v1+json";
 const PLAIN_TYPE: &str = "application/vnd.docker.image.rootfs.diff.tar";
 const COMPRESSED_TYPE: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
 
@@ -137,7 +137,7 @@ impl<'a> Import<'a> {
         let manifest = json!({
             "schemaVersion": 2,
             "mediaType": MANIFEST_TYPE,
-            "config": descriptor(CONFIG_TYPE, blob(&self.pin.config)?),
+            "config": descriptor(DOCKER_CONFIG, blob(&self.pin.config)?),
             "layers": layers.collect::<Option<Vec<_>>>()?,
         });
         let text = manifest.to_string();

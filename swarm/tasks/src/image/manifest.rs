@@ -15,6 +15,10 @@ use crate::decode::items;
 pub const DOCUMENT_BYTES: usize = 4 << 20;
 /// Levels of indexes above a manifest.
 const DEPTH: usize = 2;
+/// Media type of an image's configuration in Docker's format.
+pub(super) const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
+/// The same in the OCI format.
+pub(super) const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 
 /// Indexes, manifests and configurations. Nothing trusts them before it has checked their hashes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +49,7 @@ impl Documents {
         all.find(|pin| fits(&pin.architecture, architecture))
     }
 
-    /// Follows the hashes from a digest to the images for Linux. An index also lists attestations.
+    /// Follows the hashes from a digest to the images for Linux. An index also lists attestations and other artifacts.
     pub fn images(&self, digest: Digest) -> Vec<ImagePin> {
         let by_hash: BTreeMap<_, _> = self.0.iter().map(|it| (sha256(it), it)).collect();
         let get = |digest: &Digest| by_hash.get(digest).map(|document| parse(document));
@@ -64,7 +68,9 @@ impl Documents {
 }
 
 fn image(manifest: &Value, config: Digest, settings: &Value) -> Option<ImagePin> {
-    if !matches!(settings["os"].as_str(), None | Some("" | "linux")) {
+    // An artifact has another type of configuration, or borrows that of an image and names no system in it.
+    let media_type = manifest["config"]["mediaType"].as_str()?;
+    if ![DOCKER_CONFIG, OCI_CONFIG].contains(&media_type) || settings["os"] != "linux" {
         return None;
     }
     let blobs = items(&manifest["layers"]);

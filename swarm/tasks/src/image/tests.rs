@@ -9,7 +9,7 @@ use weft_model::workload::Layer;
 use super::archive::{Malformed, Part, Reader};
 use super::files::{Blob, Mismatch};
 use super::import::{Import, Present};
-use super::manifest::Documents;
+use super::manifest::{DOCKER_CONFIG, Documents, OCI_CONFIG};
 use super::*;
 
 type File = (String, Vec<u8>);
@@ -167,18 +167,69 @@ fn extended_header_sets_the_size_of_a_large_file() {
     assert_eq!(first_part(&[("comment", &[b'x'; 1 << 20])]), Err(Malformed));
 }
 
+fn link(content: &[u8]) -> Value {
+    json!({"digest": format_digest(&sha256(content)), "size": 5})
+}
+
+fn encode(document: Value) -> Vec<u8> {
+    document.to_string().into_bytes()
+}
+
+fn config_for(os: &str, architecture: &str) -> Vec<u8> {
+    let rootfs = json!({"diff_ids": [link(PLAIN)["digest"]]});
+    encode(json!({"os": os, "architecture": architecture, "rootfs": rootfs}))
+}
+
+fn manifest(media_type: &str, config: &[u8], layer: &[u8]) -> Vec<u8> {
+    let mut config = link(config);
+    config["mediaType"] = media_type.into();
+    encode(json!({"config": config, "layers": [link(layer)]}))
+}
+
+#[test]
+fn artifacts_are_no_images() {
+    let image = config_for("linux", "amd64");
+    let own = manifest(DOCKER_CONFIG, &image, COMPRESSED);
+    for (kind, media_type, config) in [
+        (
+            "attestation",
+            "application/vnd.oci.empty.v1+json",
+            b"{}".to_vec(),
+        ),
+        (
+            "attestation as an image",
+            OCI_CONFIG,
+            config_for("unknown", "unknown"),
+        ),
+        ("signature", OCI_CONFIG, config_for("", "")),
+        ("empty configuration", OCI_CONFIG, b"{}".to_vec()),
+        (
+            "plugin",
+            "application/vnd.docker.plugin.v1+json",
+            config_for("linux", "arm64"),
+        ),
+    ] {
+        let artifact = manifest(media_type, &config, TOP);
+        let index = encode(json!({"manifests": [link(&artifact), link(&own)]}));
+        let mut documents = Documents::default();
+        for document in [&index, &artifact, &config, &own, &image] {
+            documents.add(document.clone());
+        }
+        let pins = documents.images(sha256(&index));
+        let configs = Vec::from_iter(pins.iter().map(|pin| pin.config));
+        assert_eq!(configs, [sha256(&image)], "{kind}");
+        assert_eq!(documents.resolve(sha256(&index), "aarch64"), None, "{kind}");
+        assert_eq!(documents.images(sha256(&artifact)), [], "{kind}");
+    }
+}
+
 #[test]
 fn digest_of_an_index_leads_to_the_image_of_one_architecture() {
-    let link = |content: &[u8]| json!({"digest": format!("sha256:{}", hex::encode(&sha256(content))), "size": 5});
-    let encode = |document: Value| document.to_string().into_bytes();
-    let configs = ["unknown", "arm64", "amd64"].map(|architecture| {
-        encode(
-            json!({"architecture": architecture, "rootfs": {"diff_ids": [link(PLAIN)["digest"]]}}),
-        )
-    });
+    let configs =
+        ["riscv64", "arm64", "amd64"].map(|architecture| config_for("linux", architecture));
     let manifests = configs
         .each_ref()
-        .map(|it| encode(json!({"config": link(it), "layers": [link(COMPRESSED)]})));
+        .map(|config| manifest(OCI_CONFIG, config, COMPRESSED));
     let index = encode(json!({"manifests": manifests.each_ref().map(|it| link(it))}));
     let mut all = Vec::from_iter(configs.iter().chain(&manifests).chain([&index]).cloned());
     let resolve = |all: &[Vec<u8>], host| {
@@ -192,7 +243,7 @@ fn digest_of_an_index_leads_to_the_image_of_one_architecture() {
         (sha256(&configs[2]), sha256(COMPRESSED))
     );
     assert_eq!(resolve(&all, "s390x"), None);
-    all[5] = encode(json!({"config": link(&configs[2]), "layers": [link(TOP)]}));
+    all[5] = manifest(OCI_CONFIG, &configs[2], TOP);
     assert_eq!(resolve(&all, "x86_64"), None);
     assert_eq!(
         Documents::default().add(index),

@@ -3,7 +3,9 @@ use std::sync::Arc;
 use serde_json::json;
 use weft_model::command::Command;
 use weft_model::state::testing::{node_id, service_id};
-use weft_model::workload::{Definition, ImagePin, Task, TaskState, TaskStatus, WorkloadCommand};
+use weft_model::workload::{
+    Definition, ImagePin, Layer, Task, TaskState, TaskStatus, WorkloadCommand,
+};
 
 use super::world::{World, definition, spec};
 use crate::image::ImageKey;
@@ -12,6 +14,7 @@ use crate::image_use::ImageUse;
 pub(super) fn pin(build: u8) -> ImagePin {
     ImagePin {
         config: [build; 32],
+        layers: vec![Layer::plain([build; 32])],
         ..ImagePin::default()
     }
 }

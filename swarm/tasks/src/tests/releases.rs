@@ -48,7 +48,11 @@ fn request(
         local,
     };
     let choice = candidates.choose(intent);
-    let build = choice.release.pins.first().map_or(0, |pin| pin.config[0]);
+    let build = choice
+        .release
+        .images()
+        .next()
+        .map_or(0, |pin| pin.config[0]);
     define(world, service, choice.release);
     (build, choice.notice)
 }
@@ -107,11 +111,7 @@ fn rolled_back_build_returns_only_on_request() {
     world
         .submit(WorkloadCommand::Remove(service_id(2)))
         .unwrap();
-    assert!(
-        usage(world)
-            .deployable()
-            .any(|it| it.has_content(&bad.pins))
-    );
+    assert!(usage(world).deployable().any(|it| it.has_content(&bad)));
     assert_eq!(request(world, 1, Intent::Image, None), (2, None));
     roll_back(world);
     assert_eq!(deploy(world, &bad), withheld);
@@ -221,4 +221,52 @@ fn tasks_run_only_on_the_built_architectures() {
             assert_eq!(used, nodes, "{mode}");
         }
     }
+}
+
+/// Returns a build with the further pin that 0.5.0 stored for an attestation.
+fn with_attestation(mut release: Release) -> Release {
+    let attestation = ImagePin {
+        config: [0xaa; 32],
+        bytes: 1000,
+        ..ImagePin::default()
+    };
+    release.pins.insert(0, Arc::new(attestation));
+    release
+}
+
+#[test]
+fn stored_attestation_does_not_count() {
+    let world = &mut World::new(2);
+    let built = name(world, "h1", 1);
+    let stored = with_attestation(built.clone());
+    assert_eq!(release::describe(&stored), release::describe(&built));
+    define(world, 1, Arc::new(stored));
+    world.wait(60_000);
+    let row = &world.all().services[&service_id(1)];
+    let version = world.versions.current(row).unwrap();
+    assert_eq!(version.pin_for("x86_64"), built.pins.first());
+    assert!(usage(world).kept().keys().eq(&built.pins));
+
+    // The manager's image is still the deployed one, also after it has got its name anew.
+    let fingerprint = version.fingerprint;
+    let renamed = name(world, "h1", 1);
+    for (intent, local) in [
+        (Intent::Keep, &built),
+        (Intent::Deploy, &built),
+        (Intent::Deploy, &renamed),
+    ] {
+        assert_eq!(request(world, 1, intent, Some(local)), (1, None));
+        assert_eq!(world.all().image_names[NAME].undone, None);
+        let row = &world.all().services[&service_id(1)];
+        assert_eq!(
+            world.versions.current(row).unwrap().fingerprint,
+            fingerprint
+        );
+    }
+}
+
+#[test]
+fn attestation_alone_pins_nothing() {
+    let world = &mut World::new(1);
+    assert!(!with_attestation(name(world, "h1", 0)).is_pinned());
 }

@@ -30,6 +30,11 @@ pub struct Layer {
 }
 
 impl ImagePin {
+    /// Whether a container can run it. Stored releases may also have a pin for the attestation of a build.
+    pub fn is_image(&self) -> bool {
+        !self.architecture.is_empty() || !self.layers.is_empty()
+    }
+
     /// Returns its configuration and its layers except the `lowest`, each once.
     pub fn files_above(&self, lowest: usize) -> Vec<Layer> {
         let mut files = BTreeSet::from([Layer::plain(self.config)]);

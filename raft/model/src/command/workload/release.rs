@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, ImagePin, Workloads};
+use super::{Definition, Digest, ImagePin, Workloads};
 use crate::limits::FORMER_IMAGE_NAMES;
 use crate::rows::{Revision, ServiceId};
 
@@ -14,7 +14,7 @@ use crate::rows::{Revision, ServiceId};
 pub struct Release {
     /// With its tag, and without Docker Hub's host and a digest.
     pub name: String,
-    /// One for each architecture. Without any, the name follows its registry.
+    /// As they were stored. Only the [images](Self::images) among them count.
     pub pins: Vec<Arc<ImagePin>>,
     /// The manager that had it under this name; empty if that is unknown.
     pub host: String,
@@ -45,16 +45,24 @@ pub struct Undone {
 }
 
 impl Release {
-    /// Whether it consists of these images. Their layers may be compressed differently.
-    pub fn has_content(&self, pins: &[Arc<ImagePin>]) -> bool {
-        let configs = self.pins.iter().map(|pin| pin.config);
-        configs.eq(pins.iter().map(|pin| pin.config))
+    /// Returns its image for each architecture. Without any, the name follows its registry.
+    pub fn images(&self) -> impl Iterator<Item = &Arc<ImagePin>> {
+        self.pins.iter().filter(|pin| pin.is_image())
+    }
+
+    /// Whether both have the same images. Their layers may be compressed differently.
+    pub fn has_content(&self, other: &Self) -> bool {
+        configs(self.images()).eq(configs(other.images()))
     }
 
     /// Whether its images come from a manager instead of a registry.
     pub fn is_pinned(&self) -> bool {
-        !self.pins.is_empty()
+        self.images().next().is_some()
     }
+}
+
+fn configs<'a>(pins: impl Iterator<Item = &'a Arc<ImagePin>>) -> impl Iterator<Item = Digest> {
+    pins.map(|pin| pin.config)
 }
 
 impl ImageName {
@@ -80,7 +88,7 @@ impl ImageName {
 }
 
 impl Definition {
-    /// Returns its pinned image for each architecture.
+    /// Returns its pins as they were stored.
     pub fn pins(&self) -> &[Arc<ImagePin>] {
         match &self.release {
             Some(release) => &release.pins,
@@ -88,9 +96,11 @@ impl Definition {
         }
     }
 
+    /// Compares all stored pins, because a log must lead to the same state in every release.
     fn runs(&self, release: &Release) -> bool {
-        let own = self.release.as_ref();
-        own.is_some_and(|own| own.name == release.name && own.has_content(&release.pins))
+        self.release.as_ref().is_some_and(|own| {
+            own.name == release.name && configs(own.pins.iter()).eq(configs(release.pins.iter()))
+        })
     }
 }
 
@@ -164,7 +174,10 @@ impl Workloads {
             .values()
             .filter(|it| !used.contains(it.latest.name.as_str()));
         let mut former = Vec::from_iter(former.cloned());
-        former.sort_by_key(|it| (it.is_pinned(), it.removed_ms.max(it.latest.named_ms)));
+        former.sort_by_key(|record| {
+            let has_pins = !record.offered().pins.is_empty();
+            (has_pins, record.removed_ms.max(record.latest.named_ms))
+        });
         for record in former.iter().rev().skip(FORMER_IMAGE_NAMES) {
             self.image_names.remove(&record.latest.name);
         }

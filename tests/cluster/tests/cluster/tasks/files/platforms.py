@@ -1,4 +1,4 @@
-"""Prints an archive of the image `multi` with /run/box.tar for each named architecture, and with an attestation."""
+"""Prints an archive of the image `multi` with /run/box.tar for each named architecture, and with attestations."""
 
 import hashlib
 import io
@@ -30,7 +30,16 @@ def image(system: str, architecture: str) -> dict[str, object]:
     return document("manifest.v1+json", config=config, layers=[layer]) | {"platform": platform}
 
 
-images = [image("linux", architecture) for architecture in sys.argv[1:]] + [image("unknown", "unknown")]
+def artifact() -> dict[str, object]:
+    """Returns an attestation as Docker writes it from version 29.7 on."""
+    config = store("", b"{}") | {"mediaType": "application/vnd.oci.empty.v1+json"}
+    statement = store("", b'{"predicate": {}}') | {"mediaType": "application/vnd.in-toto+json"}
+    kind = "application/vnd.docker.attestation.manifest.v1+json"
+    manifest = document("manifest.v1+json", artifactType=kind, config=config, layers=[statement])
+    return manifest | {"platform": {"os": "unknown", "architecture": "unknown"}}
+
+
+images = [image("linux", architecture) for architecture in sys.argv[1:]] + [image("unknown", "unknown"), artifact()]
 index = document("index.v1+json", manifests=images)
 index["annotations"] = {"io.containerd.image.name": "docker.io/library/multi:latest"}
 files["index.json"] = json.dumps({"schemaVersion": 2, "manifests": [index]}).encode()
