@@ -9,6 +9,7 @@ mod endpoint_changes;
 pub mod floating;
 pub mod hosts;
 mod index;
+mod multicast;
 mod ranges;
 mod segment;
 pub mod services;
@@ -363,7 +364,8 @@ fn static_routes(network: &Network, endpoint: &Endpoint) -> BTreeSet<StaticRoute
             via: None,
         });
     let routers = segment::routers(network, endpoint);
-    others.chain(further).chain(routers).collect()
+    let groups = multicast::routes(network, endpoint);
+    others.chain(further).chain(routers).chain(groups).collect()
 }
 
 fn with_prefix(network: &Network, address: IpAddr) -> IpNet {

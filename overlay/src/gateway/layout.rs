@@ -74,9 +74,6 @@ pub const ANSWERS_FAR: u32 = ANSWERS_NEAR + 1;
 /// route takes precedence and is not rejected as a duplicate.
 pub const EGRESS_METRIC: u32 = 0x7767;
 
-/// `RT_TABLE_LOCAL`.
-pub const LOCAL_TABLE: u32 = 255;
-
 /// Priority of the rules for a firewall's reverse path filter of IPv6.
 pub const RULES_REVERSE: u32 = RULES_GATE - 1;
 /// Priority of the first rule of the tree, for packets with a node's mark. The kernel evaluates

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use weft_netns::engine::{Kind, LinkView, Objects, Place, Session, Unavailable};
-use weft_netns::objects::{MAIN_TABLE, Route};
+use weft_netns::objects::Route;
 
 use crate::names::{self, LOOPBACK};
-use crate::plan::interface::{ROUTE_METRIC, ROUTE_PROTOCOL};
+use crate::plan::interface::{ROUTE_METRIC, ROUTE_PROTOCOL, route_table};
 use crate::plan::sandbox::{self, SYSCTLS};
 use crate::spec::{LocalEndpoint, NetnsRef};
 
@@ -135,9 +135,13 @@ pub(crate) fn container(
     link.addresses = session.addresses(place, view.index)?;
     link.addresses
         .retain(|net| local.addresses.iter().any(|own| own.addr() == net.addr()));
-    let ours = (MAIN_TABLE, ROUTE_METRIC, Some(&view.name));
+    let is_ours = |route: &Route<String>| {
+        route.table == route_table(route.destination)
+            && route.metric == ROUTE_METRIC
+            && route.device.as_ref() == Some(&view.name)
+    };
     objects.routes = { session.routes(place, ROUTE_PROTOCOL)?.into_iter() }
-        .filter(|route| (route.table, route.metric, route.device.as_ref()) == ours)
+        .filter(is_ours)
         // The container may tune a route.
         .map(|route| Route {
             source: None,

@@ -1,7 +1,8 @@
 //! Objects inside the container of an endpoint, on every type of network.
 
+use ipnet::IpNet;
 use weft_netns::engine::{Kind, Link, Objects, Setting};
-use weft_netns::objects::Route;
+use weft_netns::objects::{LOCAL_TABLE, MAIN_TABLE, Route};
 
 use crate::handover::Handover;
 use crate::names::{self, LOOPBACK};
@@ -14,6 +15,15 @@ pub(crate) const ROUTE_PROTOCOL: u8 = 121;
 /// Metric of an endpoint's routes: after the container's own routes without a metric, before the default
 /// route through the gateway interface ([`EGRESS_METRIC`](crate::gateway::layout::EGRESS_METRIC)).
 pub(crate) const ROUTE_METRIC: u32 = 121;
+
+/// Returns the table of an endpoint's route. The kernel gives each interface a route to IPv6's groups in the local
+/// table, with the metric 256. A route in the main table would never be reached.
+pub(crate) fn route_table(destination: IpNet) -> u32 {
+    match destination {
+        IpNet::V6(prefix) if prefix.addr().is_multicast() => LOCAL_TABLE,
+        _ => MAIN_TABLE,
+    }
+}
 
 /// Returns the objects of an endpoint's container. `interface` has the kind and settings that depend on the type of
 /// network.
@@ -32,6 +42,7 @@ pub(crate) fn objects(id: &str, local: &LocalEndpoint, mut interface: Link) -> O
         interface.settings.insert(Setting::Ipv6);
     }
     let routes = local.routes.iter().map(|route| Route {
+        table: route_table(route.destination),
         via: route.via,
         device: Some(local.ifname.clone()),
         ..Route::new(ROUTE_PROTOCOL, route.destination, ROUTE_METRIC)

@@ -14,6 +14,7 @@ use weft_tasks::short_line;
 pub(super) const SETTINGS: &str = "weft.docker";
 const ENCRYPTED: &str = "encrypted";
 const FAST_PATH: &str = "weft.fast-path";
+const MULTICAST: &str = "weft.multicast";
 const MTU: &str = "com.docker.network.driver.mtu";
 
 /// Settings that clients expect to read back as they have written them.
@@ -91,6 +92,9 @@ impl DockerSettings {
         {
             *value = mode.to_string();
         }
+        if let Some(value) = settings.options.get_mut(MULTICAST) {
+            *value = row.settings.multicast.to_string();
+        }
         settings
     }
 }
@@ -104,6 +108,11 @@ fn unknown_option(field: &str) -> String {
     short_line(&format!(
         "{field} is ignored: weft does not know this option"
     ))
+}
+
+fn switch(field: &str, key: &str, value: &str) -> Result<bool, String> {
+    let refusal = |_| format!("{field}: {key}={value} is invalid; use true or false");
+    value.parse().map_err(refusal)
 }
 
 /// Returns the request, and warnings about ignored fields.
@@ -121,8 +130,7 @@ pub(super) fn parse(body: &[u8]) -> Result<(NetworkCreateRequest, Vec<String>), 
     let mut grows = None;
     for (key, value) in &body.ipam.options {
         if key == GROWS_OPTION {
-            let refusal = |_| format!("IPAM.Options: {key}={value} is invalid; use true or false");
-            grows = Some(value.parse().map_err(refusal)?);
+            grows = Some(switch("IPAM.Options", key, value)?);
         } else {
             warnings.push(unknown_option(&format!("IPAM.Options.{key}")));
         }
@@ -168,6 +176,7 @@ pub(super) fn parse(body: &[u8]) -> Result<(NetworkCreateRequest, Vec<String>), 
                 let refusal = |remedy| format!("Options: {key}={value} is invalid; {remedy}");
                 request.settings.fast_path_mode = Some(value.parse().map_err(refusal)?);
             }
+            MULTICAST => request.settings.multicast = switch("Options", key, value)?,
             "parent" => _ = request.options.insert(key.clone(), value.clone()),
             "macvlan_mode" | "ipvlan_mode" => {
                 _ = request.options.insert("mode".to_owned(), value.clone())

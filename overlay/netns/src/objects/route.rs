@@ -12,6 +12,8 @@ use crate::rtnl::{Rtnl, RtnlError};
 
 /// `RT_TABLE_MAIN`.
 pub const MAIN_TABLE: u32 = 254;
+/// `RT_TABLE_LOCAL`, which the kernel consults first.
+pub const LOCAL_TABLE: u32 = 255;
 
 /// Route. `Device` is the index of its interface, or the name where the interface may not exist yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

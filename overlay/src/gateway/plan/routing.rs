@@ -4,13 +4,15 @@ use std::net::{IpAddr, Ipv6Addr};
 use ipnet::Ipv6Net;
 use weft_netns::Family;
 use weft_netns::engine::Objects;
-use weft_netns::objects::{MAIN_TABLE, Route, RouteKind, RoutingRule, RuleAction, RuleSelector};
+use weft_netns::objects::{
+    LOCAL_TABLE, MAIN_TABLE, Route, RouteKind, RoutingRule, RuleAction, RuleSelector,
+};
 
 use super::Gateway;
 use crate::gateway::layout::{
-    ENCRYPTED_NODE_MAX, HOST_END, LOCAL_TABLE, MARK_DECRYPTED, MARK_ENCRYPTED, MARK_MESH,
-    MARK_NODES, NODE_MAX, PROTOCOL, RULES_DIGIT1, RULES_DIGIT2, RULES_END, RULES_GATE, RULES_LAST,
-    RULES_NODES, RULES_REVERSE, RULES_SKIP, clients_table, encrypted_table, mark_mask, table,
+    ENCRYPTED_NODE_MAX, HOST_END, MARK_DECRYPTED, MARK_ENCRYPTED, MARK_MESH, MARK_NODES, NODE_MAX,
+    PROTOCOL, RULES_DIGIT1, RULES_DIGIT2, RULES_END, RULES_GATE, RULES_LAST, RULES_NODES,
+    RULES_REVERSE, RULES_SKIP, clients_table, encrypted_table, mark_mask, table,
 };
 use crate::gateway::spec::{EncryptedMesh, MeshSpec};
 

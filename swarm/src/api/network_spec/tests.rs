@@ -77,3 +77,19 @@ fn option_sets_the_fast_path() {
     );
     assert!(mode("often").unwrap_err().contains("auto, true or false"));
 }
+
+#[test]
+fn option_sets_multicast() {
+    let multicast = |value: &str| {
+        let body = json!({"Name": "n", "Options": {"weft.multicast": value}});
+        let (request, warnings) = parse(body.to_string().as_bytes())?;
+        assert!(warnings.is_empty());
+        Ok::<_, String>(request.settings.multicast)
+    };
+    assert_eq!(multicast("true"), Ok(true));
+    assert_eq!(multicast("false"), Ok(false));
+    assert_eq!(
+        multicast("yes").unwrap_err(),
+        "Options: weft.multicast=yes is invalid; use true or false"
+    );
+}
