@@ -24,8 +24,10 @@ pub const SERVICES: usize = 65_536;
 pub const ENDPOINTS_PER_SERVICE: usize = 512;
 /// Networks of one service.
 pub const NETWORKS_PER_SERVICE: usize = 16;
-/// Published ports of one service.
-pub const PORTS_PER_SERVICE: usize = 1024;
+/// Published ports of one service: room for the 16,384 ports of a TURN server, and for others beside them.
+pub const PORTS_PER_SERVICE: usize = 17_000;
+/// Those of them that need a socket each: PROXY protocol, and a task's ports in host mode. Before protocol 15, all of them.
+pub const SOCKETS_PER_SERVICE: usize = 1024;
 /// Host ports of one endpoint.
 pub const PORTS_PER_ENDPOINT: usize = 1024;
 /// Client prefixes that one published port accepts.
@@ -154,8 +156,10 @@ pub const TASKS: usize = 100_000;
 pub const TASK_HISTORY: usize = 5;
 /// Longest error of a task, or reason why it waits.
 pub const TASK_TEXT_BYTES: usize = 512;
-/// Largest spec of a service, as JSON.
+/// Largest spec of a service, as JSON, apart from a wide range of ports.
 pub const SPEC_BYTES: usize = 512 << 10;
+/// What a spec may add for each port of such a range. Swarm's API lists them one by one.
+pub const PORT_SPEC_BYTES: usize = 96;
 /// Largest registry credentials.
 pub const REGISTRY_AUTH_BYTES: usize = 64 << 10;
 /// Secrets and configs of a cluster.

@@ -97,3 +97,7 @@ pub const UPKEEP: u16 = 14;
 
 /// Overlay networks can be the pod network of Kubernetes.
 pub const POD_NETWORKS: u16 = 14;
+/// An update fails if a new task does not listen although its predecessor did.
+pub const SILENT_RELEASES: u16 = 15;
+/// A service can publish more than 1,024 ports.
+pub const PORT_RANGES: u16 = 15;

@@ -100,8 +100,10 @@ pub use weft_base::lock::LockError;
 
 /// Largest encoded command. A node with a thousand routes takes about 10 KiB.
 const MAX_PROPOSAL: usize = 128 << 10;
-/// Like [`MAX_PROPOSAL`], for a manager's command about workloads, which may contain a config.
-const MAX_WORKLOAD_PROPOSAL: usize = 1152 << 10;
+/// Like [`MAX_PROPOSAL`], for a command that may list thousands of published ports.
+const MAX_SERVICE_PROPOSAL: usize = 512 << 10;
+/// Like [`MAX_PROPOSAL`], for a manager's command about workloads, which may contain a config or a spec with such ports.
+const MAX_WORKLOAD_PROPOSAL: usize = 3 << 20;
 /// Timeout for reading and rotating tokens.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -700,6 +702,8 @@ fn size_limit(command: &Command) -> usize {
         {
             MAX_WORKLOAD_PROPOSAL
         }
+        Command::CreateService(_) | Command::UpdateService { .. } => MAX_SERVICE_PROPOSAL,
+        Command::CreateEndpoint(spec) if spec.new_service.is_some() => MAX_SERVICE_PROPOSAL,
         _ => MAX_PROPOSAL,
     }
 }

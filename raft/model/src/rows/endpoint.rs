@@ -71,7 +71,7 @@ pub enum Hold {
     Unhealthy,
     /// Its processes are frozen.
     Paused,
-    /// It has received its stop signal.
+    /// It has received its stop signal, or is about to. Its UDP flows move to other endpoints.
     Stopping,
 }
 

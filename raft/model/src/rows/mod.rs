@@ -20,11 +20,13 @@ mod network_settings;
 mod node;
 mod numbers;
 mod policy;
+mod port_range;
 mod retired;
 mod route;
 mod service;
 mod site;
 mod swarm;
+mod target_port;
 mod task_port;
 mod view;
 
@@ -60,6 +62,7 @@ pub use policy::{
     COMPOSE_PROJECT, HIDDEN_LABELS, LABEL_COVERS_BRIDGES, LABEL_DIGEST, LABEL_STACK, POLICY_LABELS,
     Policy, PolicyRules, shown_labels,
 };
+pub use port_range::PortRange;
 pub use retired::{LABEL_RETIRED, retired_name};
 pub use route::Route;
 pub use service::{
@@ -69,6 +72,7 @@ pub use service::{
 };
 pub use site::{LABEL_RELAY, NodeSite, PathEnds, is_public, may_relay};
 pub use swarm::{SwarmNames, SwarmService};
+pub use target_port::{FAILING_PORTS_MAX, LABEL_FAILING, TargetPort};
 pub use task_port::{TaskPort, TaskPortState, TaskPorts};
 pub use view::{Change, View, WatchItem, has_address, is_of_a_node};
 

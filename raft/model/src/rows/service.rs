@@ -30,7 +30,7 @@ pub struct Service {
     pub affinity: Option<Affinity>,
     /// Connection draining: how long an endpoint that leaves keeps its flows, in milliseconds.
     pub drain_timeout_ms: u32,
-    /// Idle timeout of flows in seconds; `None`: the kernel's default.
+    /// Idle timeout of flows in seconds; `None`: the balancer's default.
     pub idle_timeout_s: Option<u32>,
     /// Health check; `None`: endpoints are ready as soon as they exist.
     pub health: Option<HealthCheck>,

@@ -240,7 +240,7 @@ impl RequestingWorker<'_> {
             self.may_use_aliases(*network, &labels, id)?;
         }
         let ports = change.ports.iter().flatten();
-        self.may_publish(ports.filter(|port| !service.ports.contains(port)))
+        self.may_publish(PublishedPort::added(&service.ports, ports))
     }
 
     fn may_create_service(&self, spec: &ServiceSpec) -> Result<(), Refusal> {

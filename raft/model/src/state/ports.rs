@@ -8,7 +8,7 @@ use super::refuse::{conflict, conflict_by, exhausted, invalid};
 use super::{State, check};
 use crate::command::Refusal;
 use crate::limits;
-use crate::protocol::{ENDPOINT_PORTS, HOST_PORTS};
+use crate::protocol::{ENDPOINT_PORTS, HOST_PORTS, PORT_RANGES};
 use crate::rows::{
     Endpoint, EndpointMode, HostPort, Listener, Node, NodeId, PortKey, Protocol, PublishMode,
     PublishedPort, ServiceId, SourceMode, View,
@@ -84,11 +84,16 @@ impl State {
         wanted: &[PublishedPort],
         first: Option<NodeId>,
     ) -> Result<Vec<PublishedPort>, Refusal> {
-        if wanted.len() > limits::PORTS_PER_SERVICE {
+        self.check_port_count(wanted.len())?;
+        let relayed = wanted
+            .iter()
+            .filter(|port| port.source == SourceMode::ProxyV2)
+            .count();
+        if relayed > limits::SOCKETS_PER_SERVICE {
             return Err(check::too_many(
-                "published ports",
-                wanted.len(),
-                limits::PORTS_PER_SERVICE,
+                "ports with source=proxy-v2",
+                relayed,
+                limits::SOCKETS_PER_SERVICE,
             ));
         }
         if wanted.is_empty() {
@@ -106,13 +111,19 @@ impl State {
                 false => BTreeSet::new(),
             },
         };
+        let former = before.into_iter().flat_map(|service| &service.ports);
+        let former: BTreeMap<PortKey, &PublishedPort> =
+            former.map(|port| (port.key(), port)).collect();
         let mut ports = wanted.to_vec();
         // Requested and existing port numbers take precedence, so allocate new ones last.
         for port in &ports {
             check_port(mode, port)?;
             self.check_carried(port)?;
             choice.claim(port)?;
-            if !choice.before.iter().any(|old| self.is_kept(old, port)) {
+            if !former
+                .get(&port.key())
+                .is_some_and(|old| self.is_kept(old, port))
+            {
                 self.check_unused(service, port, first, &host_ports)?;
             }
         }
@@ -130,10 +141,28 @@ impl State {
         Ok(ports)
     }
 
-    /// Whether a port needs nothing that an earlier one did not have.
+    /// Refuses more published ports than a service can have.
+    pub(super) fn check_port_count(&self, count: usize) -> Result<(), Refusal> {
+        if count > limits::PORTS_PER_SERVICE {
+            return Err(check::too_many(
+                "published ports",
+                count,
+                limits::PORTS_PER_SERVICE,
+            ));
+        }
+        if count > limits::SOCKETS_PER_SERVICE && !self.is_at(PORT_RANGES) {
+            return Err(conflict(format_args!(
+                "{count} published ports need weft 0.6.0 on all nodes; upgrade them, or publish at most {}",
+                limits::SOCKETS_PER_SERVICE
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether a port needs nothing that the earlier one with its key did not have.
     fn is_kept(&self, old: &PublishedPort, new: &PublishedPort) -> bool {
         let spreads = (old.mode, new.mode) == (PublishMode::Host, PublishMode::Ingress);
-        old.key() == new.key() && !(spreads && self.is_at(ENDPOINT_PORTS))
+        !(spreads && self.is_at(ENDPOINT_PORTS))
     }
 
     /// Returns the node of each endpoint of a service.

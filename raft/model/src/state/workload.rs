@@ -32,10 +32,14 @@ impl State {
                     all.services.len() + usize::from(base.is_none()),
                     limits::WORKLOADS,
                 )?;
+                let ports = definition.service.ports.len();
+                self.check_port_count(ports)?;
                 check_size(
                     "the service's spec",
                     definition.spec.0.len(),
-                    limits::SPEC_BYTES,
+                    limits::SPEC_BYTES
+                        + ports.saturating_sub(limits::SOCKETS_PER_SERVICE)
+                            * limits::PORT_SPEC_BYTES,
                 )?;
                 check_size(
                     "X-Registry-Auth",
@@ -332,11 +336,11 @@ fn check_status(status: &TaskStatus) -> Result<(), Refusal> {
             "a task's status has control characters; remove them",
         ));
     }
-    if status.ports.len() > limits::PORTS_PER_SERVICE {
+    if status.ports.len() > limits::SOCKETS_PER_SERVICE {
         return Err(check::too_many(
             "ports",
             status.ports.len(),
-            limits::PORTS_PER_SERVICE,
+            limits::SOCKETS_PER_SERVICE,
         ));
     }
     Ok(())

@@ -74,6 +74,12 @@ pub struct TaskPlan {
         deserialize_with = "since::read::<14, _, _>"
     )]
     pub data: DataPlan,
+    /// Whether an earlier task of its slot has listened on a published port. In an update, this one must do so too.
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub follows_listener: bool,
 }
 
 /// Decisions about the storage of a task.
@@ -169,7 +175,7 @@ pub struct TaskStatus {
     pub exit_code: i32,
     /// Ports on its host: protocol, target and published port.
     pub ports: Vec<(Protocol, u16, u16)>,
-    /// Whether `error` only tells how far the transfer of its image has come.
+    /// Whether `error` only tells how far the transfer of its image has come, or what it waits for after its start.
     #[serde(
         serialize_with = "since::write::<13, _, _>",
         deserialize_with = "since::read::<13, _, _>"

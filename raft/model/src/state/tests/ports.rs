@@ -208,14 +208,34 @@ fn invalid_ports_are_rejected() {
         let refused = cluster().refused(create(1, &[wanted]));
         assert_eq!(refused, (RefusalKind::Invalid, message.to_owned()));
     }
-    let many: Vec<_> = (1..=1025).map(|number| port(number, 80)).collect();
-    assert_eq!(
-        cluster().refused(create(1, &many)),
-        (
-            RefusalKind::Invalid,
-            "too many published ports: 1025; at most 1024 are accepted".to_owned()
-        )
+}
+
+#[test]
+fn number_of_ports_is_limited() {
+    let range = |count: u16| Vec::from_iter((1..=count).map(|number| port(number, number)));
+    let (kind, message) = cluster().refused(create(1, &range(1025)));
+    assert!(
+        kind == RefusalKind::Conflict && message.contains("0.6.0 on all nodes"),
+        "{message}"
     );
+
+    let mut pair = cluster();
+    pair.upgrade(crate::protocol::PORT_RANGES);
+    let (_, message) = pair.refused(create(1, &range(17_001)));
+    assert_eq!(
+        message,
+        "too many published ports: 17001; at most 17000 are accepted"
+    );
+    let mut relayed = range(1025);
+    relayed
+        .iter_mut()
+        .for_each(|port| port.source = SourceMode::ProxyV2);
+    let (_, message) = pair.refused(create(1, &relayed));
+    assert_eq!(
+        message,
+        "too many ports with source=proxy-v2: 1025; at most 1024 are accepted"
+    );
+    assert_eq!(numbers(&mut pair, create(1, &range(17_000))).len(), 17_000);
 }
 
 #[test]
@@ -245,7 +265,7 @@ fn assignable_ports_can_run_out() {
     let range = limits::DYNAMIC_PORTS;
     let all: Vec<_> = range.clone().map(|_| port(0, 80)).collect();
     let mut given = Vec::new();
-    for (number, ports) in (1..).zip(all.chunks(limits::PORTS_PER_SERVICE)) {
+    for (number, ports) in (1..).zip(all.chunks(limits::SOCKETS_PER_SERVICE)) {
         given.extend(numbers(&mut pair, create(number, ports)));
     }
     assert_eq!(given, range.collect::<Vec<_>>());
