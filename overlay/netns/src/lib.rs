@@ -4,6 +4,7 @@
 //! of an async runtime stay in the namespace in which the process started.
 
 mod background;
+pub mod challenge;
 pub mod connections;
 pub mod conntrack;
 pub mod engine;

@@ -28,6 +28,10 @@ const FILTER_DESTINATION_PORT: u32 = 1 << 5;
 /// `TCP_CONNTRACK_ESTABLISHED`, and the default of its timeout.
 const TCP_ESTABLISHED: u8 = 3;
 const TCP_ESTABLISHED_S: u32 = 5 * 86_400;
+/// `TCP_CONNTRACK_CLOSE_WAIT`: one side's FIN is acknowledged.
+const TCP_HALF_CLOSED: u8 = 5;
+/// `IP_CT_TCP_FLAG_CLOSE_INIT`: this direction has sent the first FIN.
+const TCP_CLOSED_FIRST: u8 = 0x04;
 /// `TCP_CONNTRACK_LAST_ACK`, `TCP_CONNTRACK_TIME_WAIT`, `TCP_CONNTRACK_CLOSE`.
 const TCP_ENDING: [u8; 3] = [6, 7, 8];
 
@@ -47,6 +51,8 @@ pub struct Flow {
     pub replied: bool,
     /// Whether both sides have closed the connection (TCP); the entry remains for a while.
     pub ended: bool,
+    /// Whether the server has closed the connection first (TCP), and the client has acknowledged that.
+    pub closed_by_server: bool,
     /// Seconds until the entry expires without further packets; 0 if the kernel did not report it.
     pub left_s: u32,
     /// Attributes that identify the entry to the kernel.
@@ -73,6 +79,12 @@ pub struct FlowEndpoint {
     pub port: u16,
 }
 
+impl From<FlowEndpoint> for SocketAddr {
+    fn from(endpoint: FlowEndpoint) -> Self {
+        Self::new(endpoint.address, endpoint.port)
+    }
+}
+
 /// A filter for flows: all given fields must match. Ports require the protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Match {
@@ -92,7 +104,8 @@ impl Flow {
     /// Returns `None` unless the flow is between IP addresses.
     pub(super) fn read(attrs: Attrs<'_>) -> Result<Option<Self>, Malformed> {
         let (mut original, mut reply) = (None, None);
-        let (mut status, mut ended, mut left_s) = (0, false, 0);
+        let (mut status, mut left_s) = (0, 0);
+        let mut tcp = TcpInfo::default();
         let mut has_zone = false;
         let mut name = AttrWriter::default();
         for attr in attrs {
@@ -106,7 +119,7 @@ impl Flow {
                 TUPLE_REPLY => reply = read_tuple(attr)?,
                 STATUS => status = attr.u32()?,
                 TIMEOUT => left_s = attr.u32()?,
-                PROTOCOL_INFO => ended = has_ended(attr)?,
+                PROTOCOL_INFO => tcp = TcpInfo::read(attr)?,
                 // The id prevents confusion with a later flow that has the same addresses.
                 ID | ZONE => name.bytes(attr.kind, attr.value),
                 _ => {}
@@ -121,7 +134,9 @@ impl Flow {
             rewritten: status & STATUS_DESTINATION_NAT != 0,
             has_zone,
             replied: status & STATUS_REPLIED != 0,
-            ended,
+            ended: TCP_ENDING.contains(&tcp.state),
+            closed_by_server: tcp.state == TCP_HALF_CLOSED
+                && tcp.reply_flags & TCP_CLOSED_FIRST != 0,
             left_s,
             name: name.finish().ok_or(Malformed)?,
         }))
@@ -309,13 +324,31 @@ fn read_address(attr: Attr<'_>) -> Result<IpAddr, Malformed> {
     }
 }
 
-/// `CTA_PROTOINFO_TCP`, `CTA_PROTOINFO_TCP_STATE`.
-fn has_ended(attr: Attr<'_>) -> Result<bool, Malformed> {
-    let Some(tcp) = attr.nested().find(1)? else {
-        return Ok(false);
-    };
-    let state = tcp.nested().find(1)?.map(|state| state.u8()).transpose()?;
-    Ok(state.is_some_and(|state| TCP_ENDING.contains(&state)))
+/// `CTA_PROTOINFO_TCP`; zero for other protocols.
+#[derive(Default)]
+struct TcpInfo {
+    /// `CTA_PROTOINFO_TCP_STATE`.
+    state: u8,
+    /// `CTA_PROTOINFO_TCP_FLAGS_REPLY`.
+    reply_flags: u8,
+}
+
+impl TcpInfo {
+    fn read(attr: Attr<'_>) -> Result<Self, Malformed> {
+        let Some(tcp) = attr.nested().find(1)? else {
+            return Ok(Self::default());
+        };
+        let first_byte = |kind| {
+            let found = tcp.nested().find(kind)?;
+            Ok(found
+                .and_then(|field| field.value.first().copied())
+                .unwrap_or(0))
+        };
+        Ok(Self {
+            state: first_byte(1)?,
+            reply_flags: first_byte(5)?,
+        })
+    }
 }
 
 #[cfg(test)]

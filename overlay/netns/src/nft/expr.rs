@@ -119,11 +119,13 @@ pub enum Expr {
         /// Destination register.
         register: Register,
     },
-    /// Loads an incrementing counter modulo `modulus`, in host order, starting at 0. Each rule has its
+    /// Loads an incrementing counter modulo `modulus`, in host order, starting at 0. Each expression has its
     /// own counter.
     Counted {
-        /// Exclusive upper bound.
+        /// Exclusive upper bound of the counter.
         modulus: u32,
+        /// Added to the counter.
+        offset: u32,
         /// Destination register.
         register: Register,
     },
@@ -240,8 +242,10 @@ pub enum Expr {
         /// Destination register.
         register: Register,
     },
-    /// Converts two bytes in a register from host order to network order.
+    /// Converts a number in a register from host order to network order.
     NetworkOrder {
+        /// Its length in bytes: 2 or 4.
+        len: u32,
         /// Register to convert in place.
         register: Register,
     },

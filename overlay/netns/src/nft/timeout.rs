@@ -30,6 +30,8 @@ pub struct FlowState(pub u16);
 impl FlowState {
     /// An established TCP connection.
     pub const TCP_ESTABLISHED: Self = Self(3);
+    /// A TCP connection that one side has closed, and on which the other may still send.
+    pub const TCP_CLOSE_WAIT: Self = Self(5);
     /// A UDP flow without replies.
     pub const UDP_UNREPLIED: Self = Self(1);
     /// A UDP flow with replies.

@@ -321,10 +321,15 @@ impl Expr {
                 data.u32(2, *modulus);
                 data.u32(3, NUMGEN_RANDOM);
             }
-            Self::Counted { modulus, register } => {
-                data.u32(1, register.0);
-                data.u32(2, *modulus);
-                data.u32(3, NUMGEN_INCREMENTAL);
+            Self::Counted {
+                modulus,
+                offset,
+                register,
+            } => {
+                for (kind, value) in (1..).zip([register.0, *modulus, NUMGEN_INCREMENTAL, *offset])
+                {
+                    data.u32(kind, value);
+                }
             }
             Self::Hash {
                 source,
@@ -384,9 +389,9 @@ impl Expr {
                 data.u32(1, register.0);
                 data.u32(2, ROUTE_SEGMENT);
             }
-            Self::NetworkOrder { register } => {
-                let numbers = [register.0, register.0, TO_NETWORK_ORDER, SEGMENT_LEN];
-                for (kind, value) in (1..).zip(numbers.into_iter().chain([SEGMENT_LEN])) {
+            Self::NetworkOrder { len, register } => {
+                let numbers = [register.0, register.0, TO_NETWORK_ORDER, *len, *len];
+                for (kind, value) in (1..).zip(numbers) {
                     data.u32(kind, value);
                 }
             }
@@ -429,11 +434,17 @@ impl Expr {
                 packets: data.u64(2)?,
             }),
             "immediate" => Self::read_immediate(name, data)?,
-            "numgen" if data.u32_or_zero(4)? == 0 => {
+            "numgen" => {
                 let (modulus, register) = (data.u32(2)?, Register(data.u32(1)?));
                 match data.u32(3)? {
-                    NUMGEN_RANDOM => Self::Random { modulus, register },
-                    NUMGEN_INCREMENTAL => Self::Counted { modulus, register },
+                    NUMGEN_RANDOM if data.u32_or_zero(4)? == 0 => {
+                        Self::Random { modulus, register }
+                    }
+                    NUMGEN_INCREMENTAL => Self::Counted {
+                        modulus,
+                        offset: data.u32_or_zero(4)?,
+                        register,
+                    },
                     _ => Self::Other(name),
                 }
             }
@@ -489,6 +500,7 @@ impl Expr {
                 register: Register(data.u32(1)?),
             },
             "byteorder" if data.is_to_network_order()? => Self::NetworkOrder {
+                len: data.u32(4)?,
                 register: Register(data.u32(1)?),
             },
             "exthdr" if data.is_segment_option()? => Self::LowerSegment {
@@ -622,12 +634,11 @@ impl<'a> Fields<'a> {
         Ok(self.get(kind)?.is_some_and(|attr| attr.value == [value]))
     }
 
-    /// Returns whether the expression converts two bytes in place.
+    /// Returns whether the expression converts one number in place.
     fn is_to_network_order(&self) -> Result<bool, Malformed> {
-        let lengths = [self.u32(4)?, self.u32(5)?];
         Ok(self.u32(1)? == self.u32(2)?
             && self.u32(3)? == TO_NETWORK_ORDER
-            && lengths == [SEGMENT_LEN; 2])
+            && self.u32(4)? == self.u32(5)?)
     }
 
     /// Returns whether the expression writes the MSS option.

@@ -140,6 +140,7 @@ fn expressions_round_trip() {
         },
         Expr::Counted {
             modulus: 3,
+            offset: 2,
             register,
         },
         Expr::Hash {
@@ -203,7 +204,7 @@ fn expressions_round_trip() {
         Expr::RejectReset,
         Expr::RouteSegment { register },
         Expr::RouteTransformed { register },
-        Expr::NetworkOrder { register },
+        Expr::NetworkOrder { len: 4, register },
         Expr::LowerSegment { register },
         Expr::Other("limit".into()),
     ];
