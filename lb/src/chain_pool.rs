@@ -172,8 +172,8 @@ impl<'a> ClassDraft<'a> {
     }
 
     /// Moves a service to a class. Under round robin, the service gets its own instance of the class: its
-    /// current one, one that was unused before the change, or a new one. If there are too many chains, random
-    /// selection replaces round robin: with a shared counter, services whose requests alternate would each
+    /// current one, one that was unused before the change, or a new one with the wanted first turn. If there are too
+    /// many chains, random selection replaces round robin: with a shared counter, services whose requests alternate would each
     /// use only some of their backends.
     pub(crate) fn move_to(
         &mut self,
@@ -261,12 +261,13 @@ impl<'a> ClassDraft<'a> {
         let added = self.added.range(all).next_back();
         let last = present.map(|(c, _)| *c).max(added.map(|(c, _)| *c));
         let next = last.map_or(0, |last| last.instance().wrapping_add(1));
-        let mut instances = (next..=u32::MAX).chain(0..next);
-        let is_new = |number: &u32| {
-            let class = class.with_instance(*number);
-            !self.present.held.contains_key(&class) && !self.added.contains_key(&class)
-        };
-        Some(class.with_instance(instances.find(is_new).unwrap_or(next)))
+        let instances = (next..=u32::MAX).chain(0..next);
+        instances
+            .map(|number| class.with_instance(number))
+            .find(|new| {
+                let exists = self.present.held.contains_key(new) || self.added.contains_key(new);
+                new.first_turn() == class.first_turn() && !exists
+            })
     }
 
     /// Returns the number of a class; assigns one if necessary.

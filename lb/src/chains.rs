@@ -4,7 +4,7 @@
 //! added, all elements. Rules with lookups are therefore few and permanent. The chains of classes, which
 //! change and may be numerous, contain no lookups.
 
-use weft_netns::nft::{Chain, Expr, Hook, Rule, priority};
+use weft_netns::nft::{Chain, Expr, Hook, Rule, Verdict, priority};
 
 use crate::class::{AffinityKey, Class, PLACES, Pick, ServiceKeyKind};
 use crate::exprs;
@@ -21,7 +21,8 @@ const PERMANENT: [ServiceChain; 1] = [ServiceChain::Class(Class::Empty)];
 pub(crate) fn chains(table: &str) -> Vec<Chain> {
     let places = PLACES.iter();
     let mut chains: Vec<Chain> = places
-        .map(|(place, family, _)| Chain::new(table, rewriting(*place, *family)))
+        .flat_map(|(place, family, _)| [timing(*place, *family), rewriting(*place, *family)])
+        .map(|name| Chain::new(table, name))
         .collect();
     chains.extend(PERMANENT.iter().flat_map(|part| part.chains(table)));
     chains.push(Chain::new(table, SERVICES));
@@ -37,8 +38,19 @@ pub(crate) fn rules(table: &str) -> Vec<Rule> {
     let rule = |chain: &str, exprs| Rule::new(table, chain, exprs);
     let mut rules = PERMANENT.map(|part| part.rules(table)).concat();
     rules.extend(PLACES.iter().flat_map(|(place, family, _)| {
+        let timing = timing(*place, *family);
         let to = rewriting(*place, *family);
-        [exprs::idle, exprs::rewrite].map(|exprs| rule(&to, exprs(*family, *place)))
+        // Kernels differ in whether a flow keeps its first timeout or its last, so it gets only one.
+        let mut own = exprs::idle(*family, *place);
+        own.push(Expr::Verdict(Verdict::Return));
+        [
+            rule(&timing, own),
+            rule(&timing, exprs::usual_idle(*family)),
+            rule(&to, vec![Expr::jump(&timing)]),
+            rule(&to, exprs::rewrite(*family, *place)),
+            // A preempted packet may miss a slot that was removed since its selection. Its priority is now the first slot.
+            rule(&to, exprs::rewrite(*family, *place)),
+        ]
     }));
     rules.extend(PLACES.map(|(place, family, _)| rule(SERVICES, exprs::dispatch(family, place))));
     rules.extend(HOOKS.map(|(name, _)| rule(name, vec![Expr::jump(SERVICES)])));
@@ -94,16 +106,14 @@ fn class_rules(class: Class) -> Vec<Vec<Expr>> {
         Some(affinity) => (vec![vec![Expr::jump(affinity.keep())]], affinity.learn()),
         None => (vec![], rewriting(place, family)),
     };
-    let to = Expr::goto(to);
-    let mut rule = |pick| {
-        let mut exprs = exprs::pick(family, place, pick, slots);
-        exprs.push(to.clone());
-        rules.push(exprs);
-    };
-    rule(pick);
+    let mut picks = exprs::pick(family, place, pick, slots, class.first_turn());
     if (place, pick) == (ServiceKeyKind::Address, Pick::Flow) {
         // Handles packets that are too short to contain ports.
-        rule(Pick::Source);
+        picks.extend(exprs::pick(family, place, Pick::Source, slots, 0));
+    }
+    for mut exprs in picks {
+        exprs.push(Expr::goto(&to));
+        rules.push(exprs);
     }
     rules
 }
@@ -123,7 +133,7 @@ fn affinity_rules(affinity: AffinityKey) -> [(String, Vec<Expr>); 7] {
         ),
         (
             affinity.kept(),
-            exprs::idle(affinity.family, affinity.place),
+            vec![Expr::jump(timing(affinity.place, affinity.family))],
         ),
         (affinity.kept(), exprs::kept(affinity)),
         (affinity.kept(), exprs::forget(affinity)),
@@ -133,8 +143,12 @@ fn affinity_rules(affinity: AffinityKey) -> [(String, Vec<Expr>); 7] {
     ]
 }
 
-/// Returns the name of the chain that rewrites the destination to the selected slot's backend, and sets the
-/// flow's timeout.
+/// Returns the name of the chain that sets the flow's timeout.
+fn timing(place: ServiceKeyKind, family: Family) -> String {
+    format!("idle-{}", place.word(family))
+}
+
+/// Returns the name of the chain that rewrites the destination to the selected slot's backend.
 fn rewriting(place: ServiceKeyKind, family: Family) -> String {
     format!("to-{}", place.word(family))
 }

@@ -20,6 +20,16 @@ pub(crate) enum Pick {
     Source,
     /// Hash of source address and port.
     Flow,
+    /// Affinity: the client's earlier backend, or else a hash of client and service.
+    Client(ClientMemory),
+}
+
+/// For how long, and for which services, the table remembers a client's backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClientMemory {
+    pub(crate) seconds: NonZeroU32,
+    /// See [`Affinity::group`](crate::spec::Affinity::group).
+    pub(crate) group: Option<NonZeroU32>,
 }
 
 /// Type of key that identifies the services of a class.
@@ -33,12 +43,12 @@ pub(crate) enum ServiceKeyKind {
     Local,
 }
 
-/// Key of the chains for session affinity, which services with the same timeout share.
+/// Key of the chains for session affinity, which services with the same timeout and group share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct AffinityKey {
     pub(crate) family: Family,
     pub(crate) place: ServiceKeyKind,
-    pub(crate) seconds: NonZeroU32,
+    pub(crate) memory: ClientMemory,
 }
 
 /// Common properties of services that share a chain.
@@ -53,11 +63,9 @@ pub(crate) enum Class {
         place: ServiceKeyKind,
         pick: Pick,
         slots: u16,
-        /// Affinity timeout in seconds.
-        affinity: Option<NonZeroU32>,
         /// A round robin counter belongs to a rule, so these services cannot share one: each has its own
-        /// instance of the class. Always 0 for other methods. This is the last field so that instances of a
-        /// class are adjacent in order.
+        /// instance of the class. Modulo the number of slots, it is the slot of the first turn. Always 0 for other
+        /// methods. This is the last field so that instances of a class are adjacent in order.
         instance: u32,
     },
 }
@@ -81,19 +89,13 @@ impl Class {
     }
 
     /// Returns the class for a service with this number of slots; for round robin, its first instance.
-    pub(crate) fn new(
-        key: &ServiceKey,
-        pick: Pick,
-        slots: usize,
-        affinity: Option<NonZeroU32>,
-    ) -> Self {
+    pub(crate) fn new(key: &ServiceKey, pick: Pick, slots: usize) -> Self {
         match u16::try_from(slots) {
             Ok(slots) if slots > 0 => Self::Slots {
                 family: key.family(),
                 place: ServiceKeyKind::of(key),
                 pick,
                 slots,
-                affinity,
                 instance: 0,
             },
             _ => Self::Empty,
@@ -112,7 +114,7 @@ impl Class {
         let Self::Slots {
             family,
             place,
-            affinity: Some(seconds),
+            pick: Pick::Client(memory),
             ..
         } = self
         else {
@@ -121,7 +123,7 @@ impl Class {
         Some(AffinityKey {
             family,
             place,
-            seconds,
+            memory,
         })
     }
 
@@ -150,6 +152,11 @@ impl Class {
             *instance = number;
         }
         self
+    }
+
+    /// Returns the slot that round robin selects first.
+    pub(crate) fn first_turn(self) -> u32 {
+        self.instance().checked_rem(self.slots()).unwrap_or(0)
     }
 
     pub(crate) fn instance(self) -> u32 {

@@ -2,12 +2,16 @@
 
 mod affinity;
 
+use std::num::NonZeroU32;
+use std::ops::Range;
+
 use weft_netns::nft::condition::{ROUTE_LOCAL, is_family, is_tcp};
-use weft_netns::nft::{Expr, MetaKey, Register, priority};
+use weft_netns::nft::{CompareOp, Expr, MetaKey, Register, priority};
+use weft_netns::octets;
 
 pub(crate) use affinity::{forget, keep, kept, learn, learned};
 
-use crate::class::{Pick, ServiceKeyKind};
+use crate::class::{ClientMemory, Pick, ServiceKeyKind};
 use crate::layout::TableMap;
 use crate::spec::Family;
 
@@ -32,7 +36,7 @@ pub(crate) fn dispatch(family: Family, place: ServiceKeyKind) -> Vec<Expr> {
         exprs.push(Expr::RouteType { register });
         exprs.push(register.is(&ROUTE_LOCAL.to_ne_bytes()));
     }
-    exprs.extend(load_service(family, place, 0));
+    exprs.extend(load_service(family, place));
     exprs.extend([
         register.mapped(TableMap::Services(family).name()),
         register.set_meta(MetaKey::PRIORITY),
@@ -45,42 +49,74 @@ pub(crate) fn dispatch(family: Family, place: ServiceKeyKind) -> Vec<Expr> {
     exprs
 }
 
-/// `meta priority set numgen random mod 3`: stores a slot number in the packet's priority. For protocols
-/// without ports, the hash covers the bytes at the same position.
-pub(crate) fn pick(family: Family, place: ServiceKeyKind, pick: Pick, slots: u16) -> Vec<Expr> {
+/// `meta priority set numgen random mod 3`: returns rules of which the first that matches stores a slot number in the
+/// packet's priority. For protocols without ports, the hash covers the bytes at the same position.
+pub(crate) fn pick(
+    family: Family,
+    place: ServiceKeyKind,
+    pick: Pick,
+    slots: u16,
+    first_turn: u32,
+) -> Vec<Vec<Expr>> {
     let modulus = u32::from(slots);
-    // After the address and the port.
+    // After two addresses.
     let register = Register::slot(8);
-    let seed = match place {
-        ServiceKeyKind::Local => HASH_SEED_LOCAL,
-        ServiceKeyKind::Address | ServiceKeyKind::Port => HASH_SEED,
+    let seed = match (pick, place) {
+        // Both selections of a published port must agree on a client.
+        (Pick::Client(memory), _) => memory.group.map_or(HASH_SEED, NonZeroU32::get),
+        (_, ServiceKeyKind::Local) => HASH_SEED_LOCAL,
+        (_, ServiceKeyKind::Address | ServiceKeyKind::Port) => HASH_SEED,
     };
-    let hash = |len| Expr::Hash {
+    let hash = |slots: u32| Expr::Hash {
         source: Register::slot(0),
-        len,
+        len: 4 * slots,
         modulus,
         seed: Some(seed),
         register,
     };
     let address_slots = address_slots(family);
     let address = Register::slot(0).source_address(family);
-    let mut exprs = match pick {
-        Pick::Random => vec![Expr::Random { modulus, register }],
-        Pick::RoundRobin => vec![Expr::Counted { modulus, register }],
-        Pick::Source => vec![address, hash(4 * address_slots)],
-        Pick::Flow => {
-            let port = Register::slot(address_slots).source_port();
-            vec![address, port, hash(4 * (address_slots + 1))]
+    let second = Register::slot(address_slots);
+    let mut rules = match pick {
+        Pick::Random => vec![vec![Expr::Random { modulus, register }]],
+        Pick::RoundRobin => turns(modulus, first_turn, register),
+        Pick::Client(ClientMemory { group: None, .. }) => {
+            let service = second.destination_address(family);
+            vec![vec![address, service, hash(2 * address_slots)]]
         }
+        Pick::Source | Pick::Client(_) => vec![vec![address, hash(address_slots)]],
+        Pick::Flow => vec![vec![address, second.source_port(), hash(address_slots + 1)]],
     };
-    exprs.push(register.set_meta(MetaKey::PRIORITY));
-    exprs
+    for exprs in &mut rules {
+        exprs.push(register.set_meta(MetaKey::PRIORITY));
+    }
+    rules
+}
+
+/// Counts through the slots, beginning with `first`. A counter always starts at 0, and rules cannot calculate. So one
+/// counter covers the slots from `first` on, another those before it, and a third tells whose turn it is.
+fn turns(slots: u32, first: u32, register: Register) -> Vec<Vec<Expr>> {
+    let count = |range: Range<u32>| Expr::Counted {
+        modulus: range.end - range.start,
+        offset: range.start,
+        register,
+    };
+    if first == 0 {
+        return vec![vec![count(0..slots)]];
+    }
+    let upper = vec![
+        count(0..slots),
+        Expr::NetworkOrder { len: 4, register },
+        register.compare(CompareOp::LT, &(slots - first).to_be_bytes()),
+        count(first..slots),
+    ];
+    vec![upper, vec![count(0..first)]]
 }
 
 /// `dnat ip to ip daddr . meta l4proto . th dport . meta priority map @backends4`; then clears the priority.
 pub(crate) fn rewrite(family: Family, place: ServiceKeyKind) -> Vec<Expr> {
     let slot = address_slots(family) + 2;
-    let mut exprs = load_service(family, place, 0);
+    let mut exprs = load_service(family, place);
     exprs.push(Register::slot(slot).meta(MetaKey::PRIORITY));
     exprs.extend(clear_priority(slot + 1));
     exprs.extend([
@@ -90,9 +126,23 @@ pub(crate) fn rewrite(family: Family, place: ServiceKeyKind) -> Vec<Expr> {
     exprs
 }
 
+/// `ct timeout set 0.0.0.0 . meta l4proto . 0 map @idle4`: the timeout of services without their own.
+pub(crate) fn usual_idle(family: Family) -> Vec<Expr> {
+    let protocol = address_slots(family);
+    vec![
+        Register::slot(0).constant(octets(family.unspecified())),
+        Register::slot(protocol).meta(MetaKey::L4PROTO),
+        Register::slot(protocol + 1).constant([0; 4]),
+        Expr::SetTimeout {
+            map: TableMap::Idles(family).name().to_owned(),
+            register: Register::slot(0),
+        },
+    ]
+}
+
 /// `ct timeout set ip daddr . meta l4proto . th dport map @idle4`, if the service has an idle timeout.
 pub(crate) fn idle(family: Family, place: ServiceKeyKind) -> Vec<Expr> {
-    let mut exprs = load_service(family, place, 0);
+    let mut exprs = load_service(family, place);
     if place == ServiceKeyKind::Address {
         // Replaces the zero that stands for all protocols.
         exprs.push(Register::slot(address_slots(family)).meta(MetaKey::L4PROTO));
@@ -133,15 +183,15 @@ pub(crate) fn refusal() -> Vec<Vec<Expr>> {
     ]
 }
 
-/// Loads the key of a service from slot `first` on: address, protocol, port. Parts that do not apply to
+/// Loads the key of a service: address, protocol, port. Parts that do not apply to
 /// `place` are zero.
-fn load_service(family: Family, place: ServiceKeyKind, first: u32) -> Vec<Expr> {
+fn load_service(family: Family, place: ServiceKeyKind) -> Vec<Expr> {
     let zero = |slots: u32, slot| Register::slot(slot).constant(vec![0; 4 * slots as usize]);
-    let protocol = first + address_slots(family);
+    let protocol = address_slots(family);
     let address = match place {
-        ServiceKeyKind::Local => zero(address_slots(family), first),
+        ServiceKeyKind::Local => zero(address_slots(family), 0),
         ServiceKeyKind::Port | ServiceKeyKind::Address => {
-            Register::slot(first).destination_address(family)
+            Register::slot(0).destination_address(family)
         }
     };
     let rest = match place {

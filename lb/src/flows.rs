@@ -4,21 +4,24 @@
 //! removed backend must therefore be deleted. The next datagram of a UDP flow then goes to another backend.
 //! The next segment of a TCP connection goes to a backend that does not know the connection and responds with
 //! a reset; without any backend, the table does so. (TCP needs `net.netfilter.nf_conntrack_tcp_loose` for
-//! this, which is on by default.) A draining backend keeps its flows.
+//! this, which is on by default.) A client that only waits sends no segment, so it gets a [`Reset`] first.
+//! A draining backend keeps its flows.
+
+mod reset;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 
-use weft_netns::Netns;
-use weft_netns::conntrack::{Conntrack, Flow, Match};
+use weft_netns::conntrack::{Conntrack, Flow};
 use weft_netns::nft::{FailureCause, NftError};
+use weft_netns::{Netns, NetnsError};
 
+pub use self::reset::Reset;
 use crate::spec::{Address, Backend, Family, Protocol, ServiceKey, ServicePorts, protocol_number};
 
-/// Most backends for which one request each costs less than reading all flows.
-const SINGLE_MAX: usize = 16;
-
+/// Backends with their services. Flows to a backend's own address have the key of that address with all ports.
+pub type ServiceBackends = BTreeSet<(ServiceKey, Backend)>;
 /// Number of flows per service and backend.
 pub type FlowCounts = BTreeMap<ServiceKey, BTreeMap<Backend, u64>>;
 
@@ -28,6 +31,16 @@ pub type FlowCounts = BTreeMap<ServiceKey, BTreeMap<Backend, u64>>;
 #[derive(Debug)]
 pub struct Flows {
     conntrack: Conntrack,
+    netns: Netns,
+}
+
+/// Flows of a backend to delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Removal {
+    /// All except established TCP connections, which no other backend can continue.
+    Movable,
+    /// All. Open connections are reset.
+    All,
 }
 
 /// Error while reading or deleting flows.
@@ -43,6 +56,9 @@ pub enum FlowsError {
     /// The process lacks the privilege.
     #[error("removing tracked connections needs CAP_NET_ADMIN in their network namespace ({0})")]
     NotPermitted(#[source] NftError),
+    /// The namespace cannot be entered.
+    #[error("cannot enter the network namespace of the tracked connections: {0}")]
+    Netns(#[from] NetnsError),
     /// A request failed for another reason.
     #[error("cannot {action} tracked connections: {source}")]
     Failed {
@@ -60,42 +76,72 @@ impl Flows {
     /// When the namespace cannot be entered or the kernel has no netfilter netlink.
     pub fn open(netns: &Netns) -> Result<Self, FlowsError> {
         let conntrack = Conntrack::open_in(netns).map_err(failed("read"))?;
-        Ok(Self { conntrack })
+        let netns = netns.visit(Netns::current).flatten()?;
+        Ok(Self { conntrack, netns })
     }
 
-    /// Deletes the flows of a removed backend, for one service or all; without a port, those of all
-    /// protocols. Call it after the table has changed, or new flows may choose the backend again.
+    /// Deletes flows of these backends. Call it after the table has changed, or new flows may choose them again.
     ///
     /// # Errors
     /// [`FlowsError`].
     pub fn forget(
         &mut self,
-        backend: &Backend,
-        service: Option<&ServiceKey>,
+        backends: &ServiceBackends,
+        removal: Removal,
     ) -> Result<(), FlowsError> {
-        for wanted in matches(backend, service) {
-            let outcome = self.conntrack.forget(&wanted);
-            outcome.map_err(failed("delete"))?;
+        let mut flows = self.of(backends)?;
+        if removal == Removal::Movable {
+            flows.retain(|flow| {
+                flow.original.protocol != protocol_number(Protocol::Tcp) || !flow.replied
+            });
         }
-        Ok(())
+        // Answers that arrive after the deletion reach the balancer, which gets them reset too.
+        let _reset = Reset::start(&self.netns, &flows);
+        self.conntrack
+            .forget_flows(&flows)
+            .map_err(failed("delete"))
     }
 
-    /// Like [`forget`](Self::forget), for many backends with their services, such as those of a range of ports.
+    /// Resets the clients that wait on these backends, and keeps their flows. Returns `None` if there are none. Unlike
+    /// [`forget`](Self::forget), this reaches distant clients even if the balancer would choose the same backend again.
     ///
     /// # Errors
     /// [`FlowsError`].
-    pub fn forget_all(&mut self, gone: &BTreeSet<(ServiceKey, Backend)>) -> Result<(), FlowsError> {
-        if gone.len() <= SINGLE_MAX {
-            return gone
-                .iter()
-                .try_for_each(|(service, backend)| self.forget(backend, Some(service)));
+    pub fn reset(&mut self, backends: &ServiceBackends) -> Result<Option<Reset>, FlowsError> {
+        let flows = self.of(backends)?;
+        Ok(Reset::start(&self.netns, &flows))
+    }
+
+    /// Returns those of the backends that have active flows, each with one of the ports in use.
+    ///
+    /// # Errors
+    /// [`FlowsError`].
+    pub fn in_use(
+        &mut self,
+        backends: &ServiceBackends,
+    ) -> Result<BTreeMap<(ServiceKey, Backend), SocketAddr>, FlowsError> {
+        let flows = self.of(backends)?;
+        let active = flows
+            .iter()
+            .filter(|flow| !flow.ended && flow.reply.source.port != 0);
+        let ports =
+            active.filter_map(|flow| Some((among(flow, backends)?, flow.reply.source.into())));
+        Ok(ports.collect())
+    }
+
+    fn of(&mut self, backends: &ServiceBackends) -> Result<Vec<Flow>, FlowsError> {
+        let mut flows = Vec::new();
+        // The duration of a dump depends on the flows of all namespaces.
+        if backends.is_empty() || self.conntrack.count().map_err(failed("count"))? == 0 {
+            return Ok(flows);
         }
-        let services = gone.iter().map(|(service, _)| *service).collect();
-        let is_gone = |flow: &Flow| place(flow, &services).is_some_and(|at| gone.contains(&at));
-        self.conntrack
-            .forget_if(is_gone)
-            .map(drop)
-            .map_err(failed("delete"))
+        let outcome = self.conntrack.flows(|flow| {
+            if among(&flow, backends).is_some() {
+                flows.push(flow);
+            }
+        });
+        outcome.map_err(failed("read"))?;
+        Ok(flows)
     }
 
     /// Deletes UDP flows to these services that began before the service existed and therefore reach the
@@ -144,32 +190,6 @@ impl Flows {
     }
 }
 
-/// Conntrack filter for a backend's flows.
-fn matches(backend: &Backend, service: Option<&ServiceKey>) -> Vec<Match> {
-    let mut all = Match {
-        replier: Some(backend.address),
-        ..Match::default()
-    };
-    if let Some(Address::Vip(address)) = service.map(|service| service.address) {
-        all.destination = Some(address);
-    }
-    let protocols = match service.map(|service| service.ports) {
-        Some(ServicePorts::One(protocol, port)) => {
-            all.destination_port = Some(port.get());
-            vec![protocol]
-        }
-        // A port requires a protocol.
-        _ if backend.port.is_some() => vec![Protocol::Tcp, Protocol::Udp],
-        _ => return vec![all],
-    };
-    let of = |protocol| Match {
-        protocol: Some(protocol_number(protocol)),
-        replier_port: backend.port.map(NonZeroU16::get),
-        ..all
-    };
-    protocols.into_iter().map(of).collect()
-}
-
 /// Whether a UDP flow's destination belongs to a service although no address was rewritten.
 fn passed_by(flow: &Flow, services: &BTreeSet<ServiceKey>) -> bool {
     let (original, reply) = (flow.original, flow.reply);
@@ -180,21 +200,32 @@ fn passed_by(flow: &Flow, services: &BTreeSet<ServiceKey>) -> bool {
 
 /// Returns the service and the backend of a flow.
 fn place(flow: &Flow, services: &BTreeSet<ServiceKey>) -> Option<(ServiceKey, Backend)> {
-    if !flow.rewritten {
-        return None;
-    }
-    let service = service_of(flow, services)?;
-    let from = flow.reply.source;
-    let port = match service.ports {
-        ServicePorts::All => None,
-        ServicePorts::One(..) => Some(NonZeroU16::new(from.port)?),
-    };
-    let address = from.address;
-    Some((service, Backend { address, port }))
+    let service = service_of(flow, services).filter(|_| flow.rewritten)?;
+    Some((service, backend_of(flow, service)))
 }
 
-/// Finds the service of a flow's destination in the order of the table's lookups.
+/// Returns the one of these backends to which a flow leads.
+fn among(flow: &Flow, backends: &ServiceBackends) -> Option<(ServiceKey, Backend)> {
+    // Without a rewritten address, a flow to a port has bypassed its service.
+    let keys = keys_of(flow).filter(|key| flow.rewritten || key.ports == ServicePorts::All);
+    keys.map(|key| (key, backend_of(flow, key)))
+        .find(|found| backends.contains(found))
+}
+
+fn backend_of(flow: &Flow, service: ServiceKey) -> Backend {
+    let from = flow.reply.source;
+    Backend {
+        address: from.address,
+        port: NonZeroU16::new(from.port).filter(|_| service.ports != ServicePorts::All),
+    }
+}
+
 fn service_of(flow: &Flow, services: &BTreeSet<ServiceKey>) -> Option<ServiceKey> {
+    keys_of(flow).find(|key| services.contains(key))
+}
+
+/// Returns the keys that match a flow's destination, in the order of the table's lookups.
+fn keys_of(flow: &Flow) -> impl Iterator<Item = ServiceKey> + use<> {
     let to = flow.original.destination;
     let vip = Address::Vip(to.address);
     let local = Address::Local(Family::of(to.address));
@@ -208,8 +239,7 @@ fn service_of(flow: &Flow, services: &BTreeSet<ServiceKey>) -> Option<ServiceKey
         Some(key(vip, ServicePorts::All)),
         port.map(|port| key(local, port)),
     ];
-    let mut keys = keys.into_iter().flatten();
-    keys.find(|key| services.contains(key))
+    keys.into_iter().flatten()
 }
 
 fn failed(action: &'static str) -> impl Fn(NftError) -> FlowsError {
@@ -217,51 +247,5 @@ fn failed(action: &'static str) -> impl Fn(NftError) -> FlowsError {
         FailureCause::NotPermitted => FlowsError::NotPermitted(source),
         FailureCause::Unsupported => FlowsError::Unsupported(source),
         FailureCause::Owned | FailureCause::Other => FlowsError::Failed { action, source },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::spec::testing::{all_ports, backend, key, local};
-
-    #[test]
-    fn backend_without_port_matches_all_ports() {
-        let whole = backend("10.0.0.2", 0);
-        let any = Match {
-            replier: Some(whole.address),
-            ..Match::default()
-        };
-        assert_eq!(matches(&whole, None), [any]);
-        let service = all_ports("10.0.9.9");
-        let destination = Some("10.0.9.9".parse().unwrap());
-        assert_eq!(
-            matches(&whole, Some(&service)),
-            [Match { destination, ..any }]
-        );
-    }
-
-    #[test]
-    fn port_match_includes_the_protocol() {
-        let one = backend("10.0.0.2", 8080);
-        let found = matches(&one, None);
-        let protocols: Vec<_> = found.iter().map(|m| m.protocol).collect();
-        assert_eq!(protocols, [Some(6), Some(17)]);
-        assert!(found.iter().all(|m| m.replier_port == Some(8080)));
-        let [found] = matches(&one, Some(&key("10.0.9.9", 80)))[..] else {
-            panic!("of one protocol");
-        };
-        assert_eq!(
-            (found.protocol, found.destination_port),
-            (Some(6), Some(80))
-        );
-        // The destination may have been any address of the namespace.
-        let [found] = matches(&one, Some(&local("10.0.9.9", 80)))[..] else {
-            panic!("of one protocol");
-        };
-        assert_eq!(
-            (found.destination, found.destination_port),
-            (None, Some(80))
-        );
     }
 }

@@ -7,14 +7,16 @@ use std::str::FromStr;
 
 use weft_netns::nft::{FlowState, Timeout};
 
-use crate::spec::{Protocol, ServiceKey, ServicePorts, VirtualService, protocol_number};
+use crate::spec::{
+    Address, Family, Protocol, ServiceKey, ServicePorts, USUAL_IDLE_TCP, USUAL_IDLE_UDP,
+    VirtualService, protocol_number,
+};
 
-/// Minimum timeout for connections through a service without an idle timeout: five days, the kernel's default
-/// unless an administrator lowered it (`nf_conntrack_tcp_timeout_established`). A lower value is harmless for
-/// connections without services, because their destination does not depend on connection tracking.
-pub(crate) const USUAL_ESTABLISHED: NonZeroU32 = NonZeroU32::new(432_000).unwrap();
-/// Name of the sysctl, below `/proc/sys/net`.
-pub(crate) const SYSCTL_ESTABLISHED: &str = "netfilter/nf_conntrack_tcp_timeout_established";
+/// The sysctls, below `/proc/sys/net`, that an administrator raises for longer timeouts of TCP and of UDP.
+pub(crate) const SYSCTLS: [&str; 2] = [
+    "netfilter/nf_conntrack_tcp_timeout_established",
+    "netfilter/nf_conntrack_udp_timeout_stream",
+];
 
 /// Timeouts by protocol, in seconds.
 pub(crate) type IdleTimeouts = BTreeMap<Protocol, NonZeroU32>;
@@ -31,37 +33,56 @@ pub(crate) struct Idle {
 pub(crate) struct ConntrackSupport {
     /// Whether the kernel supports timeout policies.
     pub(crate) possible: bool,
-    /// Whether established connections have a shorter timeout than the kernel's default.
-    pub(crate) lowered: bool,
+    /// Values of the [`SYSCTLS`] in seconds; 0 if unknown.
+    pub(crate) sysctls: [u32; 2],
+}
+
+/// Returns the key of the timeouts that apply to services without their own. No service can have it.
+pub(crate) const fn usual_key(family: Family) -> ServiceKey {
+    ServiceKey {
+        address: Address::Local(family),
+        ports: ServicePorts::All,
+    }
 }
 
 impl ConntrackSupport {
-    /// Returns the timeouts for the flows of a service.
+    /// Returns the timeouts of services without their own.
+    pub(crate) fn usual(self) -> IdleTimeouts {
+        let least = [
+            (Protocol::Tcp, USUAL_IDLE_TCP),
+            (Protocol::Udp, USUAL_IDLE_UDP),
+        ];
+        let times =
+            least
+                .into_iter()
+                .zip(self.sysctls)
+                .filter_map(|((protocol, least), sysctl)| {
+                    let seconds = u32::try_from(least.as_secs()).ok()?.max(sysctl);
+                    Some((protocol, NonZeroU32::new(seconds)?))
+                });
+        times.filter(|_| self.possible).collect()
+    }
+
+    /// Returns the service's own timeouts.
     pub(crate) fn times(self, key: &ServiceKey, service: &VirtualService) -> IdleTimeouts {
-        if !self.possible {
+        let Some(seconds) = service.idle_seconds().filter(|_| self.possible) else {
             return IdleTimeouts::new();
-        }
+        };
         let protocols = [Protocol::Tcp, Protocol::Udp].into_iter();
         let protocols = protocols.filter(|protocol| match key.ports {
             ServicePorts::All => true,
             ServicePorts::One(of, _) => of == *protocol,
         });
-        let time = |protocol| match (service.idle_seconds(), protocol) {
-            (None, Protocol::Tcp) if self.lowered => Some(USUAL_ESTABLISHED),
-            (asked, _) => asked,
-        };
-        protocols
-            .filter_map(|protocol| Some((protocol, time(protocol)?)))
-            .collect()
+        protocols.map(|protocol| (protocol, seconds)).collect()
     }
 }
 
 impl Idle {
-    /// Returns the timeout policy. For TCP it applies to established connections only; opening and closing
-    /// ones keep the kernel's timeouts. For UDP it applies to flows with and without replies.
+    /// Returns the timeout policy. For TCP it applies while at least one side may send; the other states keep the
+    /// kernel's timeouts. For UDP it applies to flows with and without replies.
     pub(crate) fn object(self, table: &str) -> Timeout {
         let states: &[FlowState] = match self.protocol {
-            Protocol::Tcp => &[FlowState::TCP_ESTABLISHED],
+            Protocol::Tcp => &[FlowState::TCP_ESTABLISHED, FlowState::TCP_CLOSE_WAIT],
             Protocol::Udp => &[FlowState::UDP_UNREPLIED, FlowState::UDP_REPLIED],
         };
         let seconds = self.seconds.get();
@@ -120,7 +141,7 @@ mod tests {
 
     const USUAL: ConntrackSupport = ConntrackSupport {
         possible: true,
-        lowered: false,
+        sysctls: [0; 2],
     };
 
     fn times(
@@ -144,20 +165,27 @@ mod tests {
     }
 
     #[test]
-    fn lowered_sysctl_is_overridden() {
-        let all = all_ports("10.0.9.9");
-        let lowered = ConntrackSupport {
-            lowered: true,
-            ..USUAL
+    fn sysctls_only_lengthen_the_usual_timeouts() {
+        let usual = |sysctls| {
+            Vec::from_iter(
+                ConntrackSupport { sysctls, ..USUAL }
+                    .usual()
+                    .into_values()
+                    .map(u32::from),
+            )
         };
-        assert_eq!(times(lowered, &all, None), [(Protocol::Tcp, 432_000)]);
-        let asked = [(Protocol::Tcp, 5), (Protocol::Udp, 5)];
-        assert_eq!(times(lowered, &all, Some(5)), asked);
+        assert_eq!(usual([600, 120]), [432_000, 300]);
+        assert_eq!(usual([500_000, 900]), [500_000, 900]);
+    }
+
+    #[test]
+    fn kernel_without_policies_gets_none() {
         let impossible = ConntrackSupport {
             possible: false,
-            ..lowered
+            ..USUAL
         };
-        assert_eq!(times(impossible, &all, Some(5)), []);
+        assert_eq!(times(impossible, &all_ports("10.0.9.9"), Some(5)), []);
+        assert!(impossible.usual().is_empty());
     }
 
     #[test]

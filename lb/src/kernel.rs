@@ -1,15 +1,18 @@
 //! Reads and changes the nftables table of one network namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use weft_netns::Netns;
 use weft_netns::nft::{NftError, NftSocket, OwnedTable, TableError, TableOwnership};
 
 use crate::error::BalancerError;
-use crate::idle::{ConntrackSupport, SYSCTL_ESTABLISHED, USUAL_ESTABLISHED};
+use crate::idle::{ConntrackSupport, SYSCTLS};
 use crate::layout::TableMap;
 use crate::observed::{ObservedServices, Raw};
-use crate::plan::ServiceTablePlan;
+use crate::plan::{Namespace, ServiceTablePlan};
 use crate::spec::{self, Changes, ServiceKey, Spec};
 use crate::transaction::{ServiceTableOp, Transaction, TransactionStart};
 
@@ -24,8 +27,9 @@ pub struct Balancer {
     known: Option<CachedTable>,
     /// Namespace whose sysctls are read.
     netns: Netns,
-    /// Timeouts of idle flows.
-    tracking: ConntrackSupport,
+    namespace: Namespace,
+    /// Whether a service may have its own idle timeout.
+    has_own_idle: bool,
 }
 
 /// Result of a call.
@@ -84,10 +88,14 @@ impl Balancer {
             table: OwnedTable::open_in(netns, table)?,
             known: None,
             netns: netns.visit(Netns::current).flatten()?,
-            tracking: ConntrackSupport {
-                possible: true,
-                lowered: false,
+            namespace: Namespace {
+                tracking: ConntrackSupport {
+                    possible: true,
+                    sysctls: [0; 2],
+                },
+                phase: next_phase(),
             },
+            has_own_idle: false,
         })
     }
 
@@ -110,17 +118,17 @@ impl Balancer {
     /// As [`reconcile`](Self::reconcile).
     pub fn ensure(&mut self, spec: &Spec) -> Result<TableReport, BalancerError> {
         spec::check(spec)?;
-        self.look_at_sysctl();
-        // Once no service has an idle timeout, the next one tests the kernel's support again.
-        self.tracking.possible |= spec.values().all(|service| service.idle.is_none());
+        self.read_sysctls();
+        self.has_own_idle = spec.values().any(|service| service.idle.is_some());
         self.with_fallbacks(|balancer| {
             let found = balancer.current()?;
-            let plan = ServiceTablePlan::full(spec, &found.observed, balancer.tracking);
+            let plan = ServiceTablePlan::full(spec, &found.observed, balancer.namespace);
             balancer.carry_out(found, &plan)
         })
     }
 
-    /// Changes some services and leaves the rest alone. The time depends only on the number of changes,
+    /// Changes some services and leaves the rest alone. A change of all ports of an address also removes its single
+    /// ports, unless they are among the changes. The time depends only on the number of changes,
     /// unless another process may have changed the table: then the table is read back first. A missing table
     /// or one with a different structure is recreated with these services only; [`TableReport::created`]
     /// reports this, and [`reconcile`](Self::reconcile) restores the rest.
@@ -131,13 +139,17 @@ impl Balancer {
         for (key, service) in changes {
             service.iter().try_for_each(|service| service.check(key))?;
         }
+        self.has_own_idle |= changes
+            .values()
+            .flatten()
+            .any(|service| service.idle.is_some());
         self.with_fallbacks(|balancer| {
             let found = balancer.current()?;
             let present = &found.observed.services;
             let comes = |key| changes[key].is_some() && !present.contains_key(key);
             let coming = changes.keys().filter(|key| comes(key)).count();
             spec::check_count(present.len() + coming)?;
-            let plan = ServiceTablePlan::partial(changes, &found.observed, balancer.tracking);
+            let plan = ServiceTablePlan::partial(changes, &found.observed, balancer.namespace);
             balancer.carry_out(found, &plan)
         })
     }
@@ -166,20 +178,21 @@ impl Balancer {
     ) -> Result<TableReport, BalancerError> {
         let outcome = self.with_flags(&mut work);
         match outcome {
-            Err(error) if error.is_of_idle() && self.tracking.possible => {
-                self.tracking.possible = false;
+            Err(error) if error.is_of_idle() && self.namespace.tracking.possible => {
+                self.namespace.tracking.possible = false;
                 self.with_flags(work)
             }
             other => other,
         }
     }
 
-    /// Reads whether an administrator lowered the timeout of established connections. The sysctl is
-    /// unreadable until the namespace uses connection tracking; it then counts as unchanged.
-    fn look_at_sysctl(&mut self) {
-        let seconds = self.netns.sysctl(SYSCTL_ESTABLISHED).ok().flatten();
-        let seconds = seconds.and_then(|seconds| seconds.parse::<u32>().ok());
-        self.tracking.lowered = seconds.is_some_and(|seconds| seconds < USUAL_ESTABLISHED.get());
+    /// Reads the timeouts that an administrator may have raised. They are unreadable until the kernel has loaded
+    /// connection tracking.
+    fn read_sysctls(&mut self) {
+        let values = self.netns.sysctls(&SYSCTLS).unwrap_or_default();
+        for (seconds, value) in self.namespace.tracking.sysctls.iter_mut().zip(values) {
+            *seconds = value.and_then(|text| text.parse().ok()).unwrap_or(0);
+        }
     }
 
     fn with_flags(
@@ -289,7 +302,7 @@ impl Balancer {
             services: observed.services.len(),
             created,
             exclusive: self.table.exclusive(),
-            lacks_idle: !self.tracking.possible,
+            lacks_idle: self.has_own_idle && !self.namespace.tracking.possible,
         };
         // Each transaction increments the generation. If another process committed in between, the numbers
         // differ, and the next call reads the table again.
@@ -348,6 +361,15 @@ impl Balancer {
         });
         Ok(transactions?)
     }
+}
+
+/// Returns the phase of round robin for another namespace. Steps of the golden ratio spread any run of namespaces more
+/// evenly than random numbers, also if only every second or third of them uses a service.
+fn next_phase() -> u32 {
+    const GOLDEN_RATIO: u32 = 0x9e37_79b9;
+    static NEXT: LazyLock<AtomicU32> =
+        LazyLock::new(|| AtomicU32::new(RandomState::new().hash_one(()) as u32));
+    NEXT.fetch_add(GOLDEN_RATIO, Ordering::Relaxed)
 }
 
 /// Splits a transaction in halves until each fits the socket's send buffer, which may be impossible to

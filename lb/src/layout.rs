@@ -7,7 +7,7 @@ use weft_netns::nft::{self, KeyType, MapData, MapElement, MapTarget, Verdict};
 use weft_netns::{from_octets, octets};
 
 use crate::chain_pool::NumberedClass;
-use crate::idle::Idle;
+use crate::idle::{Idle, usual_key};
 use crate::spec::{
     Address, Backend, CLIENTS_MAX, Family, Protocol, ServiceKey, ServicePorts, protocol_number,
 };
@@ -25,7 +25,7 @@ pub(crate) enum TableMap {
     Picks(Family),
     /// Backend number of each client, by client and service.
     Clients(Family),
-    /// Timeout policy of each service whose timeout differs from the kernel's.
+    /// Timeout policy of each service that has its own, and the [usual](crate::idle::usual_key) ones.
     Idles(Family),
 }
 
@@ -87,13 +87,12 @@ impl TableMap {
             Self::Idles(_) => (service.into(), MapTarget::Timeout),
             Self::Picks(_) => (slot, MapTarget::value(&[KeyType::MARK])),
             Self::Clients(_) => {
-                let client = [&[address], &service[..]].concat();
                 let target = MapTarget::Learned {
                     kind: KeyType::MARK,
                     len: 4,
                     size: CLIENTS_MAX,
                 };
-                (client, target)
+                (vec![address, address], target)
             }
         };
         nft::Map::new(table, self.name(), &key, target)
@@ -228,6 +227,9 @@ pub(crate) fn read_idle_key(family: Family, bytes: &[u8]) -> Option<(ServiceKey,
         None => ServicePorts::All,
         Some(port) => ServicePorts::One(protocol, port),
     };
+    if address.is_unspecified() && ports == ServicePorts::All {
+        return Some((usual_key(family), protocol));
+    }
     let address = read_destination(family, address, ports)?;
     Some((ServiceKey { address, ports }, protocol))
 }

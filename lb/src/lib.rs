@@ -15,7 +15,7 @@
 //!   services, in time that depends on these alone.
 //! - [`ingress`]: additional rules for published ports on a host, in a separate table: backends on other
 //!   nodes see the client's address and reply through the entry node.
-//! - [`flows`]: removes the flows of deleted backends, and counts the flows of each backend.
+//! - [`flows`]: removes the flows of deleted backends, resets their clients, and counts the flows of each backend.
 //! - [`stats`]: traffic statistics of a namespace's backends, in kernel counters.
 //! - [`relay`]: decisions of a process that relays connections with a PROXY protocol header, for ports
 //!   whose backends request it; without sockets.
@@ -60,7 +60,9 @@
 //! A rule's modulus is a constant. Services with the same number of slots and the same scheduler therefore
 //! form a *class* with one chain: the number of chains depends on the classes, not on the services. A
 //! round-robin counter, however, belongs to a rule, so each round-robin service has a separate class
-//! (`rr-vip4-3-0`, `rr-vip4-3-1`, ..): its turns are exact regardless of other services. Some unused chains
+//! (`rr-vip4-3-0`, `rr-vip4-3-1`, ..): its turns are exact regardless of other services. The last number also
+//! selects the first turn, which differs between namespaces: otherwise all clients with one connection would
+//! meet at one backend. Some unused chains
 //! are kept for reuse. From some 250 chains in a namespace on, further round-robin services choose among
 //! the same slots at random, because the kernel traverses all chains whenever one is added.
 //!
@@ -77,27 +79,29 @@
 //!
 //! ```text
 //!     map picks4    { type ipv4_addr . inet_proto . inet_service . mark : mark }
-//!     map clients4  { type ipv4_addr . ipv4_addr . inet_proto . inet_service : mark
-//!                     size 65536; flags dynamic,timeout }
-//!     chain random-vip4-3-3600s {
+//!     map clients4  { type ipv4_addr . ipv4_addr : mark; size 65536; flags dynamic,timeout }
+//!     chain client-vip4-3-3600s {
 //!         jump keep-vip4-3600s
-//!         meta priority set numgen random mod 3 goto learn-vip4-3600s
+//!         meta priority set jhash ip saddr . ip daddr mod 3 goto learn-vip4-3600s
 //!     }
 //!     chain keep-vip4-3600s {
-//!         meta priority set ip saddr . ip daddr . .. map @clients4 goto kept-vip4-3600s
+//!         meta priority set ip saddr . ip daddr map @clients4 goto kept-vip4-3600s
 //!     }
 //!     chain kept-vip4-3600s {
-//!         update @clients4 { ip saddr . ip daddr . .. timeout 1h : meta priority } \
+//!         update @clients4 { ip saddr . ip daddr timeout 1h : meta priority } \
 //!             dnat ip to ip daddr . .. . meta priority map @backends4
-//!         delete @clients4 { ip saddr . ip daddr . .. : meta priority }
+//!         delete @clients4 { ip saddr . ip daddr : meta priority }
 //!     }
 //!     chain learn-vip4-3600s {
 //!         meta priority set ip daddr . .. . meta priority map @picks4
-//!         add @clients4 { ip saddr . ip daddr . .. timeout 1h : meta priority } \
-//!             meta priority set ip saddr . ip daddr . .. map @clients4
+//!         add @clients4 { ip saddr . ip daddr timeout 1h : meta priority } \
+//!             meta priority set ip saddr . ip daddr map @clients4
 //!         goto to-vip4
 //!     }
 //! ```
+//!
+//! A client's first backend follows from a hash, so that separate tables agree. The ports of one
+//! [group](spec::Affinity::group) share their clients: the group's number replaces the destination address.
 //!
 //! Packets fill the map of clients themselves. The map holds backend numbers, and a second map resolves a
 //! number to a backend. Removing a backend from the second map is enough: the next flow of each of its
@@ -111,18 +115,18 @@
 //! ```text
 //!     ct timeout tcp-300s { protocol tcp; policy = { established : 300 } }
 //!     map idle4 { type ipv4_addr . inet_proto . inet_service : ct timeout }
-//!     chain to-vip4 {
-//!         ct timeout set ip daddr . meta l4proto . th dport map @idle4
-//!         dnat ip to ..
+//!     chain idle-vip4 {
+//!         ct timeout set ip daddr . meta l4proto . th dport map @idle4 return
+//!         ct timeout set 0.0.0.0 . meta l4proto . 0 map @idle4
 //!     }
 //! ```
 //!
 //! A flow keeps its backend for as long as it is tracked. Its first packet sets the idle timeout of the
 //! service; services with equal timeouts share one object. An existing flow keeps its initial timeout, and
-//! falls back to the sysctls when no service uses that timeout any more. Connections of a service without a
-//! configured timeout have the kernel's default of five days even where
-//! `nf_conntrack_tcp_timeout_established` was lowered: unlike a connection without a service, an expired one
-//! could not be resumed. Kernels without `CONFIG_NF_CONNTRACK_TIMEOUT` support none of this, which
+//! falls back to the sysctls when no service uses that timeout any more. Flows of a service without a
+//! configured timeout last for [`spec::USUAL_IDLE_TCP`] or [`spec::USUAL_IDLE_UDP`] even where the sysctls are
+//! lower: unlike a flow without a service, an expired one could not be resumed.
+//! Kernels without `CONFIG_NF_CONNTRACK_TIMEOUT` support none of this, which
 //! [`TableReport::lacking`] reports.
 //!
 //! # Weights
@@ -164,4 +168,4 @@ mod weight_slots;
 
 pub use error::BalancerError;
 pub use kernel::{Balancer, TableReport};
-pub use weight_slots::{SHARE_TOLERANCE, SLOTS_MAX};
+pub use weight_slots::{SHARE_TOLERANCE, SLOTS_MAX, in_proportion};

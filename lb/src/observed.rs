@@ -7,7 +7,7 @@ use weft_netns::nft::{self, Chain, MapData, MapElement, Rule, Timeout};
 use crate::chain_pool::{Classes, NumberedClass};
 use crate::chains::{self, ServiceChain};
 use crate::class::Class;
-use crate::idle::{Idle, IdleTimeouts};
+use crate::idle::{Idle, IdleTimeouts, usual_key};
 use crate::layout::{self, TableMap};
 use crate::spec::{Backend, Family, ServiceKey};
 
@@ -28,6 +28,8 @@ pub(crate) struct ObservedServices {
     pub(crate) services: BTreeMap<ServiceKey, ObservedService>,
     /// Classes that have a chain.
     pub(crate) classes: Classes,
+    /// Timeouts of the services without their own, by [`usual_key`].
+    pub(crate) usual: BTreeMap<ServiceKey, IdleTimeouts>,
     /// Existing timeout policies, each with the number of elements that refer to it.
     pub(crate) idles: BTreeMap<Idle, usize>,
 }
@@ -42,7 +44,7 @@ pub(crate) struct ObservedService {
     pub(crate) backends: BTreeMap<u32, Backend>,
     /// With affinity, the backend number of each slot. May also contain additional entries.
     pub(crate) picks: BTreeMap<u32, u32>,
-    /// Timeouts of its flows that differ from the kernel's.
+    /// Its own timeouts.
     pub(crate) times: IdleTimeouts,
 }
 
@@ -70,9 +72,8 @@ impl ObservedServices {
         let classes = raw.elements.get(&TableMap::Classes)?.iter();
         let classes: Option<Vec<NumberedClass>> = classes.map(layout::read_class).collect();
         let mut observed = Self {
-            services: BTreeMap::new(),
             classes: Classes::read(classes?)?,
-            idles: BTreeMap::new(),
+            ..Self::default()
         };
         if !has_shape(table, raw, &observed.classes) {
             return None;
@@ -110,11 +111,19 @@ impl ObservedServices {
                 if idle.protocol != protocol {
                     return None;
                 }
-                let entry = observed.services.entry(key).or_default();
-                entry.times.insert(protocol, idle.seconds);
+                observed.times_mut(key).insert(protocol, idle.seconds);
             }
         }
         Some(observed)
+    }
+
+    /// Returns the timeouts of a service, or the usual ones.
+    pub(crate) fn times_mut(&mut self, key: ServiceKey) -> &mut IdleTimeouts {
+        if key == usual_key(key.family()) {
+            self.usual.entry(key).or_default()
+        } else {
+            &mut self.services.entry(key).or_default().times
+        }
     }
 }
 

@@ -12,10 +12,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use content::ServiceEntries;
 
 use crate::chain_pool::{ClassChange, ClassDraft};
-use crate::idle::{ConntrackSupport, Idle};
+use crate::idle::{ConntrackSupport, Idle, IdleTimeouts, usual_key};
 use crate::observed::{ObservedService, ObservedServices};
-use crate::spec::{Changes, ServiceKey, Spec, VirtualService};
+use crate::spec::{Changes, Family, ServiceKey, ServicePorts, Spec, VirtualService};
 use crate::transaction::ServiceTableOp;
+
+/// What distinguishes the tables of different namespaces with the same spec.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Namespace {
+    pub(crate) tracking: ConntrackSupport,
+    /// Shifts the first turn of round robin, as a fraction of 2^32 of the slots.
+    pub(crate) phase: u32,
+}
 
 /// Changes in stages, each of which must be visible before the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,30 +33,36 @@ pub(crate) struct ServiceTablePlan {
 
 impl ServiceTablePlan {
     /// Makes the table match `spec` exactly.
-    pub(crate) fn full(
-        spec: &Spec,
-        observed: &ObservedServices,
-        tracking: ConntrackSupport,
-    ) -> Self {
+    pub(crate) fn full(spec: &Spec, observed: &ObservedServices, namespace: Namespace) -> Self {
         let keys: BTreeSet<&ServiceKey> = spec.keys().chain(observed.services.keys()).collect();
         let wanted = keys.into_iter().map(|key| (key, spec.get(key)));
-        Self::new(wanted, observed, tracking)
+        Self::new(wanted, observed, namespace)
     }
 
     /// Changes some services. The time is proportional to their number.
     pub(crate) fn partial(
         changes: &Changes,
         observed: &ObservedServices,
-        tracking: ConntrackSupport,
+        namespace: Namespace,
     ) -> Self {
         let wanted = changes.iter().map(|(key, service)| (key, service.as_ref()));
-        Self::new(wanted, observed, tracking)
+        let addresses = changes.keys().filter(|key| key.ports == ServicePorts::All);
+        let single_ports = addresses.flat_map(|whole| {
+            let following = observed.services.range(whole..).map(|(key, _)| key);
+            following.take_while(|key| key.address == whole.address)
+        });
+        let omitted = single_ports.filter(|key| !changes.contains_key(key));
+        Self::new(
+            wanted.chain(omitted.map(|key| (key, None))),
+            observed,
+            namespace,
+        )
     }
 
     fn new<'a>(
         wanted: impl Iterator<Item = (&'a ServiceKey, Option<&'a VirtualService>)>,
         observed: &ObservedServices,
-        tracking: ConntrackSupport,
+        namespace: Namespace,
     ) -> Self {
         let mut plan = Self::default();
         let mut draft = ClassDraft::new(&observed.classes);
@@ -59,8 +73,15 @@ impl ServiceTablePlan {
             services += usize::from(service.is_some());
             services -= usize::from(entry.is_some());
             let entry = entry.unwrap_or(&absent);
-            let content = service.map(|service| ServiceEntries::new(key, service, entry, tracking));
+            let content =
+                service.map(|service| ServiceEntries::new(key, service, entry, namespace));
             plan.service(key, content, entry, &mut draft);
+        }
+        let none = IdleTimeouts::new();
+        let usual = namespace.tracking.usual();
+        for key in Family::ALL.map(usual_key) {
+            let present = observed.usual.get(&key).unwrap_or(&none);
+            plan.times(key, present, if services > 0 { &usual } else { &none });
         }
         let [first, _, last] = &mut plan.stages;
         first.extend(draft.added().into_iter().map(ServiceTableOp::AddClass));
@@ -108,15 +129,6 @@ impl ServiceTablePlan {
         let [come, go] = differences(&entry.picks, &picks);
         first.extend(come.into_iter().map(set));
         last.extend(go.into_iter().map(set));
-        let set = |(protocol, old, new)| ServiceTableOp::SetIdle {
-            key,
-            protocol,
-            old,
-            new,
-        };
-        let [come, go] = differences(&entry.times, &times);
-        first.extend(come.into_iter().map(set));
-        last.extend(go.into_iter().map(set));
         if class.map(|class| class.class) != entry.class {
             middle.push(ServiceTableOp::SetClass {
                 key,
@@ -124,6 +136,20 @@ impl ServiceTablePlan {
                 new: class,
             });
         }
+        self.times(key, &entry.times, &times);
+    }
+
+    fn times(&mut self, key: ServiceKey, present: &IdleTimeouts, wanted: &IdleTimeouts) {
+        let set = |(protocol, old, new)| ServiceTableOp::SetIdle {
+            key,
+            protocol,
+            old,
+            new,
+        };
+        let [first, _, last] = &mut self.stages;
+        let [come, go] = differences(present, wanted);
+        first.extend(come.into_iter().map(set));
+        last.extend(go.into_iter().map(set));
     }
 
     /// Adds timeout policies before their first service and removes them after the last. `present` maps the
@@ -232,11 +258,12 @@ impl ObservedServices {
                 old,
                 new,
             } => {
-                let times = &mut self.services.entry(key).or_default().times;
+                let times = self.times_mut(key);
                 match new {
                     Some(seconds) => times.insert(protocol, seconds),
                     None => times.remove(&protocol),
                 };
+                self.usual.retain(|_, times| !times.is_empty());
                 let idle = |seconds| Idle { protocol, seconds };
                 if let Some(users) = old.and_then(|old| self.idles.get_mut(&idle(old))) {
                     *users = users.saturating_sub(1);

@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::num::{NonZeroU16, NonZeroU32};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use error::SpecError;
 pub use weft_netns::Family;
 
-/// Limit for services in a table. The map of this many takes about 6 MB of kernel memory.
-pub const SERVICES_MAX: usize = 65_536;
+/// Limit for services in a table: every port of both protocols and IP versions, at two addresses. The map of this many
+/// takes about 50 MB of kernel memory.
+pub const SERVICES_MAX: usize = 8 << 16;
 /// Limit for backends of a service, including drained ones: half of the maximum number of slots, so that each
 /// backend gets a slot regardless of the weights.
 pub const BACKENDS_MAX: usize = 512;
@@ -27,6 +29,11 @@ pub const AFFINITY_MAX: Duration = Duration::from_hours(31 * 24);
 /// Maximum idle timeout. The kernel counts it in 31 bits of clock ticks, of which there may be a thousand per
 /// second.
 pub const IDLE_MAX: Duration = Duration::from_hours(24 * 24);
+/// Idle timeout of connections, unless their service has one or the namespace's is longer: the kernel's default. A lower
+/// sysctl is harmless for connections without a service, whose destination does not depend on connection tracking.
+pub const USUAL_IDLE_TCP: Duration = Duration::from_hours(5 * 24);
+/// The same for UDP flows, as RFC 4787 (REQ-5) recommends. The keepalives of common protocols count on it.
+pub const USUAL_IDLE_UDP: Duration = Duration::from_mins(5);
 /// Limit for remembered clients per address family and table, over all services with affinity. They take
 /// about 10 MB of kernel memory. When the limit is reached, additional clients are balanced without affinity.
 pub const CLIENTS_MAX: u32 = 65_536;
@@ -130,17 +137,40 @@ pub enum MaglevSize {
 pub struct VirtualService {
     /// Algorithm that selects a backend.
     pub scheduler: Scheduler,
-    /// Affinity timeout. The scheduler selects a backend for a client, identified by its address, and the
-    /// client's new flows keep it. This ends when the client has opened no flow for this long, or when the
-    /// backend accepts no new flows. In whole seconds, at most [`AFFINITY_MAX`].
-    pub affinity: Option<Duration>,
-    /// Idle timeout of a flow: an open connection (TCP), or datagrams (UDP). `None` keeps the kernel's
-    /// timeout, with at least five days for connections. In whole seconds, at most [`IDLE_MAX`]. Applies to
-    /// new flows only.
+    /// Keeps each client with one backend.
+    pub affinity: Option<Affinity>,
+    /// Idle timeout of a flow: a connection that at most one side has closed (TCP), or datagrams (UDP). `None` means
+    /// [`USUAL_IDLE_TCP`] and [`USUAL_IDLE_UDP`]. In whole seconds, at most [`IDLE_MAX`]. Applies to new flows only.
     pub idle: Option<Duration>,
     /// Backends with their weights. A backend with weight 0 accepts no new flows and keeps existing ones. A
     /// service without an accepting backend rejects flows (ICMP port unreachable).
     pub backends: BTreeMap<Backend, u16>,
+}
+
+/// Session affinity. A hash of the client's address and the service selects a backend, whatever the scheduler, and the
+/// client's new flows keep it. This ends when the client has opened no flow for the timeout, or when the backend accepts
+/// no new flows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Affinity {
+    /// In whole seconds, at most [`AFFINITY_MAX`].
+    pub timeout: Duration,
+    /// Services with one group and one timeout share their clients: a client keeps the address of its backend on all of
+    /// them. Without a group, the services of one destination address do.
+    pub group: Option<NonZeroU32>,
+    /// The backend address for each value of the hash, so that tables with different backends can agree on a client.
+    /// Active backends take the places of all others in turn. If it is empty, the weights decide.
+    pub order: Arc<[IpAddr]>,
+}
+
+impl Affinity {
+    /// Returns the affinity of a service without a group.
+    pub fn new(timeout: Duration) -> Self {
+        Self {
+            timeout,
+            group: None,
+            order: Arc::default(),
+        }
+    }
 }
 
 impl ServiceKey {
@@ -181,7 +211,8 @@ impl VirtualService {
             return Err(SpecError::AllPortsOfLocal { service });
         }
         let bad = |time: &Duration, max| time.subsec_nanos() != 0 || time.is_zero() || *time > max;
-        if let Some(affinity) = self.affinity.filter(|time| bad(time, AFFINITY_MAX)) {
+        let affinity = self.affinity.as_ref().map(|affinity| affinity.timeout);
+        if let Some(affinity) = affinity.filter(|time| bad(time, AFFINITY_MAX)) {
             return Err(SpecError::BadAffinity { service, affinity });
         }
         if let Some(idle) = self.idle.filter(|time| bad(time, IDLE_MAX)) {
@@ -217,7 +248,7 @@ impl VirtualService {
 
     /// Returns the affinity timeout in seconds.
     pub(crate) fn affinity_seconds(&self) -> Option<NonZeroU32> {
-        let seconds = u32::try_from(self.affinity?.as_secs()).ok()?;
+        let seconds = u32::try_from(self.affinity.as_ref()?.timeout.as_secs()).ok()?;
         NonZeroU32::new(seconds)
     }
 
@@ -348,7 +379,7 @@ mod tests {
             (Duration::from_millis(1500), false),
             (AFFINITY_MAX + Duration::from_secs(1), false),
         ] {
-            service.affinity = Some(affinity);
+            service.affinity = Some(Affinity::new(affinity));
             assert_eq!(service.check(&key("10.0.9.9", 80)).is_ok(), good);
         }
         let error = service.check(&key("10.0.9.9", 80)).unwrap_err();

@@ -43,7 +43,7 @@ pub(crate) enum ServiceTableOp {
     AddIdle(Idle),
     /// Removes an unused timeout policy.
     RemoveIdle(Idle),
-    /// Changes the timeout, in seconds, of a service's flows of a protocol; `None` means the kernel's
+    /// Changes the timeout, in seconds, of a service's flows of a protocol; `None` means the usual
     /// timeout.
     SetIdle {
         key: ServiceKey,

@@ -28,6 +28,15 @@ pub(crate) fn multiplicities(weights: &[u16]) -> Vec<u32> {
         .unwrap_or_else(|| generous(weights))
 }
 
+/// Repeats each item in proportion to its weight, which must be above zero, and keeps their order.
+pub fn in_proportion<T: Copy>(weighted: &[(T, u16)]) -> Vec<T> {
+    let weights: Vec<u16> = weighted.iter().map(|(_, weight)| *weight).collect();
+    let counts = weighted.iter().zip(multiplicities(&weights));
+    counts
+        .flat_map(|((item, _), count)| std::iter::repeat_n(*item, count as usize))
+        .collect()
+}
+
 /// Distributes `slots` by the largest remainder method: each result differs from the exact share by less than
 /// one slot.
 fn apportion(weights: &[u16], total: u64, slots: u64) -> Vec<u32> {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{AffinityKey, Class, Pick, ServiceKeyKind};
+use super::{AffinityKey, Class, ClientMemory, Pick, ServiceKeyKind};
 use crate::hash;
 use crate::spec::Family;
 
@@ -11,6 +11,8 @@ use crate::spec::Family;
 const REFUSE: &str = "refuse";
 /// Suffix of a duration.
 const SECONDS: char = 's';
+/// First word of a class with affinity.
+const CLIENT: &str = "client";
 const PICKS: [(Pick, &str); 4] = [
     (Pick::Random, "random"),
     (Pick::RoundRobin, "rr"),
@@ -49,20 +51,22 @@ impl Class {
         }
         let mut words = name.split('-');
         let pick = words.next()?;
-        let (pick, _) = *PICKS.iter().find(|(_, word)| *word == pick)?;
         let place = words.next()?;
         let (place, family, _) = *PLACES.iter().find(|(_, _, word)| *word == place)?;
         let slots = words.next()?.parse().ok().filter(|slots| *slots > 0)?;
-        let mut words = words.peekable();
-        let affinity = words
-            .next_if(|word| word.ends_with(SECONDS))
-            .and_then(|word| word.strip_suffix(SECONDS)?.parse().ok());
+        let pick = if pick == CLIENT {
+            Pick::Client(ClientMemory {
+                seconds: words.next()?.strip_suffix(SECONDS)?.parse().ok()?,
+                group: words.next().map(str::parse).transpose().ok()?,
+            })
+        } else {
+            PICKS.iter().find(|(_, word)| *word == pick)?.0
+        };
         let mut class = Self::Slots {
             family,
             place,
             pick,
             slots,
-            affinity,
             instance: 0,
         };
         if class.is_exclusive() {
@@ -106,7 +110,15 @@ impl AffinityKey {
 
     fn chain(self, what: &str) -> String {
         let place = self.place.word(self.family);
-        format!("{what}-{place}-{}{SECONDS}", self.seconds)
+        format!("{what}-{place}-{}", self.memory)
+    }
+}
+
+/// Writes the end of a chain's name.
+impl fmt::Display for ClientMemory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{SECONDS}", self.seconds)?;
+        self.group.map_or(Ok(()), |group| write!(f, "-{group}"))
     }
 }
 
@@ -118,20 +130,18 @@ impl fmt::Display for Class {
             place,
             pick,
             slots,
-            affinity,
             instance,
         } = self
         else {
             return f.write_str(REFUSE);
         };
+        let place = place.word(*family);
+        if let Pick::Client(memory) = pick {
+            return write!(f, "{CLIENT}-{place}-{slots}-{memory}");
+        }
         let picks = PICKS.iter().filter(|(p, _)| p == pick);
         let pick = picks.map(|(_, word)| word).next().unwrap_or(&"");
-        let places = PLACES.iter().filter(|(p, f, _)| (p, f) == (place, family));
-        let place = places.map(|(_, _, word)| word).next().unwrap_or(&"");
         write!(f, "{pick}-{place}-{slots}")?;
-        if let Some(seconds) = affinity {
-            write!(f, "-{seconds}{SECONDS}")?;
-        }
         if self.is_exclusive() {
             write!(f, "-{instance}")?;
         }
@@ -150,30 +160,34 @@ mod tests {
     #[test]
     fn class_names_round_trip() {
         let mut names = BTreeSet::new();
-        for (pick, _) in PICKS {
+        let client = |group| {
+            Pick::Client(ClientMemory {
+                seconds: NonZeroU32::new(60).unwrap(),
+                group: NonZeroU32::new(group),
+            })
+        };
+        for pick in PICKS
+            .map(|(pick, _)| pick)
+            .into_iter()
+            .chain([0, 7].map(client))
+        {
             for vip in ["10.0.0.1", "2001:db8::1"] {
                 for slots in [1, 3, 16_381] {
                     for key in [key(vip, 80), all_ports(vip), local(vip, 80)] {
-                        for seconds in [0, 1, 3600] {
-                            let affinity = NonZeroU32::new(seconds);
-                            let class = Class::new(&key, pick, slots, affinity);
-                            assert_eq!(class.to_string().parse(), Ok(class));
-                            assert!(names.insert(class.to_string()), "{class}");
-                        }
+                        let class = Class::new(&key, pick, slots);
+                        assert_eq!(class.to_string().parse(), Ok(class));
+                        assert!(names.insert(class.to_string()), "{class}");
                     }
                 }
             }
         }
         assert_eq!("refuse".parse(), Ok(Class::Empty));
-        let class = Class::new(&key("2001:db8::1", 80), Pick::Random, 3, None);
-        assert_eq!(class.to_string(), "random-vip6-3");
-        let class = Class::new(
-            &key("10.0.0.1", 80),
-            Pick::RoundRobin,
-            3,
-            NonZeroU32::new(60),
-        );
-        assert_eq!(class.with_instance(7).to_string(), "rr-vip4-3-60s-7");
+        let class = |pick| Class::new(&key("2001:db8::1", 80), pick, 3);
+        assert_eq!(class(Pick::Random).to_string(), "random-vip6-3");
+        assert_eq!(class(client(9)).to_string(), "client-vip6-3-60s-9");
+        let seventh = class(Pick::RoundRobin).with_instance(7);
+        assert_eq!(seventh.to_string(), "rr-vip6-3-7");
+        assert_eq!(seventh.first_turn(), 1);
     }
 
     #[test]
@@ -188,9 +202,10 @@ mod tests {
             "random-vip4-65536",
             "rr-vip4-3",
             "rr-vip4-3-60s",
-            "random-vip4-3-0s",
-            "random-vip4-3-60",
-            "random-vip4-3-s",
+            "client-vip4-3",
+            "client-vip4-3-0s",
+            "client-vip4-3-60",
+            "client-vip4-3-60s-0",
             "rr-vip4-3-x",
             "rr-vip5-3-1",
             "refuse-",

@@ -1,7 +1,7 @@
 //! Expressions for session affinity.
 //!
-//! The registers contain, in this order, the client's address, the service's key, and a backend number. The
-//! first two identify a client, the last two a backend.
+//! A client is identified by its address and by the service's address or group. Its entry holds a backend number,
+//! which identifies a backend together with the service's key.
 
 use weft_netns::nft::{Expr, LearnOp, MetaKey, Register};
 
@@ -11,31 +11,28 @@ use crate::layout::TableMap;
 
 const MS_PER_S: u64 = 1000;
 
-/// `meta priority set ip saddr . ip daddr . meta l4proto . th dport map @clients4`: loads the number of the
-/// client's backend, if it has one.
+/// `meta priority set ip saddr . ip daddr map @clients4`: loads the number of the client's backend, if it has one.
 pub(crate) fn keep(affinity: AffinityKey) -> Vec<Expr> {
-    let number = Register::slot(number(affinity));
-    let clients = TableMap::Clients(affinity.family).name();
+    let register = Register::slot(0);
     let mut exprs = load_client(affinity);
     exprs.extend([
-        Register::slot(0).mapped_to(clients, number),
-        number.set_meta(MetaKey::PRIORITY),
+        register.mapped(TableMap::Clients(affinity.family).name()),
+        register.set_meta(MetaKey::PRIORITY),
     ]);
     exprs
 }
 
-/// `update @clients4 { ip saddr . ip daddr . meta l4proto . th dport timeout 1h : meta priority } dnat ip to
-/// ip daddr . meta l4proto . th dport . meta priority map @backends4`, if the backend still exists.
+/// `update @clients4 { ip saddr . ip daddr timeout 1h : meta priority } dnat ip to ip daddr . meta l4proto . th dport .
+/// meta priority map @backends4`, if the backend still exists.
 pub(crate) fn kept(affinity: AffinityKey) -> Vec<Expr> {
     let AffinityKey { family, place, .. } = affinity;
     let backend = number(affinity) + 1;
-    let service = Register::slot(address_slots(family));
-    let mut exprs = load_client(affinity);
-    exprs.extend([
-        load_number(affinity),
-        service.mapped_to(TableMap::Backends(family).name(), Register::slot(backend)),
-        change(affinity, LearnOp::UPDATE),
-    ]);
+    let mut exprs = load_slot(affinity);
+    exprs.push(
+        Register::slot(0).mapped_to(TableMap::Backends(family).name(), Register::slot(backend)),
+    );
+    exprs.extend(load_client(affinity));
+    exprs.extend([load_number(affinity), change(affinity, LearnOp::UPDATE)]);
     // The number is no longer needed.
     exprs.extend(clear_priority(number(affinity)));
     exprs.push(destination_nat(family, place, backend));
@@ -52,14 +49,11 @@ pub(crate) fn forget(affinity: AffinityKey) -> Vec<Expr> {
 /// `meta priority set ip daddr . meta l4proto . th dport . meta priority map @picks4`: converts a slot number
 /// to its backend's number.
 pub(crate) fn learn(affinity: AffinityKey) -> Vec<Expr> {
-    let AffinityKey { family, place, .. } = affinity;
-    let first = address_slots(family);
-    let number = Register::slot(number(affinity));
-    let mut exprs = load_service(family, place, first);
+    let register = Register::slot(0);
+    let mut exprs = load_slot(affinity);
     exprs.extend([
-        load_number(affinity),
-        Register::slot(first).mapped_to(TableMap::Picks(family).name(), number),
-        number.set_meta(MetaKey::PRIORITY),
+        register.mapped(TableMap::Picks(affinity.family).name()),
+        register.set_meta(MetaKey::PRIORITY),
     ]);
     exprs
 }
@@ -73,15 +67,32 @@ pub(crate) fn learned(affinity: AffinityKey) -> Vec<Expr> {
     exprs
 }
 
+/// Returns the register of a client's backend number, which follows its key.
 fn number(affinity: AffinityKey) -> u32 {
-    2 * address_slots(affinity.family) + 2
+    2 * address_slots(affinity.family)
 }
 
+/// Loads the key of a client. A group stands in the first bytes of an address.
 fn load_client(affinity: AffinityKey) -> Vec<Expr> {
+    let family = affinity.family;
+    let service = Register::slot(address_slots(family));
+    let load = match affinity.memory.group {
+        Some(group) => {
+            let mut address = group.get().to_be_bytes().to_vec();
+            address.resize(family.address_len() as usize, 0);
+            service.constant(address)
+        }
+        None => service.destination_address(family),
+    };
+    vec![Register::slot(0).source_address(family), load]
+}
+
+/// Loads the key of the service, followed by the number in the packet's priority.
+fn load_slot(affinity: AffinityKey) -> Vec<Expr> {
     let AffinityKey { family, place, .. } = affinity;
-    let client = Register::slot(0).source_address(family);
-    let service = load_service(family, place, address_slots(family));
-    [vec![client], service].concat()
+    let mut exprs = load_service(family, place);
+    exprs.push(Register::slot(address_slots(family) + 2).meta(MetaKey::PRIORITY));
+    exprs
 }
 
 fn load_number(affinity: AffinityKey) -> Expr {
@@ -91,7 +102,7 @@ fn load_number(affinity: AffinityKey) -> Expr {
 fn change(affinity: AffinityKey, op: LearnOp) -> Expr {
     let timeout_ms = match op {
         LearnOp::DELETE => 0,
-        _ => u64::from(affinity.seconds.get()) * MS_PER_S,
+        _ => u64::from(affinity.memory.seconds.get()) * MS_PER_S,
     };
     Expr::Learn {
         op,

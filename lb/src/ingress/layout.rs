@@ -9,6 +9,7 @@ use weft_netns::nft::{
 };
 use weft_netns::octets;
 
+use super::allowed::allowed_ranges;
 use super::spec::{IngressSpec, ProtocolPort, mark};
 use crate::layout::{padded, port_key};
 use crate::spec::Family;
@@ -186,25 +187,14 @@ impl IngressLayout {
             }
             IngressSet::Rewritten => set_elements(spec.snat_ports.iter().map(port_key)),
             IngressSet::Restricted => set_elements(spec.allowed.keys().map(port_key)),
-            IngressSet::Allowed(family) => {
-                let ports = spec.allowed.iter();
-                ports
-                    .flat_map(|(port, prefixes)| ranges(family, port_key(port), prefixes))
-                    .collect()
-            }
+            IngressSet::Allowed(family) => allowed(spec, family, None),
             IngressSet::RewrittenAt(family) => {
                 set_elements(spec.snat_at.iter().filter_map(|at| key_at(family, at)))
             }
             IngressSet::RestrictedAt(family) => {
                 set_elements(spec.allowed_at.keys().filter_map(|at| key_at(family, at)))
             }
-            IngressSet::AllowedAt(family) => {
-                let ports = spec.allowed_at.iter();
-                let ports = ports.filter_map(|(at, prefixes)| {
-                    Some(ranges(family, key_at(family, at)?, prefixes))
-                });
-                ports.flatten().collect()
-            }
+            IngressSet::AllowedAt(family) => allowed(spec, family, Some(family)),
             IngressSet::Peers(family) => {
                 let peers = spec.peers.iter();
                 let peers = peers.filter(|(host, _)| Family::of(**host) == family);
@@ -235,21 +225,27 @@ fn key_at(family: Family, (port, address): &(ProtocolPort, IpAddr)) -> Option<Ve
     (Family::of(*address) == family).then(|| [port_key(port), octets(*address)].concat())
 }
 
-/// Converts a family's prefixes to key ranges with this port. Aggregates them, because ranges must not
-/// overlap.
-fn ranges(
-    family: Family,
-    port: Vec<u8>,
-    prefixes: &BTreeSet<IpNet>,
-) -> impl Iterator<Item = (Vec<u8>, MapData)> {
-    let of_family = prefixes.iter().copied();
-    let of_family = of_family.filter(|prefix| Family::of(prefix.addr()) == family);
-    let key = move |address: IpAddr| [port.clone(), octets(address)].concat();
-    let ranges = IpNet::aggregate(&of_family.collect());
-    ranges.into_iter().map(move |prefix| {
-        let end = key(prefix.broadcast());
-        (key(prefix.network()), MapData::RangeEnd(end))
-    })
+/// Returns the key ranges of a family's clients, for the ports on one address of the family `at` or else on all.
+fn allowed(spec: &IngressSpec, family: Family, at: Option<Family>) -> Elements {
+    let mut elements = Elements::new();
+    for range in allowed_ranges(spec) {
+        if range.address.map(Family::of) != at {
+            continue;
+        }
+        let destination = range.address.map(octets).unwrap_or_default();
+        let key = |port, client| [port_key(port), destination.clone(), octets(client)].concat();
+        let prefixes = range
+            .prefixes
+            .iter()
+            .copied()
+            .filter(|prefix| Family::of(prefix.addr()) == family);
+        // Ranges must not overlap.
+        for prefix in IpNet::aggregate(&prefixes.collect()) {
+            let end = key(&range.last, prefix.broadcast());
+            elements.insert(key(&range.first, prefix.network()), MapData::RangeEnd(end));
+        }
+    }
+    elements
 }
 
 #[cfg(test)]

@@ -214,6 +214,7 @@
 //!   chain then separates the legs, because it sees bridged packets. Where the switch is 0, port isolation
 //!   separates them and has no drawbacks.
 
+mod allowed;
 mod error;
 mod layout;
 mod rules;

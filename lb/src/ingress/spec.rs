@@ -7,6 +7,7 @@ use std::num::NonZeroU16;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use weft_netns::IFNAME_MAX;
 
+use super::allowed::allowed_ranges;
 use crate::spec::Protocol;
 
 /// Base mark of replies that return through an entry node, without the node's number.
@@ -24,7 +25,7 @@ pub const PEERS_MAX: usize = 6 * ENTRIES_MAX;
 /// Maximum number of ports in [`snat_ports`](IngressSpec::snat_ports), and in
 /// [`allowed`](IngressSpec::allowed).
 pub const PORTS_MAX: usize = 65_536;
-/// Maximum number of prefixes in [`allowed`](IngressSpec::allowed), for all ports together. The kernel's time
+/// Maximum number of prefixes in [`allowed`](IngressSpec::allowed), for all ranges of ports. The kernel's time
 /// grows with the square of their number: this many are loaded in a third of a second and removed in two
 /// seconds, eight times as many in 21 and 52 seconds.
 pub const PREFIXES_MAX: usize = 8192;
@@ -167,11 +168,9 @@ impl IngressSpec {
         if let Some((&host, &mesh)) = self.peers.iter().find(mixed) {
             return Err(IngressSpecError::MixedFamilies { host, mesh });
         }
-        let prefixes = self
-            .allowed
-            .values()
-            .chain(self.allowed_at.values())
-            .map(BTreeSet::len)
+        let prefixes = allowed_ranges(self)
+            .iter()
+            .map(|range| range.prefixes.len())
             .sum();
         for (items, count, max) in [
             ("entry nodes", self.entries.len(), ENTRIES_MAX),

@@ -11,14 +11,19 @@ use crate::class::{Class, Pick};
 use crate::idle::ConntrackSupport;
 use crate::layout::{self, TableMap};
 use crate::observed::Raw;
-use crate::spec::testing::{backend, key, port, service};
-use crate::spec::{Address, Backend, Family, MaglevSize, Protocol, Scheduler, ServicePorts};
+use crate::spec::testing::{all_ports, backend, key, port, service};
+use crate::spec::{
+    Address, Affinity, Backend, Family, MaglevSize, Protocol, Scheduler, ServicePorts,
+};
 use crate::transaction::Transaction;
 
 const TABLE: &str = "weft-lb";
-const TRACKING: ConntrackSupport = ConntrackSupport {
-    possible: true,
-    lowered: false,
+const NAMESPACE: Namespace = Namespace {
+    tracking: ConntrackSupport {
+        possible: true,
+        sysctls: [0; 2],
+    },
+    phase: 0,
 };
 
 /// Simulates the table's maps and chains, and panics where the kernel would return an error.
@@ -160,10 +165,10 @@ impl KernelModel {
 }
 
 fn reconcile(kernel: &mut KernelModel, spec: &Spec) -> ServiceTablePlan {
-    let plan = ServiceTablePlan::full(spec, &kernel.read(), TRACKING);
+    let plan = ServiceTablePlan::full(spec, &kernel.read(), NAMESPACE);
     kernel.carry_out(&plan);
     assert_eq!(
-        ServiceTablePlan::full(spec, &kernel.read(), TRACKING),
+        ServiceTablePlan::full(spec, &kernel.read(), NAMESPACE),
         ServiceTablePlan::default()
     );
     plan
@@ -230,22 +235,62 @@ fn round_robin_services_keep_own_chains() {
     let spec: Spec = keys.map(|key| (key, of(3))).into();
     reconcile(&mut kernel, &spec);
     let classes = keys.map(|key| class_of(&kernel, &key));
-    assert_eq!(classes.map(Class::instance), [0, 1, 2]);
+    assert_eq!(BTreeSet::from(classes).len(), 3);
     let change = |kernel: &mut KernelModel, index: usize, count| {
         let changes = [(keys[index], Some(of(count)))].into();
-        let plan = ServiceTablePlan::partial(&changes, &kernel.read(), TRACKING);
+        let plan = ServiceTablePlan::partial(&changes, &kernel.read(), NAMESPACE);
         kernel.carry_out(&plan);
         plan.stages.map(|stage| stage.len())
     };
     // Add a slot and a chain, then switch the class.
     assert_eq!(change(&mut kernel, 1, 4), [2, 1, 0]);
-    assert_eq!(class_of(&kernel, &keys[1]).instance(), 0);
+    let of_four = class_of(&kernel, &keys[1]);
     // Switch the class, then remove the last slot: the service reuses its previous chain.
     assert_eq!(change(&mut kernel, 1, 3), [0, 1, 1]);
     assert_eq!(class_of(&kernel, &keys[1]), classes[1]);
     // Another service uses the chain that the first one left.
     assert_eq!(change(&mut kernel, 0, 4), [1, 1, 0]);
-    assert_eq!(class_of(&kernel, &keys[0]).instance(), 0);
+    assert_eq!(class_of(&kernel, &keys[0]), of_four);
+}
+
+#[test]
+fn first_turn_differs_by_namespace_and_change() {
+    let key = key("10.0.9.9", 80);
+    let hosts: Vec<_> = (1..=40).map(|port| ("10.0.0.2", port, 1)).collect();
+    let first_turn = |phase, hosts: &[_]| {
+        let spec = [(key, service(Scheduler::RoundRobin, hosts))].into();
+        let mut kernel = KernelModel::new();
+        kernel.carry_out(&ServiceTablePlan::full(
+            &spec,
+            &kernel.read(),
+            Namespace { phase, ..NAMESPACE },
+        ));
+        class_of(&kernel, &key).first_turn()
+    };
+    let by_phase = (0..4).map(|quarter| first_turn(quarter << 30, &hosts[..4]));
+    assert_eq!(BTreeSet::from_iter(by_phase).len(), 4);
+    let by_backends = hosts.windows(3).map(|hosts| first_turn(0, hosts));
+    assert_eq!(BTreeSet::from_iter(by_backends).len(), 3);
+}
+
+#[test]
+fn slots_of_affinity_follow_the_given_order() {
+    let mut kernel = KernelModel::new();
+    let mut service = service(
+        Scheduler::Random,
+        &[
+            ("10.0.0.2", 80, 1),
+            ("10.0.0.3", 80, 1),
+            ("10.0.0.4", 80, 0),
+        ],
+    );
+    service.affinity = Some(Affinity {
+        order: [3, 4, 9, 2].map(|host| [10, 0, 0, host].into()).into(),
+        ..Affinity::new(Duration::from_secs(60))
+    });
+    reconcile(&mut kernel, &[(key("10.0.9.9", 80), service)].into());
+    let wanted = [3, 2, 3, 2].map(|host| backend(&format!("10.0.0.{host}"), 80));
+    assert_eq!(kernel.read().services[&key("10.0.9.9", 80)].order(), wanted);
 }
 
 #[test]
@@ -263,7 +308,7 @@ fn excess_services_use_random_selection() {
     };
     assert_eq!(alone(&kernel), CHAINS_MAX - Class::PERMANENT.len());
     assert!(
-        ServiceTablePlan::full(&spec, &kernel.read(), TRACKING)
+        ServiceTablePlan::full(&spec, &kernel.read(), NAMESPACE)
             .stages
             .iter()
             .all(Vec::is_empty)
@@ -274,11 +319,11 @@ fn excess_services_use_random_selection() {
         (key("10.0.9.9", 1), Some(of(1))),
         (key("10.0.9.9", 400), None),
     ];
-    let plan = ServiceTablePlan::partial(&changes.into(), &kernel.read(), TRACKING);
+    let plan = ServiceTablePlan::partial(&changes.into(), &kernel.read(), NAMESPACE);
     kernel.carry_out(&plan);
     assert_eq!(alone(&kernel), CHAINS_MAX - Class::PERMANENT.len() - 1);
     assert!(!class_of(&kernel, &key("10.0.9.9", 1)).is_exclusive());
-    let plan = ServiceTablePlan::full(&spec, &kernel.read(), TRACKING);
+    let plan = ServiceTablePlan::full(&spec, &kernel.read(), NAMESPACE);
     kernel.carry_out(&plan);
     assert_eq!(alone(&kernel), CHAINS_MAX - Class::PERMANENT.len());
 }
@@ -286,10 +331,14 @@ fn excess_services_use_random_selection() {
 #[test]
 fn backend_keeps_its_number() {
     let mut kernel = KernelModel::new();
-    let hosts: Vec<_> = (1..=9).map(|port| ("10.0.0.2", port, 1)).collect();
+    let addresses: Vec<_> = (1..=9).map(|host| format!("10.0.0.{host}")).collect();
+    let hosts: Vec<_> = addresses
+        .iter()
+        .map(|address| (address.as_str(), 80, 1))
+        .collect();
     let spec = |hosts: &[_]| -> Spec {
         let mut service = service(Scheduler::RoundRobin, hosts);
-        service.affinity = Some(Duration::from_secs(60));
+        service.affinity = Some(Affinity::new(Duration::from_secs(60)));
         [(key("10.0.9.9", 80), service)].into()
     };
     let numbers = |kernel: &KernelModel| -> BTreeMap<Backend, u32> {
@@ -303,11 +352,8 @@ fn backend_keeps_its_number() {
     let mut drained = hosts.clone();
     drained[2].2 = 0;
     let mut without = all.clone();
-    without.remove(&backend("10.0.0.2", 3));
-    // Move the last slot's backend number into the free slot and add a class; switch the class; remove the
-    // last slot and the backend.
-    let plan = reconcile(&mut kernel, &spec(&drained));
-    assert_eq!(plan.stages.map(|stage| stage.len()), [2, 1, 2]);
+    without.remove(&backend("10.0.0.3", 80));
+    reconcile(&mut kernel, &spec(&drained));
     assert_eq!(numbers(&kernel), without);
     reconcile(&mut kernel, &spec(&hosts));
     assert_eq!(numbers(&kernel), all);
@@ -336,12 +382,44 @@ fn services_share_timeout_objects() {
     assert_eq!(plan.stages.map(|stage| stage.len()), [2, 0, 0]);
     let plan = reconcile(&mut kernel, &spec([Some(60), Some(60)]));
     assert_eq!(plan.stages.map(|stage| stage.len()), [1, 0, 0]);
-    assert_eq!(idles(&kernel), ["tcp-60s"]);
+    assert_eq!(idles(&kernel), ["tcp-60s", "tcp-432000s", "udp-300s"]);
     let plan = reconcile(&mut kernel, &spec([Some(90), None]));
     assert_eq!(plan.stages.map(|stage| stage.len()), [2, 0, 2]);
-    assert_eq!(idles(&kernel), ["tcp-90s"]);
+    assert_eq!(idles(&kernel), ["tcp-90s", "tcp-432000s", "udp-300s"]);
     reconcile(&mut kernel, &spec([None, None]));
-    assert_eq!(idles(&kernel), [""; 0]);
+    assert_eq!(idles(&kernel), ["tcp-432000s", "udp-300s"]);
+}
+
+#[test]
+fn change_of_an_address_removes_its_omitted_ports() {
+    let mut kernel = KernelModel::new();
+    let of = |port| service(Scheduler::Random, &[("10.0.0.2", port, 1)]);
+    let [whole, kept, omitted, other] = [
+        all_ports("10.0.9.8"),
+        key("10.0.9.8", 80),
+        key("10.0.9.8", 81),
+        key("10.0.9.9", 80),
+    ];
+    reconcile(
+        &mut kernel,
+        &[
+            (whole, of(0)),
+            (kept, of(80)),
+            (omitted, of(81)),
+            (other, of(80)),
+        ]
+        .into(),
+    );
+    let changes = [(whole, Some(of(0))), (kept, Some(of(80)))].into();
+    kernel.carry_out(&ServiceTablePlan::partial(
+        &changes,
+        &kernel.read(),
+        NAMESPACE,
+    ));
+    assert_eq!(
+        Vec::from_iter(kernel.read().services.into_keys()),
+        [whole, kept, other]
+    );
 }
 
 #[test]
@@ -387,7 +465,7 @@ fn table_of_another_layout_is_ignored() {
     let mut mapless = raw.clone();
     mapless.maps.pop();
     let mut chained = raw.clone();
-    let class = Class::new(&key("10.0.9.9", 80), Pick::Random, 2, None);
+    let class = Class::new(&key("10.0.9.9", 80), Pick::Random, 2);
     chained
         .chains
         .extend(ServiceChain::Class(class).chains(TABLE));
@@ -473,7 +551,7 @@ fn any_spec() -> impl Strategy<Value = Spec> {
                 .collect();
             let service = VirtualService {
                 scheduler,
-                affinity,
+                affinity: affinity.map(Affinity::new),
                 idle,
                 backends,
             };
@@ -505,7 +583,7 @@ proptest! {
                 let found: BTreeSet<_> = observed.services[key].backends.values().copied().collect();
                 let wanted: BTreeSet<_> = service.active().map(|(backend, _)| backend).collect();
                 prop_assert_eq!(found, wanted);
-                prop_assert_eq!(&observed.services[key].times, &TRACKING.times(key, service));
+                prop_assert_eq!(&observed.services[key].times, &NAMESPACE.tracking.times(key, service));
             }
         }
     }
@@ -518,7 +596,7 @@ proptest! {
     ) {
         let mut kernel = KernelModel::new();
         reconcile(&mut kernel, &before);
-        let plan = ServiceTablePlan::full(&interrupted, &kernel.read(), TRACKING);
+        let plan = ServiceTablePlan::full(&interrupted, &kernel.read(), NAMESPACE);
         for mut state in kernel.carry_out(&plan) {
             reconcile(&mut state, &after);
             prop_assert!(state.read().services.keys().eq(after.keys()));
@@ -532,8 +610,8 @@ proptest! {
         let mut remembered = kernel.read();
         let mut changes: Changes = before.keys().map(|key| (*key, None)).collect();
         changes.extend(after.iter().map(|(key, service)| (*key, Some(service.clone()))));
-        let plan = ServiceTablePlan::partial(&changes, &remembered, TRACKING);
-        prop_assert_eq!(&plan, &ServiceTablePlan::full(&after, &remembered, TRACKING));
+        let plan = ServiceTablePlan::partial(&changes, &remembered, NAMESPACE);
+        prop_assert_eq!(&plan, &ServiceTablePlan::full(&after, &remembered, NAMESPACE));
         for stage in &plan.stages {
             for op in stage {
                 remembered.apply(op);

@@ -21,8 +21,8 @@ pub struct BackendSelector {
     /// Every active backend, repeated according to its weight.
     slots: Vec<SocketAddr>,
     weights: BTreeMap<SocketAddr, u16>,
-    /// Index of the next slot.
-    turn: usize,
+    /// Index of the last slot. The first one is random, or all hosts would begin with their first backend.
+    turn: Option<usize>,
     /// Clients with affinity: their backend, and its expiry.
     clients: HashMap<IpAddr, (SocketAddr, Duration)>,
     swept: Duration,
@@ -35,7 +35,7 @@ impl BackendSelector {
             listener,
             slots: Vec::new(),
             weights: BTreeMap::new(),
-            turn: 0,
+            turn: None,
             clients: HashMap::new(),
             swept: Duration::ZERO,
         };
@@ -88,10 +88,16 @@ impl BackendSelector {
         let count = self.slots.len();
         let below = |number: u64| usize::try_from(number % count.max(1) as u64).unwrap_or(0);
         let address = || octets(client.ip().to_canonical());
-        let first = match self.listener.scheduler {
+        // All ports of a service must agree on a client's first backend.
+        let scheduler = if self.listener.affinity_s.is_some() {
+            Scheduler::SourceHash
+        } else {
+            self.listener.scheduler
+        };
+        let first = match scheduler {
             Scheduler::RoundRobin | Scheduler::WeightedRoundRobin | Scheduler::LeastConnections => {
-                self.turn = self.turn.wrapping_add(1);
-                self.turn % count.max(1)
+                let turn = self.turn.map_or(below(random), |last| last.wrapping_add(1));
+                *self.turn.insert(turn) % count.max(1)
             }
             Scheduler::Random => below(random),
             Scheduler::SourceHash => below(hash::of_bytes(address())),
@@ -102,7 +108,7 @@ impl BackendSelector {
         };
         let mut turns = self.slots.iter().cycle().skip(first).take(count);
         let takes = |backend: &&SocketAddr| !refused.contains(backend);
-        if self.listener.scheduler != Scheduler::LeastConnections {
+        if scheduler != Scheduler::LeastConnections {
             return turns.find(takes).copied();
         }
         // Compares `(connections + 1) / weight` without a division. Among equal loads the first backend wins,

@@ -1,3 +1,4 @@
+use weft_netns::NetnsError;
 use weft_netns::nft::{TableError, TableWording};
 
 use super::spec::StatsSpecError;
@@ -16,6 +17,9 @@ pub enum StatsError {
     /// The table cannot be opened, read or changed.
     #[error("{}", .0.message(&WORDING))]
     Table(TableError),
+    /// The namespace cannot be entered, or its timeouts cannot be set.
+    #[error("cannot prepare the container's network namespace for its services: {0}")]
+    Netns(#[from] NetnsError),
     /// The spec is invalid.
     #[error(transparent)]
     Spec(#[from] StatsSpecError),

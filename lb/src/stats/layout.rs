@@ -10,6 +10,7 @@ use weft_netns::nft::{
 };
 use weft_netns::octets;
 
+use super::attempts;
 use super::spec::StatsSpec;
 use crate::exprs::PRIORITY_MARK;
 use crate::layout::port_key;
@@ -20,7 +21,7 @@ const LOOPBACK: u32 = 1;
 const R: Register = Register::R1;
 const SET_SIZE_MIN: usize = 32;
 
-const INPUT: &str = "input";
+pub(super) const INPUT: &str = "input";
 pub(super) const OUTPUT: &str = "output";
 pub(super) const PORT_TAKEN: &str = "port-taken";
 const PORT_ANSWERED: &str = "port-answered";
@@ -112,7 +113,10 @@ impl StatsLayout {
             let size = Some(set_size(self.keys(set).len()));
             Map::new(&self.table, set_name(set), key, MapTarget::Counted { size })
         };
-        SETS.map(map).to_vec()
+        SETS.map(map)
+            .into_iter()
+            .chain(attempts::sets(&self.table))
+            .collect()
     }
 
     fn keys(&self, set: CounterSet) -> BTreeSet<Vec<u8>> {
@@ -128,8 +132,8 @@ impl StatsLayout {
     /// Returns the chains in creation order: each follows the chains that it jumps to.
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str| Chain::new(&self.table, name);
-        // After DNAT, and before connection tracking confirms a flow.
-        let base = |name, hook| chain(name).at("filter", hook, priority::FILTER);
+        // After DNAT, and before connection tracking confirms a flow or the container's own filter drops it.
+        let base = |name, hook| chain(name).at("filter", hook, priority::FILTER - 10);
         // One chain counts replies and marks them.
         let output = if self.redirects() {
             chain(OUTPUT).at("route", Hook::OUTPUT, PRIORITY_MARK)
@@ -153,6 +157,7 @@ impl StatsLayout {
         let (original, reply) = (flows(CtDirection::ORIGINAL), flows(CtDirection::REPLY));
         let is_no_probe = Signature::ANY.compare(CompareOp::NE, SEQUENCE);
         let mut rules = self.redirect_rules();
+        rules.extend(attempts::rules());
         if !self.spec.ports.is_empty() {
             let on_leg =
                 |key, chain| [&is_device(key, &self.spec.leg)[..], &[Expr::goto(chain)]].concat();
@@ -212,7 +217,7 @@ fn has_version(family: Family) -> [Expr; 3] {
 }
 
 /// `iif != lo`
-fn is_outside(device: MetaKey) -> [Expr; 2] {
+pub(super) fn is_outside(device: MetaKey) -> [Expr; 2] {
     [R.meta(device), R.is_not(&LOOPBACK.to_ne_bytes())]
 }
 

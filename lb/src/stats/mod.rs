@@ -15,7 +15,7 @@
 //!     set port-received    { type inet_proto . inet_service; counter }
 //!     set port-sent        { type inet_proto . inet_service; counter }
 //!     chain input {
-//!         type filter hook input priority filter; policy accept;
+//!         type filter hook input priority filter - 10; policy accept;
 //!         iifname "wfgw" goto port-taken                                # only with ports
 //!         ip version 4 ct direction original iif != lo ip daddr @received ct status ! confirmed ip daddr @connections
 //!     }                                                                 # the same rule for IPv6
@@ -42,6 +42,8 @@
 //! host; there the port identifies the backend, over IPv4 and IPv6. The chain `redirect` reaches a server
 //! that does not listen at this address at its container's own address.
 //!
+//! Two further sets hold the recent [`Attempts`] to connect, which show whether a port fails its clients.
+//!
 //! # Counting rules
 //! - A connection counts once, with its first packet, which connection tracking has not confirmed yet:
 //!   retransmissions, or a second datagram before the reply, do not count. For UDP and other protocols, a
@@ -57,6 +59,7 @@
 //! The table carries the flags `owner` and `persist`, with the same effect as for
 //! [`Balancer`](crate::Balancer).
 
+mod attempts;
 mod error;
 mod layout;
 mod observe;
@@ -64,9 +67,10 @@ mod redirect;
 mod spec;
 
 use weft_netns::Netns;
-use weft_netns::nft::OwnedTable;
+use weft_netns::nft::{OwnedTable, TableError};
 
 use crate::sockets;
+pub use attempts::{Attempts, NOTED_PORTS_MAX};
 pub use error::StatsError;
 use layout::StatsLayout;
 use observe::totals;
@@ -78,6 +82,7 @@ pub use spec::{BACKENDS_MAX, NamespaceTotals, StatsSpec, StatsSpecError, Traffic
 #[derive(Debug)]
 pub struct Stats {
     table: OwnedTable,
+    netns: Netns,
     /// See [`StatsLayout::sockets`].
     sockets: bool,
 }
@@ -92,7 +97,12 @@ impl Stats {
     pub fn open(netns: &Netns, table: &str) -> Result<Self, StatsError> {
         let mut table = OwnedTable::open_in(netns, table)?;
         let sockets = sockets::are_known(&mut table);
-        Ok(Self { table, sockets })
+        let netns = netns.visit(Netns::current).flatten()?;
+        Ok(Self {
+            table,
+            netns,
+            sockets,
+        })
     }
 
     /// Reconciles the kernel's counters with `spec`: reads the table, applies the differences in one
@@ -100,7 +110,7 @@ impl Stats {
     /// another layout and is replaced.
     ///
     /// # Errors
-    /// [`StatsError`]; nothing was changed then.
+    /// [`StatsError`].
     pub fn reconcile(&mut self, spec: &StatsSpec) -> Result<usize, StatsError> {
         spec.check()?;
         let layout = StatsLayout {
@@ -108,7 +118,17 @@ impl Stats {
             spec: spec.clone(),
             sockets: self.sockets,
         };
-        Ok(self.table.reconcile(&layout.content())?.ops)
+        let ops = self.table.reconcile(&layout.content())?.ops;
+        // The rules may have loaded the module that has these sysctls.
+        if ops > 0 {
+            for (name, least) in layout.least_timeouts() {
+                let seconds = self.netns.sysctl(name)?.and_then(|text| text.parse().ok());
+                if seconds.is_some_and(|seconds: u64| seconds < least.as_secs()) {
+                    self.netns.set_sysctl(name, &least.as_secs().to_string())?;
+                }
+            }
+        }
+        Ok(ops)
     }
 
     /// Reads the counters; changes nothing. Returns `None` if there is no table.
@@ -117,6 +137,15 @@ impl Stats {
     /// [`StatsError`].
     pub fn read(&mut self) -> Result<Option<NamespaceTotals>, StatsError> {
         Ok(self.table.content()?.as_ref().map(totals))
+    }
+
+    /// Reads the recent attempts to connect, which takes some tens of microseconds.
+    ///
+    /// # Errors
+    /// [`StatsError`], also if there is no table.
+    pub fn attempts(&mut self) -> Result<Attempts, StatsError> {
+        let name = self.table.name().to_owned();
+        Ok(Attempts::read(self.table.socket(), &name).map_err(TableError::unread)?)
     }
 
     /// Removes the table, if there is one.

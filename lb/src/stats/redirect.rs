@@ -5,13 +5,14 @@
 //! redirected there.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use weft_netns::nft::condition::{has_any, is_device, is_family, is_udp, status};
 use weft_netns::nft::{Chain, CtDirection, CtKey, Expr, Hook, MetaKey, Register, priority};
 use weft_netns::octets;
 
 use super::layout::{OUTPUT, PORT_TAKEN, StatsLayout, first, flows};
-use crate::spec::{Family, Protocol};
+use crate::spec::{Family, Protocol, USUAL_IDLE_TCP, USUAL_IDLE_UDP};
 
 const R: Register = Register::R1;
 
@@ -22,6 +23,33 @@ impl StatsLayout {
     /// Whether there are ports to redirect, and the kernel supports it.
     pub(super) fn redirects(&self) -> bool {
         (self.sockets || !self.spec.default_sources.is_empty()) && !self.spec.ports.is_empty()
+    }
+
+    /// Returns the sysctls that must have at least these values. A redirected flow needs its entry for as long as the
+    /// balancers keep theirs, or the server's next packet would leave from the wrong address.
+    pub(super) fn least_timeouts(&self) -> Vec<(&'static str, Duration)> {
+        let sysctls = [
+            (
+                Protocol::Tcp,
+                "netfilter/nf_conntrack_tcp_timeout_close_wait",
+                USUAL_IDLE_TCP,
+            ),
+            (
+                Protocol::Udp,
+                "netfilter/nf_conntrack_udp_timeout",
+                USUAL_IDLE_UDP,
+            ),
+            (
+                Protocol::Udp,
+                "netfilter/nf_conntrack_udp_timeout_stream",
+                USUAL_IDLE_UDP,
+            ),
+        ];
+        let is_published = |protocol| self.spec.ports.iter().any(|port| port.0 == protocol);
+        let needed = sysctls
+            .into_iter()
+            .filter(|(protocol, ..)| self.redirects() && is_published(*protocol));
+        needed.map(|(_, name, least)| (name, least)).collect()
     }
 
     pub(super) fn redirect_chains(&self) -> Vec<Chain> {

@@ -9,8 +9,8 @@ use weft_netns::IFNAME_MAX;
 
 use crate::spec::Protocol;
 
-/// Maximum number of addresses, and of ports, per namespace: a service may have 1,024 ports.
-pub const BACKENDS_MAX: usize = 4096;
+/// Maximum number of addresses, and of ports, per namespace: every port of both protocols.
+pub const BACKENDS_MAX: usize = 2 << 16;
 
 /// Backends whose traffic is counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,24 +1,27 @@
 //! Tests of session affinity.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU32;
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
+use weft_lb::Balancer;
 use weft_lb::spec::{
-    CLIENTS_MAX, MaglevSize, Protocol, Scheduler, ServiceKey, Spec, VirtualService,
+    Affinity, CLIENTS_MAX, MaglevSize, Protocol, Scheduler, ServiceKey, Spec, VirtualService,
 };
 use weft_netns::nft::{MapData, MapElement, NftBatch, NftSocket};
 
 use super::lab::{
-    BACKENDS4, DEADLINE, Lab, TABLE, VIP4, VIP6, all_of, all_ports, ask, ask_udp, assert_settled,
-    backend, fresh_port, service, vip,
+    BACKENDS4, DEADLINE, Lab, TABLE, VIP4, VIP6, all_of, ask, ask_udp, assert_settled, fresh_port,
+    service, vip,
 };
 use super::ns::{add_address, await_release};
 use super::upkeep::nft;
 
 crate::cases!(
     affinity_works_with_every_scheduler,
-    affinity_is_per_service_and_family,
+    ports_of_a_group_share_their_clients,
     removed_backend_moves_only_its_clients,
     client_returns_to_undrained_backend,
     new_connections_extend_affinity,
@@ -36,7 +39,7 @@ const KEY: fn() -> ServiceKey = || vip(VIP4, Protocol::Udp, 80);
 fn sticky(key: ServiceKey, scheduler: Scheduler, affinity: Duration) -> Spec {
     let mut spec = all_of(key, scheduler, PORT);
     for service in spec.values_mut() {
-        service.affinity = Some(affinity);
+        service.affinity = Some(Affinity::new(affinity));
     }
     spec
 }
@@ -61,6 +64,7 @@ fn backend_of(lab: &Lab, client: &str) -> String {
 fn affinity_works_with_every_scheduler() {
     let lab = Lab::serving(Protocol::Udp, PORT);
     let mut balancer = lab.balancer();
+    let mut first = None;
     for scheduler in [
         Scheduler::RoundRobin,
         Scheduler::WeightedRoundRobin,
@@ -73,60 +77,65 @@ fn affinity_works_with_every_scheduler() {
         balancer = lab.balancer();
         balancer.reconcile(&sticky(KEY(), scheduler, HOUR)).unwrap();
         let backends = CLIENTS.map(|client| backend_of(&lab, client));
-        if matches!(
-            scheduler,
-            Scheduler::RoundRobin | Scheduler::WeightedRoundRobin
-        ) {
-            // The rotation advances per client, not per flow.
-            let mut turns = backends[..3].to_vec();
-            turns.sort();
-            assert_eq!(turns, BACKENDS4.map(|b| backend(b, PORT).to_string()));
-            assert_eq!(backends[3], backends[0]);
-        }
-        assert_eq!(CLIENTS.map(|client| backend_of(&lab, client)), backends);
+        assert_eq!(*first.get_or_insert(backends.clone()), backends);
     }
 }
 
-fn affinity_is_per_service_and_family() {
+/// Adds 60 addresses to the client's namespace.
+fn crowd(lab: &Lab) -> Vec<String> {
+    let clients: Vec<String> = (100..160).map(|host| format!("10.1.0.{host}")).collect();
+    let addresses = clients.iter().map(|client| format!("{client}/24"));
+    let addresses: Vec<ipnet::IpNet> = addresses.map(|a| a.parse().unwrap()).collect();
+    lab.client.link(|handle| async move {
+        for address in addresses {
+            add_address(&handle, "eth0", address).await;
+        }
+    });
+    clients
+}
+
+fn ports_of_a_group_share_their_clients() {
     let mut lab = Lab::serving(Protocol::Udp, PORT);
     for (index, backend) in BACKENDS4.iter().enumerate() {
         lab.serve(index, Protocol::Udp, backend, 53);
     }
-    let mut whole = service(Scheduler::RoundRobin, 0, BACKENDS4.map(|b| (b, 1)));
-    whole.affinity = Some(HOUR);
-    let mut spec = sticky(KEY(), Scheduler::RoundRobin, HOUR);
-    spec.extend(sticky(
-        vip(VIP6, Protocol::Udp, 80),
-        Scheduler::RoundRobin,
-        HOUR,
-    ));
-    // A different timeout, so it needs separate chains.
-    let other = vip(VIP4, Protocol::Udp, 81);
-    spec.extend(sticky(other, Scheduler::RoundRobin, HOUR / 2));
-    spec.insert(all_ports("10.1.0.201"), whole);
+    let clients = crowd(&lab);
+    // Two ports of one group, with different targets, and a port of another group.
+    let spec = |backends: usize| -> Spec {
+        let of = |(port, target, group)| {
+            let mut service = service(
+                Scheduler::RoundRobin,
+                target,
+                BACKENDS4[..backends].iter().map(|b| (*b, 1)),
+            );
+            service.affinity = Some(Affinity {
+                group: NonZeroU32::new(group),
+                ..Affinity::new(HOUR)
+            });
+            (vip(VIP4, Protocol::Udp, port), service)
+        };
+        [(80, PORT, 7), (81, 53, 7), (82, PORT, 8)].map(of).into()
+    };
+    let hosts = |port| {
+        let host = |client: &String| {
+            next(&lab, client, at(VIP4, port))
+                .parse::<SocketAddr>()
+                .unwrap()
+                .ip()
+        };
+        Vec::from_iter(clients.iter().map(host))
+    };
     let mut balancer = lab.balancer();
-    balancer.reconcile(&spec).unwrap();
-    assert_settled(balancer.reconcile(&spec).unwrap());
-    let first = next(&lab, CLIENTS[0], at(VIP4, 80));
-    // The first client of each service gets the first backend, the second client another.
-    assert_eq!(next(&lab, CLIENTS[0], at(VIP4, 81)), first);
-    assert_ne!(next(&lab, CLIENTS[1], at(VIP4, 81)), first);
-    for (port, client) in [(53, 0), (PORT, 0), (53, 1), (PORT, 1), (53, 0)] {
-        // All ports of the address are one service.
-        let answer = next(&lab, CLIENTS[client], at("10.1.0.201", port));
-        assert_eq!(answer, backend(BACKENDS4[client], port).to_string());
-    }
-    let six = || next(&lab, "fd00:1::1", at(VIP6, 80));
-    let backend = six();
-    assert!((0..9).all(|_| six() == backend));
-}
-
-/// Returns every client's backend, and a client that shares its backend with no other.
-fn one_alone(lab: &Lab) -> ([String; 4], usize) {
-    let backends = CLIENTS.map(|client| backend_of(lab, client));
-    let alone = |i: &usize| backends.iter().filter(|b| **b == backends[*i]).count() == 1;
-    let alone = (0..4).find(alone).expect("four clients take three turns");
-    (backends, alone)
+    balancer.reconcile(&spec(2)).unwrap();
+    let first = hosts(80);
+    assert_eq!(BTreeSet::from_iter(&first).len(), 2);
+    assert_ne!(hosts(82), first);
+    // The hash alone would now give other backends.
+    balancer.reconcile(&spec(3)).unwrap();
+    assert_eq!(hosts(81), first);
+    assert_settled(balancer.reconcile(&spec(3)).unwrap());
+    let list = nft(&lab.client, &["list", "ruleset"]);
+    assert!(list.contains("keep-vip4-3600s-7"), "{list}");
 }
 
 /// Returns the spec with a changed weight for the named backend.
@@ -149,13 +158,13 @@ fn removed_backend_moves_only_its_clients() {
     for weight in [None, Some(0)] {
         let spec = sticky(KEY(), Scheduler::RoundRobin, HOUR);
         balancer.reconcile(&spec).unwrap();
-        let (before, moved) = one_alone(&lab);
-        let less = weighed(&spec, &before[moved], weight);
+        let before = CLIENTS.map(|client| backend_of(&lab, client));
+        let less = weighed(&spec, &before[0], weight);
         balancer.reconcile(&less).unwrap();
         let after = CLIENTS.map(|client| backend_of(&lab, client));
         for client in 0..4 {
             assert_eq!(
-                client == moved,
+                before[client] == before[0],
                 before[client] != after[client],
                 "{after:?}"
             );
@@ -187,28 +196,38 @@ fn new_connections_extend_affinity() {
     let mut balancer = lab.balancer();
     let spec = sticky(KEY(), Scheduler::RoundRobin, affinity);
     balancer.reconcile(&spec).unwrap();
+    // Moves the client away from the backend that its hash selects.
+    let hashed = next(&lab, CLIENTS[0], at(VIP4, 80));
+    let displace = |balancer: &mut Balancer| {
+        balancer
+            .reconcile(&weighed(&spec, &hashed, Some(0)))
+            .unwrap();
+        next(&lab, CLIENTS[0], at(VIP4, 80));
+        balancer.reconcile(&spec).unwrap();
+    };
+    displace(&mut balancer);
     let ask = || {
         let before = Instant::now();
         (before, next(&lab, CLIENTS[0], at(VIP4, 80)))
     };
     let start = Instant::now();
-    let (mut since, mut backend) = ask();
+    let mut since = ask().0;
     let mut last = since;
     while since.elapsed() < 3 * affinity {
         assert!(start.elapsed() < 3 * DEADLINE, "flows come too slowly");
         std::thread::sleep(affinity / 10);
         let (asked, next) = ask();
         if last.elapsed() < affinity {
-            assert_eq!(next, backend, "{:?} after the one before", last.elapsed());
+            assert_ne!(next, hashed, "{:?} after the one before", last.elapsed());
         } else {
             // The machine was busy and delayed the requests.
-            (since, backend) = (asked, next);
+            displace(&mut balancer);
+            since = asked;
         }
         last = asked;
     }
     std::thread::sleep(affinity + affinity / 4);
-    // The affinity has expired, so the next backend is selected.
-    assert_ne!(ask().1, backend);
+    assert_eq!(ask().1, hashed);
 }
 
 fn concurrent_flows_use_one_backend() {
@@ -216,14 +235,7 @@ fn concurrent_flows_use_one_backend() {
     lab.balancer()
         .reconcile(&sticky(KEY(), Scheduler::Random, HOUR))
         .unwrap();
-    let clients: Vec<String> = (100..160).map(|host| format!("10.1.0.{host}")).collect();
-    let addresses = clients.iter().map(|client| format!("{client}/24"));
-    let addresses: Vec<ipnet::IpNet> = addresses.map(|a| a.parse().unwrap()).collect();
-    lab.client.link(|handle| async move {
-        for address in addresses {
-            add_address(&handle, "eth0", address).await;
-        }
-    });
+    let clients = crowd(&lab);
     let together = Barrier::new(4);
     let answers: Vec<Vec<String>> = std::thread::scope(|scope| {
         let work = || {
@@ -260,7 +272,7 @@ fn excess_clients_have_no_affinity() {
     await_release(&lab.client, TABLE);
     // Fills the map with clients of another service. The table has no owner now.
     let element = |client: u32| {
-        let service = [10, 9, 9, 9, 17, 0, 0, 0, 0, 80, 0, 0];
+        let service = [10, 9, 9, 9];
         MapElement {
             key: [&client.to_be_bytes()[..], &service].concat(),
             data: MapData::Value(vec![0; 4]),
@@ -273,10 +285,16 @@ fn excess_clients_have_no_affinity() {
     foreign.commit(batch).unwrap();
     assert_settled(lab.balancer().reconcile(&spec).unwrap());
     assert_eq!(backend_of(&lab, CLIENTS[0]), early);
-    let late: IpAddr = CLIENTS[1].parse().unwrap();
-    let answers = ask(&lab.client, Protocol::Udp, late, at(VIP4, 80), 30);
-    let wanted = BACKENDS4.map(|b| (backend(b, PORT).to_string(), 10));
-    assert_eq!(answers, wanted.into());
+    // A late client still has the backend of its hash, but nothing keeps it with another.
+    let hashed = backend_of(&lab, CLIENTS[1]);
+    await_release(&lab.client, TABLE);
+    let mut balancer = lab.balancer();
+    balancer
+        .reconcile(&weighed(&spec, &hashed, Some(0)))
+        .unwrap();
+    assert_ne!(backend_of(&lab, CLIENTS[1]), hashed);
+    balancer.reconcile(&spec).unwrap();
+    assert_eq!(backend_of(&lab, CLIENTS[1]), hashed);
 }
 
 fn affinity_survives_the_agent() {

@@ -1,26 +1,28 @@
 //! Tests of flows whose backend was removed.
 
-use std::collections::BTreeSet;
-use std::io::{ErrorKind, Read, Write};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use weft_lb::flows::{FlowCounts, Flows};
+use weft_lb::flows::{FlowCounts, Flows, Removal};
 use weft_lb::spec::{Backend, Protocol, Scheduler, ServiceKey, Spec};
 use weft_netns::conntrack::{Conntrack, Match};
 
 use super::address::{ping, raw};
 use super::lab::{
     BACKENDS4, BACKENDS6, CLIENT4, CLIENT6, Connection, DEADLINE, Lab, TABLE, VIP4, VIP6,
-    address_of, all_of, all_ports, counter, fresh_port, service, vip,
+    address_of, all_of, all_ports, backend, counter, fresh_port, service, vip,
 };
 use super::ns::await_release;
+use super::upkeep::nft;
 
 crate::cases!(
     deleted_udp_flow_changes_backend,
     flows_of_a_port_range_are_deleted,
     busy_udp_sender_reaches_a_new_service,
     deleted_connection_is_reset,
+    client_is_reset_although_its_backend_remains,
     last_backend_loss_resets_connections,
     deleted_ping_flow_changes_backend,
     unrelated_flows_are_kept,
@@ -81,7 +83,7 @@ fn deleted_udp_flow_changes_backend() {
         balancer.reconcile(&less).unwrap();
         // Without deletion, the flow keeps its backend.
         assert_eq!(exchange(&socket), first);
-        flows.forget(&gone, Some(&key)).unwrap();
+        flows.forget(&[(key, gone)].into(), Removal::All).unwrap();
         let next = exchange(&socket);
         assert_ne!(next, first);
         assert_eq!(exchange(&socket), next);
@@ -101,7 +103,10 @@ fn flows_of_a_port_range_are_deleted() {
     let [_, removed] = keys.map(|key| exchange(&stream(&lab, CLIENT4, address_of(&key))));
     let (_, gone) = without(&spec, &removed);
     flows
-        .forget_all(&(80..1104).map(|port| (key(port), gone)).collect())
+        .forget(
+            &(80..1104).map(|port| (key(port), gone)).collect(),
+            Removal::Movable,
+        )
         .unwrap();
     let left = flows.count(&keys.into()).unwrap();
     assert_eq!(Vec::from_iter(left.into_keys()), [key(79)]);
@@ -152,19 +157,33 @@ fn orphan(lab: &Lab, key: ServiceKey, alone: bool) -> TcpStream {
     let (less, gone) = without(&spec, &connection.backend);
     balancer.reconcile(&less).unwrap();
     connection.echo("as long as it is remembered");
-    flows.forget(&gone, Some(&key)).unwrap();
+    flows.forget(&[(key, gone)].into(), Removal::All).unwrap();
     drop(balancer);
     await_release(&lab.client, TABLE);
     connection.into_stream()
 }
 
-/// Asserts that the next segment gets a reset, instead of being retransmitted for minutes.
+/// Asserts that a client that only waits gets a reset.
 fn assert_reset(mut stream: TcpStream) {
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    // The first packet may have been a delayed acknowledgement.
-    let outcome = stream.write_all(b"is anybody there?");
-    let error = outcome.and_then(|()| stream.read(&mut [0; 9])).unwrap_err();
+    let error = stream.read(&mut [0; 9]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+}
+
+fn client_is_reset_although_its_backend_remains() {
+    let lab = Lab::serving(Protocol::Tcp, PORT);
+    let key = vip(VIP4, Protocol::Tcp, 80);
+    let only = service(Scheduler::Random, PORT, [(BACKENDS4[0], 1)]);
+    lab.balancer().reconcile(&[(key, only)].into()).unwrap();
+    let connections: Vec<_> = (0..200).map(|_| lab.connect(&key)).collect();
+    let silent = [(key, backend(BACKENDS4[0], PORT))].into();
+    let reset = flows(&lab).reset(&silent).unwrap();
+    connections
+        .into_iter()
+        .for_each(|connection| assert_reset(connection.into_stream()));
+    assert!(nft(&lab.client, &["list", "ruleset"]).contains("weft-resets"));
+    drop(reset);
+    assert!(!nft(&lab.client, &["list", "ruleset"]).contains("weft-resets"));
 }
 
 fn deleted_connection_is_reset() {
@@ -202,7 +221,7 @@ fn deleted_ping_flow_changes_backend() {
     assert_eq!(counts()[asked], 2);
     let (less, gone) = without(&spec, BACKENDS4[asked]);
     balancer.reconcile(&less).unwrap();
-    flows.forget(&gone, Some(&key)).unwrap();
+    flows.forget(&[(key, gone)].into(), Removal::All).unwrap();
     ping(&socket, VIP4, 1);
     assert_eq!((counts()[asked], counts().iter().sum::<u64>()), (2, 3));
 }
@@ -233,17 +252,21 @@ fn unrelated_flows_are_kept() {
     let nothing = spec_of_nothing([one, other, whole]);
     balancer.reconcile(&nothing).unwrap();
     let [gone] = [only(PORT).backends.into_keys().next().unwrap()];
-    flows.forget(&gone, Some(&one)).unwrap();
+    flows.forget(&[(one, gone)].into(), Removal::All).unwrap();
     assert_reset(lost.into_stream());
     for connection in &mut kept {
         connection.echo("still there");
     }
-    // For every service, at one port.
-    flows.forget(&gone, None).unwrap();
-    let [second, third, rest @ ..] = kept;
-    assert_reset(second.into_stream());
-    assert_reset(third.into_stream());
-    for mut connection in rest {
+    let direct = (all_ports(BACKENDS4[1]), backend(BACKENDS4[1], 0));
+    let all = [(whole, backend(BACKENDS4[0], 0)), direct].into();
+    flows.forget(&all, Removal::Movable).unwrap();
+    kept.iter_mut()
+        .for_each(|connection| connection.echo("established"));
+    flows.forget(&all, Removal::All).unwrap();
+    let [first, lost @ .., last] = kept;
+    lost.into_iter()
+        .for_each(|connection| assert_reset(connection.into_stream()));
+    for mut connection in [first, last] {
         connection.echo("still there");
     }
 }
@@ -301,7 +324,12 @@ fn flows_are_counted_by_service_and_backend() {
     let mut connections: Vec<_> = (0..7).map(|_| lab.connect(&one)).collect();
     let dns = SocketAddr::new(VIP6.parse::<IpAddr>().unwrap(), 53);
     let streams: Vec<_> = (0..4).map(|_| stream(&lab, CLIENT6, dns)).collect();
-    streams.iter().for_each(|stream| drop(exchange(stream)));
+    let answers: Vec<String> = streams.iter().map(exchange).collect();
+    let address = |name: &str| name.parse::<SocketAddr>().unwrap().ip().to_string();
+    let firsts = BTreeMap::from([
+        (one, address(&connections[0].backend)),
+        (whole, address(&answers[0])),
+    ]);
     let http = SocketAddr::new(VIP6.parse::<IpAddr>().unwrap(), PORT);
     let _connection = lab.client.run(|| Connection::open(http)).unwrap();
     // Direct connections do not count for any service.
@@ -309,8 +337,13 @@ fn flows_are_counted_by_service_and_backend() {
     let _direct = lab.client.run(|| Connection::open(direct)).unwrap();
     let by = |key: &ServiceKey, counts: [u64; 3]| {
         let backends = spec[key].backends.keys().copied();
-        let found = backends.zip(counts).filter(|(_, count)| *count > 0);
-        (*key, found.collect())
+        let first = backends
+            .clone()
+            .position(|backend| backend.to_string().contains(&firsts[key]));
+        (
+            *key,
+            backends.cycle().skip(first.unwrap()).zip(counts).collect(),
+        )
     };
     let wanted: FlowCounts = [by(&one, [3, 2, 2]), by(&whole, [2, 2, 1])].into();
     assert_eq!(flows.count(&keys).unwrap(), wanted);

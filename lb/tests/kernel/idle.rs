@@ -1,10 +1,10 @@
 //! Tests of idle timeouts.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use weft_lb::spec::{Protocol, Scheduler, ServiceKey, Spec};
+use weft_lb::spec::{Affinity, Protocol, Scheduler, ServiceKey, Spec};
 use weft_netns::conntrack::{Conntrack, Flow, Match};
 
 use super::lab::{
@@ -15,6 +15,7 @@ use super::upkeep::nft;
 
 crate::cases!(
     flows_use_their_service_timeout,
+    half_closed_connections_and_datagrams_last,
     timeout_applies_with_affinity,
     timeout_covers_both_protocols,
     changed_timeout_applies_to_new_flows,
@@ -25,6 +26,7 @@ crate::cases!(
 const PORT: u16 = 8080;
 /// The kernel's default.
 const USUAL_ESTABLISHED: u32 = 432_000;
+const USUAL: [&str; 2] = ["tcp-432000s", "udp-300s"];
 
 fn with_idle(mut spec: Spec, seconds: Option<u64>) -> Spec {
     for service in spec.values_mut() {
@@ -85,12 +87,29 @@ fn flows_use_their_service_timeout() {
     }
 }
 
+fn half_closed_connections_and_datagrams_last() {
+    let lab = Lab::serving(Protocol::Udp, PORT);
+    let _listener = lab.backends[0]
+        .run(|| TcpListener::bind((BACKENDS4[0], PORT)))
+        .unwrap();
+    let only = service(Scheduler::Random, 0, [(BACKENDS4[0], 1)]);
+    lab.balancer()
+        .reconcile(&[(all_ports(VIP4), only)].into())
+        .unwrap();
+    let to = SocketAddr::new(VIP4.parse().unwrap(), PORT);
+    let stream = lab.client.run(|| TcpStream::connect(to)).unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    await_left(&lab, Protocol::Tcp, to, USUAL_ESTABLISHED);
+    lab.ask(&vip(VIP4, Protocol::Udp, PORT), 1);
+    await_left(&lab, Protocol::Udp, to, 300);
+}
+
 fn timeout_applies_with_affinity() {
     let lab = Lab::serving(Protocol::Tcp, PORT);
     let mut balancer = lab.balancer();
     let key = vip(VIP4, Protocol::Tcp, 80);
     let mut spec = with_idle(all_of(key, Scheduler::Random, PORT), Some(700));
-    spec.get_mut(&key).unwrap().affinity = Some(Duration::from_secs(60));
+    spec.get_mut(&key).unwrap().affinity = Some(Affinity::new(Duration::from_secs(60)));
     balancer.reconcile(&spec).unwrap();
     // The first connection is that of a new client.
     for _ in 0..2 {
@@ -153,7 +172,7 @@ fn changed_timeout_applies_to_new_flows() {
         drop(held);
         forget(&lab, &key);
     }
-    assert_eq!(objects(&lab), BTreeSet::new());
+    assert_eq!(objects(&lab), USUAL.map(str::to_owned).into());
 }
 
 fn lowered_sysctl_is_overridden() {
@@ -185,7 +204,7 @@ fn idle_timeouts_are_read_back() {
         with_idle(spec, seconds)
     };
     lab.balancer().reconcile(&spec(Some(700))).unwrap();
-    let wanted = ["tcp-700s", "udp-700s"].map(str::to_owned);
+    let wanted = ["tcp-700s", "udp-700s", USUAL[0], USUAL[1]].map(str::to_owned);
     assert_eq!(objects(&lab), wanted.into());
     await_release(&lab.client, TABLE);
     let mut next = lab.balancer();
@@ -193,7 +212,7 @@ fn idle_timeouts_are_read_back() {
     assert_eq!((report.ops, report.created), (0, false));
     let report = next.reconcile(&spec(None)).unwrap();
     assert_eq!((report.ops, report.created), (4, false));
-    assert_eq!(objects(&lab), BTreeSet::new());
+    assert_eq!(objects(&lab), USUAL.map(str::to_owned).into());
 }
 
 /// Returns the timeout policies in the table by name.

@@ -61,8 +61,8 @@ fn backend_change_needs_few_operations() {
     let mut spec = many(20, 3);
     spec.extend(many(1, 4).into_values().map(|service| (key(99), service)));
     let report = balancer.reconcile(&spec).unwrap();
-    // Two classes, plus each service and each slot.
-    assert_eq!(report.ops, 2 + 21 + 20 * 3 + 4);
+    // Two classes, each service and each slot, and two usual timeouts with an element for each family.
+    assert_eq!(report.ops, 2 + 21 + 20 * 3 + 4 + 2 * 3);
     assert!(report.created && report.exclusive);
     assert_eq!((report.services, report.transactions), (21, 1));
     assert_settled(balancer.reconcile(&spec).unwrap());

@@ -74,7 +74,10 @@ fn fit_segment(key: MetaKey, device: &str) -> Vec<Expr> {
     exprs.extend(has_syn(CompareOp::NE));
     exprs.extend([
         Expr::RouteSegment { register: R },
-        Expr::NetworkOrder { register: R },
+        Expr::NetworkOrder {
+            len: 2,
+            register: R,
+        },
         Expr::LowerSegment { register: R },
     ]);
     exprs

@@ -149,16 +149,17 @@ fn affinity_ends_with_timeout_or_backend() {
             .choose(client(1, 1), seconds(at), 0, |_, _| 0, &BTreeSet::new())
             .unwrap()
     };
-    let first = ask(&mut chooser, 0);
-    for time in [1, 30, 89, 148] {
-        assert_eq!(ask(&mut chooser, time), first);
-    }
-    assert_ne!(ask(&mut chooser, 208), first);
-    let second = ask(&mut chooser, 209);
+    let hashed = ask(&mut chooser, 0);
     let mut without = sticky(&[1, 1, 1]);
-    without.backends.get_mut(&second).unwrap().weight = 0;
+    without.backends.get_mut(&hashed).unwrap().weight = 0;
     chooser.update(without);
-    assert_ne!(ask(&mut chooser, 210), second);
+    let substitute = ask(&mut chooser, 0);
+    assert_ne!(substitute, hashed);
+    chooser.update(sticky(&[1, 1, 1]));
+    for time in [1, 30, 89, 148] {
+        assert_eq!(ask(&mut chooser, time), substitute);
+    }
+    assert_eq!(ask(&mut chooser, 208), hashed);
 }
 
 #[test]
