@@ -15,7 +15,9 @@ use weft_policy::table::sandbox::{PortSelection, StateSource, bridge_table, stat
 /// The kernel's default for an established connection.
 const FIVE_DAYS: &str = "432000";
 
-const SYSCTLS: [(&str, &str); 6] = [
+/// As for the UDP flows of services.
+const FIVE_MINUTES: &str = "300";
+const SYSCTLS: [(&str, &str); 9] = [
     // Otherwise the next sender in an untracked connection would become its client.
     ("netfilter/nf_conntrack_tcp_loose", "0"),
     // Adopted connections, and those on the fast path, have no known window.
@@ -27,6 +29,10 @@ const SYSCTLS: [(&str, &str); 6] = [
         FIVE_DAYS,
     ),
     ("netfilter/nf_conntrack_tcp_timeout_max_retrans", FIVE_DAYS),
+    // A late answer must still count as one.
+    ("netfilter/nf_conntrack_tcp_timeout_close_wait", FIVE_DAYS),
+    ("netfilter/nf_conntrack_udp_timeout", FIVE_MINUTES),
+    ("netfilter/nf_conntrack_udp_timeout_stream", FIVE_MINUTES),
     // The receiver verifies checksums.
     ("netfilter/nf_conntrack_checksum", "0"),
 ];

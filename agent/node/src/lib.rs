@@ -8,6 +8,7 @@ pub mod dataplane;
 mod drift;
 pub mod encryption;
 pub mod events;
+mod failing_ports;
 pub mod floating;
 pub mod health;
 pub mod health_reasons;

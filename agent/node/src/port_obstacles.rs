@@ -38,7 +38,8 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for publishing the notices.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maintains weft's part of the host's firewall, and the notices in this node's row, until `stop`.
+/// Maintains weft's part of the host's firewall, the notices in this node's row and the failing ports of its backends,
+/// until `stop`.
 pub async fn keep(
     control: ControlPlane,
     kernel: watch::Receiver<Arc<KernelState>>,
@@ -51,6 +52,7 @@ pub async fn keep(
     tokio::select! {
         () = run_task(control.clone(), kernel, repairs) => {}
         () = host_ports::keep_reporting(control.clone()) => {}
+        () = crate::failing_ports::watch(control.clone()) => {}
         () = permitting => {}
     }
 }

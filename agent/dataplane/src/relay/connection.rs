@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ const PROBES: (Duration, Duration, u32) = (Duration::from_mins(10), Duration::fr
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdleLimits {
     /// After the client has closed: the backend may still be computing its response. Connection tracking on
-    /// the path drops such a connection after the same time (`nf_conntrack_tcp_timeout_close_wait`).
+    /// the path keeps such a connection for the same time.
     pub(super) client: Duration,
     /// After the backend has closed: no further response can come.
     pub(super) backend: Duration,
@@ -41,7 +41,7 @@ pub(super) struct IdleLimits {
 impl Default for IdleLimits {
     fn default() -> Self {
         Self {
-            client: Duration::from_mins(1),
+            client: weft_lb::spec::USUAL_IDLE_TCP,
             backend: Duration::from_secs(5),
         }
     }
@@ -107,19 +107,23 @@ async fn copy_both_ways(
         let both = async {
             let (moved_in, moved_out) = (AtomicU64::new(0), AtomicU64::new(0));
             let mut inwards = pin!(pump(
-                from_client,
+                &from_client,
                 to_backend,
                 [&account.bytes_in, &moved_in]
             ));
             let mut outwards = pin!(pump(
-                from_backend,
+                &from_backend,
                 to_client,
                 [&account.bytes_out, &moved_out]
             ));
             tokio::select! {
                 ended = &mut inwards => {
                     ended?;
-                    until_idle(outwards, &moved_out, patience.client).await
+                    tokio::select! {
+                        ended = until_idle(outwards, &moved_out, patience.client) => ended,
+                        // Nothing reads from the client any more, but a reset or its keepalives show that it is gone.
+                        _ = from_client.ready(Interest::ERROR) => Err(ErrorKind::ConnectionReset.into()),
+                    }
                 }
                 ended = &mut outwards => {
                     ended?;
@@ -158,7 +162,7 @@ async fn until_idle(
 /// Copies one direction and passes its end on. Waits for slow readers, so that no more than the kernel's
 /// buffers is in flight. Idle connections hold no buffer.
 async fn pump(
-    from: ReadHalf<'_>,
+    from: &ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     counters: [&AtomicU64; 2],
 ) -> io::Result<()> {

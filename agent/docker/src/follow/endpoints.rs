@@ -5,7 +5,7 @@ use weft_api::types::ApiError;
 use weft_engine::objects::{Connection, Container};
 use weft_model::command::EndpointChange;
 use weft_model::protocol::REPLICAS;
-use weft_model::{Endpoint, Hold, LABEL_DIGEST, Labels};
+use weft_model::{BackendState, Endpoint, Hold, LABEL_DIGEST, Labels};
 use weft_policy::labels::{LABEL_DOCKER_PORTS, docker_ports_label};
 
 use super::Follower;
@@ -34,10 +34,11 @@ impl Follower {
                 continue;
             };
             let mut lacks = Vec::new();
-            // The executor decides when a task has started, and gives it its names and service.
+            // The executor decides when a task has started and when it stops, and gives it its names and service.
             let is_task = row.is_of_task();
-            let can_hold =
-                can_hold && !(is_task && [row.hold, hold].contains(&Some(Hold::Starting)));
+            let is_executors = [row.hold, hold].contains(&Some(Hold::Starting))
+                || (row.backend, row.hold) == (BackendState::Draining, Some(Hold::Stopping));
+            let can_hold = can_hold && !(is_task && is_executors);
             let held = EndpointChange {
                 hold: (can_hold && row.service.is_some() && row.hold != hold).then_some(hold),
                 labels_add: policy_labels(&row, container, identity),

@@ -1,5 +1,4 @@
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
@@ -9,13 +8,13 @@ use tracing::warn;
 use weft_lb::Balancer;
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
-use weft_translate::services::{self, ServicesDirty, Vip};
+use weft_translate::services::{self, ServicesDirty};
 
 use super::backlog::Backlog;
-use super::dead_backends::{FlowNamespace, Suspect, Suspects};
-use super::flows;
+use super::dead_backends::{FlowNamespace, Suspects};
+use super::flows::Outdated;
 use super::loads::{BalancingNamespace, CountedServices};
-use super::namespace::{NamespaceUnavailable, open};
+use super::namespace::NamespaceUnavailable;
 use super::plan::{ContainerPlan, PlanScope, TableInputs, plan};
 use super::table::{self, TableChange, TableJob, TableOutcome, TableResult};
 
@@ -58,7 +57,7 @@ impl Containers {
         &mut self,
         wanted: TableInputs<'_>,
         scope: PlanScope<'_>,
-        departed: &BTreeSet<(Vip, IpAddr)>,
+        dirty: &ServicesDirty,
     ) -> usize {
         self.finish_started().await;
         let now = Instant::now();
@@ -92,7 +91,7 @@ impl Containers {
         if self.backlog.is_overdue(now) {
             self.catch_up(wanted).await;
         }
-        self.forget(wanted, departed).await;
+        forget(wanted, dirty).await;
         ops + std::mem::take(&mut self.ops)
     }
 
@@ -173,15 +172,15 @@ impl Containers {
     }
 
     /// Returns backends on nodes that are down, by the containers that may have flows to them.
-    pub(super) fn suspects(&self, wanted: TableInputs<'_>) -> Suspects {
+    pub(super) fn suspects(wanted: TableInputs<'_>) -> Suspects {
         let TableInputs {
             view, index, here, ..
         } = wanted;
         let mut suspects = Suspects::new();
         for (network, backends) in services::on_down_nodes(view, index) {
             for place in index.places_on_network(here.node, network) {
-                if let Some(table) = self.tables.get(&place) {
-                    let site = FlowNamespace::Container(table.netns.clone());
+                if let Some(container) = services::container(index, here, place) {
+                    let site = FlowNamespace::Container(container.netns);
                     suspects.entry(site).or_default().extend(&backends);
                 }
             }
@@ -218,41 +217,6 @@ impl Containers {
         let work = work.into_iter();
         work.map(|(place, (work, netns))| self.job(place, work, netns))
             .collect()
-    }
-
-    async fn forget(&self, wanted: TableInputs<'_>, departed: &BTreeSet<(Vip, IpAddr)>) {
-        let mut work: BTreeMap<NamespaceIdentity, Vec<Suspect>> = BTreeMap::new();
-        for (vip, address) in departed {
-            // If the virtual IP address was removed as well, the next packets of these flows would have no
-            // destination.
-            if !wanted.index.is_service(*vip) {
-                continue;
-            }
-            for place in wanted.index.places_on_network(wanted.here.node, vip.0) {
-                let gone = (services::key(*vip), services::backend(*address));
-                work.entry(place).or_default().push(gone);
-            }
-        }
-        let jobs = work.into_iter().filter_map(|(place, gone)| {
-            let netns = self.tables.get(&place)?.netns.clone();
-            Some(async move {
-                let work = move || flows::forget(&open(&netns)?, &gone);
-                match tokio::task::spawn_blocking(work).await {
-                    Ok(Ok(()) | Err(NamespaceUnavailable::Gone)) => {}
-                    Ok(Err(NamespaceUnavailable::Failed(why))) => {
-                        warn!(
-                            ?place,
-                            why, "cannot delete flows to removed backends; they may hang"
-                        );
-                    }
-                    Err(error) => warn!(?place, %error, "cannot delete flows to removed backends"),
-                }
-            })
-        });
-        stream::iter(jobs)
-            .buffer_unordered(AT_A_TIME)
-            .collect::<()>()
-            .await;
     }
 
     fn known(&self) -> BTreeSet<NamespaceIdentity> {
@@ -323,6 +287,54 @@ impl Containers {
             TableOutcome::Gone | TableOutcome::Failed(_) => 0,
         }
     }
+}
+
+/// Deletes the flows that these changes have outdated, in all containers of this node.
+async fn forget(wanted: TableInputs<'_>, dirty: &ServicesDirty) {
+    let TableInputs {
+        view, index, here, ..
+    } = wanted;
+    let mut work: BTreeMap<NamespaceIdentity, Outdated> = BTreeMap::new();
+    for &(vip, address) in &dirty.departed {
+        // If the virtual IP address was removed as well, the next packets of these flows would have no destination.
+        if vip.1 != address && !index.is_service(vip) {
+            continue;
+        }
+        for place in index.places_on_network(here.node, vip.0) {
+            work.entry(place)
+                .or_default()
+                .gone
+                .insert((services::key(vip), services::backend(address)));
+        }
+    }
+    let all = dirty.all.then(|| index.vips()).into_iter().flatten();
+    for vip in dirty.vips.iter().copied().chain(all) {
+        let deserted = services::deserted(view, index, vip);
+        if deserted.is_empty() {
+            continue;
+        }
+        for place in index.places_on_network(here.node, vip.0) {
+            work.entry(place).or_default().deserted.extend(&deserted);
+        }
+    }
+    let jobs = work.into_iter().filter_map(|(place, outdated)| {
+        let netns = services::container(index, here, place)?.netns;
+        Some(async move {
+            let why = match tokio::task::spawn_blocking(move || outdated.forget(&netns)).await {
+                Ok(Ok(()) | Err(NamespaceUnavailable::Gone)) => return,
+                Ok(Err(NamespaceUnavailable::Failed(why))) => why,
+                Err(error) => error.to_string(),
+            };
+            warn!(
+                ?place,
+                why, "cannot delete flows to removed backends; they may hang"
+            );
+        })
+    });
+    stream::iter(jobs)
+        .buffer_unordered(AT_A_TIME)
+        .collect::<()>()
+        .await;
 }
 
 /// Executes jobs on one blocking thread.

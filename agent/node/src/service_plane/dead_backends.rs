@@ -20,14 +20,14 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 use weft_base::backoff::Backoff;
+use weft_lb::flows::{Flows, Removal, ServiceBackends};
 use weft_lb::spec::{Backend, ServiceKey};
 use weft_netns::Netns;
 use weft_netns::half_open::{Dialer, HalfOpen, Signature, source_for};
 use weft_overlay::NetnsRef;
 use weft_translate::services::DownBackends;
 
-use self::silence::{Removal, Silences};
-use super::flows;
+use self::silence::Silences;
 use super::namespace::{NamespaceUnavailable, open};
 
 /// Timeout of a probe.
@@ -38,6 +38,9 @@ const PAUSE: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_s
 const PAUSE_SILENT: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent probes.
 const AT_A_TIME: usize = 64;
+/// Attempts to reset the clients of a dead backend, and the pause after each. A client answers at most two per second.
+const RESET_ATTEMPTS: u32 = 3;
+const RESET_PAUSE: Duration = Duration::from_millis(600);
 
 /// Network namespace that contains flows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,18 +109,18 @@ async fn probe_suspects(mut follow: watch::Receiver<Arc<Suspects>>) {
             () = sleep(pause), if !watched.is_empty() => {}
         }
         let asked = ask(watched.clone()).await;
-        for ((site, removal), mut silent) in silences.record_round(&asked, Instant::now()) {
-            // The node may have come back in the meantime.
-            let still = follow.borrow().clone();
-            silent.retain(|suspect| {
-                still
-                    .get(&site)
-                    .is_some_and(|all| all.contains_key(suspect))
+        let mut removals = silences.record_round(&asked, Instant::now());
+        // The node may have come back in the meantime.
+        let still = follow.borrow().clone();
+        removals.retain(|(site, _), silent| {
+            silent.retain(|suspect| still.get(site).is_some_and(|all| all.contains_key(suspect)));
+            !silent.is_empty()
+        });
+        let removing = stream::iter(removals)
+            .for_each_concurrent(AT_A_TIME, |((site, removal), silent)| {
+                remove_flows(site, silent.into_iter().collect(), removal)
             });
-            if !silent.is_empty() {
-                remove_flows(site, silent, removal).await;
-            }
-        }
+        removing.await;
         pause = if asked.values().all(|answered| *answered) {
             PAUSE.after(pause)
         } else if silences.are_confirmed() {
@@ -190,7 +193,9 @@ fn questions_from(
     suspects: &DownBackends,
 ) -> Result<Vec<BackendProbe>, NamespaceUnavailable> {
     let netns = Arc::new(site.open()?);
-    let in_use = flows::in_use(&netns, suspects.keys())?.into_iter();
+    let in_use = Flows::open(&netns)?
+        .in_use(&suspects.keys().copied().collect())?
+        .into_iter();
     let question = |(suspect, address)| BackendProbe {
         who: (site.clone(), suspect),
         netns: netns.clone(),
@@ -222,7 +227,7 @@ async fn answers(dialer: &Dialer, probe: &HalfOpen) -> bool {
     false
 }
 
-async fn remove_flows(site: FlowNamespace, silent: Vec<Suspect>, removal: Removal) {
+async fn remove_flows(site: FlowNamespace, silent: ServiceBackends, removal: Removal) {
     for (service, backend) in &silent {
         match removal {
             Removal::Movable => debug!(%service, %backend, "does not respond; moving its flows"),
@@ -231,9 +236,18 @@ async fn remove_flows(site: FlowNamespace, silent: Vec<Suspect>, removal: Remova
             }
         }
     }
-    let forgotten = spawn_blocking(move || match removal {
-        Removal::Movable => flows::forget_movable(&site.open()?, &silent),
-        Removal::All => flows::forget(&site.open()?, &silent),
+    let forgotten = spawn_blocking(move || {
+        let mut flows = Flows::open(&site.open()?)?;
+        // Without another backend, the balancer would send a client's late answer to the silent one again.
+        if removal == Removal::All {
+            for _ in 0..RESET_ATTEMPTS {
+                let Some(_reset) = flows.reset(&silent)? else {
+                    break;
+                };
+                std::thread::sleep(RESET_PAUSE);
+            }
+        }
+        Ok::<_, NamespaceUnavailable>(flows.forget(&silent, removal)?)
     });
     match forgotten.await {
         Ok(Ok(())) => {}

@@ -257,7 +257,7 @@ impl ServicePlane {
         // Must come first, so that every connection is counted.
         let mut ops = self.counting.reconcile(wanted, full).await;
         let containers = &mut self.containers;
-        ops += containers.reconcile(wanted, scope, &dirty.departed).await;
+        ops += containers.reconcile(wanted, scope, &dirty).await;
         let load = loads.get(&BalancingNamespace::Host);
         let changed = std::mem::take(&mut self.ports_dirty);
         ops += self
@@ -270,7 +270,7 @@ impl ServicePlane {
             counted.insert(BalancingNamespace::Host, (BTreeSet::new(), published));
         }
         self.loads.set(counted);
-        let mut suspects = self.containers.suspects(wanted);
+        let mut suspects = Containers::suspects(wanted);
         let ports = self.ports.suspects();
         if !ports.is_empty() {
             suspects.insert(FlowNamespace::Host, ports);

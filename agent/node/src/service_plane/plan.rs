@@ -144,23 +144,24 @@ impl ContainerPlanner<'_> {
             self.whole(place);
             return;
         }
-        let service = || {
-            let mut service = services::container_service(view, index, &container, vip)?;
-            loads::set_weights(
-                &mut service,
-                loads.get(&BalancingNamespace::Container(place)),
-            );
-            Some(service)
+        let changes = || {
+            // The balancer also removes the single ports of this address that are not among the changes.
+            let mut changes = Changes::from([(services::key(vip), None)]);
+            for (key, mut service) in services::container_service(view, index, &container, vip) {
+                loads::set_weights(
+                    &mut service,
+                    loads.get(&BalancingNamespace::Container(place)),
+                );
+                changes.insert(key, Some(service));
+            }
+            changes
         };
         match self.plan.get_mut(&place) {
-            Some((TableChange::Change(changes), _)) => {
-                changes.insert(services::key(vip), service());
-            }
+            Some((TableChange::Change(planned), _)) => planned.extend(changes()),
             // The complete table is planned already.
             Some(_) => {}
             None => {
-                let changes = Changes::from([(services::key(vip), service())]);
-                let work = (TableChange::Change(changes), container.netns);
+                let work = (TableChange::Change(changes()), container.netns);
                 self.plan.insert(place, work);
             }
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 use tracing::warn;
 use weft_lb::Balancer;
-use weft_lb::flows::Flows;
+use weft_lb::flows::{Flows, Removal};
 use weft_lb::ingress::{Ingress, IngressError, PathsSpec};
 use weft_lb::spec::{Changes, Protocol, ServiceKey, ServicePorts, Spec};
 use weft_netns::Netns;
@@ -235,7 +235,7 @@ impl PortTables {
                 let stays = service.is_some_and(|service| service.backends.contains_key(backend));
                 !stays && !wanted.down.contains_key(&(*key, *backend))
             });
-        if let Err(error) = self.flows.forget_all(&gone.collect()) {
+        if let Err(error) = self.flows.forget(&gone.collect(), Removal::All) {
             warn!(%error, "cannot delete flows to removed backends");
         }
     }

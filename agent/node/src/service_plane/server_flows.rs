@@ -1,86 +1,128 @@
-//! Counts the flows from clients to this node's backends. Connection tracking in a backend's own namespace
-//! sees all of them, wherever the clients are.
+//! Tells whether a backend of this node still has clients. Connection tracking in its own namespace sees all of them,
+//! wherever they are and however they have found it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use weft_model::{Endpoint, EndpointId, EndpointIndex, NodeId, View};
-use weft_netns::NamespaceIdentity;
+use weft_model::{Endpoint, EndpointIndex};
+use weft_netns::listeners::IPPROTO_UDP;
 use weft_overlay::NetnsRef;
 
-use super::flows;
+use super::flows::each_begun_by_others;
+use super::namespace::open;
 
-/// A container of this node with its backends.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// `IPPROTO_ICMP`, `IPPROTO_ICMPV6`. Pings need no draining.
+const ICMP: [u8; 2] = [1, 58];
+/// Seconds without a datagram after which a UDP flow counts as ended. The kernel tracks it for much longer.
+const SILENCE_S: u32 = 3;
+
+/// A backend in its container.
+#[derive(Clone, Debug)]
 pub struct BackendContainer {
     netns: BTreeSet<NetnsRef>,
-    /// Addresses of all its endpoints.
+    /// Addresses of all endpoints of the container.
     own: BTreeSet<IpAddr>,
-    /// The selected backends, with their addresses.
-    backends: BTreeSet<(EndpointId, IpAddr)>,
+    /// Those of the backend.
+    addresses: BTreeSet<IpAddr>,
 }
 
-/// Returns the container of a backend on this node; `None` if its flows are not tracked.
-pub fn of(view: &View, index: &EndpointIndex, row: &Endpoint) -> Option<BackendContainer> {
-    let mut places = places(view, index, row.node, |other| other.id == row.id);
-    places.pop_first().map(|(_, place)| place)
-}
-
-/// Returns the containers of a node that have backends with tracked flows. Flows are tracked if the container
-/// itself balances an address of the service.
-fn places(
-    view: &View,
-    index: &EndpointIndex,
-    node: NodeId,
-    wanted: impl Fn(&Endpoint) -> bool,
-) -> BTreeMap<NamespaceIdentity, BackendContainer> {
-    let local = || index.endpoints_on(node);
-    let place = |row: &Endpoint| NamespaceIdentity {
-        device: row.attachment.device,
-        inode: row.attachment.inode,
-    };
-    let mut places: BTreeMap<NamespaceIdentity, BackendContainer> = BTreeMap::new();
-    for row in local().filter(|row| is_tracked(view, row) && wanted(row)) {
-        let found = places.entry(place(row)).or_default();
-        let addresses = row.addresses().map(|address| (row.id, address));
-        found.backends.extend(addresses);
-    }
-    for row in local() {
-        if let Some(found) = places.get_mut(&place(row)) {
-            found.netns.insert(weft_translate::netns(&row.attachment));
-            found.own.extend(row.addresses());
-        }
-    }
-    places
-}
-
-fn is_tracked(view: &View, row: &Endpoint) -> bool {
-    let service = row.service.and_then(|id| view.services.get(&id));
-    let mut networks = service.iter().flat_map(|service| &service.networks);
-    networks.any(|on| on.network == row.network && on.vips().next().is_some())
+/// The flows from a backend's clients.
+#[derive(Debug, Default)]
+pub struct Clients {
+    /// Open connections.
+    connections: usize,
+    /// The seconds until each UDP flow expires, by its source and destination. Each datagram renews them.
+    datagrams: BTreeMap<[SocketAddr; 2], u32>,
 }
 
 impl BackendContainer {
-    /// Returns the number of flows of each backend. Blocks.
-    pub fn count(&self) -> Result<BTreeMap<EndpointId, u64>, String> {
-        let counts = flows::begun_by_others(&self.netns, &self.own);
-        let counts = counts.map_err(|unopened| unopened.to_string())?;
-        Ok(self.share(&counts))
+    /// Returns the container of a backend on this node.
+    pub fn of(index: &EndpointIndex, row: &Endpoint) -> Self {
+        let rows = || {
+            index
+                .endpoints_on(row.node)
+                .filter(|other| other.attachment.is_same(&row.attachment))
+        };
+        Self {
+            netns: rows()
+                .map(|other| weft_translate::netns(&other.attachment))
+                .collect(),
+            own: rows().flat_map(|other| other.addresses()).collect(),
+            addresses: row.addresses().collect(),
+        }
     }
 
-    /// Flows to any other address, for example through published ports, may belong to any backend: each of
-    /// them includes these flows.
-    fn share(&self, counts: &BTreeMap<IpAddr, u64>) -> BTreeMap<EndpointId, u64> {
-        let elsewhere: u64 = counts
-            .iter()
-            .filter(|(address, _)| !self.own.contains(address))
-            .map(|(_, count)| count)
-            .sum();
-        let mut shares = BTreeMap::new();
-        for (id, address) in &self.backends {
-            let share = shares.entry(*id).or_insert(elsewhere);
-            *share += counts.get(address).copied().unwrap_or(0);
+    /// Reads the backend's flows. Blocks.
+    pub fn clients(&self) -> Result<Clients, String> {
+        let mut clients = Clients::default();
+        let read = open(&self.netns).and_then(|netns| {
+            each_begun_by_others(
+                &netns,
+                |address| self.own.contains(&address),
+                |flow| {
+                    let to = flow.original.destination;
+                    // A flow to any other address, as through a published port, may belong to any backend of the container.
+                    let is_its =
+                        self.addresses.contains(&to.address) || !self.own.contains(&to.address);
+                    if is_its && flow.original.protocol == IPPROTO_UDP {
+                        clients
+                            .datagrams
+                            .insert([flow.original.source.into(), to.into()], flow.left_s);
+                    } else if is_its && !ICMP.contains(&flow.original.protocol) {
+                        clients.connections += 1;
+                    }
+                },
+            )
+        });
+        read.map(|()| clients)
+            .map_err(|unopened| unopened.to_string())
+    }
+}
+
+impl Clients {
+    /// Takes a later reading. Returns whether all connections have ended, and all UDP flows have fallen silent.
+    pub fn have_left(&mut self, mut now: Self) -> bool {
+        let mut have_left = now.connections == 0;
+        for (flow, left_s) in &mut now.datagrams {
+            let most = self
+                .datagrams
+                .get(flow)
+                .map_or(*left_s, |before| *before.max(left_s));
+            have_left &= most - *left_s >= SILENCE_S;
+            *left_s = most;
         }
-        shares
+        *self = now;
+        have_left
+    }
+
+    /// Whether any UDP flow is tracked. Even a silent one may continue.
+    pub fn have_datagrams(&self) -> bool {
+        !self.datagrams.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn udp_flow_ends_with_its_silence() {
+        let flow = ["10.0.1.2:999", "10.0.1.3:53"].map(|end| end.parse().unwrap());
+        let mut clients = Clients::default();
+        // The flow is renewed once, and gets a longer timeout once.
+        let readings = [29, 27, 29, 119, 117, 116].map(|left_s| {
+            clients.have_left(Clients {
+                connections: 0,
+                datagrams: [(flow, left_s)].into(),
+            })
+        });
+        assert_eq!(readings, [false, false, false, false, false, true]);
+        assert!(clients.have_datagrams());
+        let connected = Clients {
+            connections: 1,
+            ..Clients::default()
+        };
+        assert!(!clients.have_left(connected));
+        assert!(clients.have_left(Clients::default()));
     }
 }

@@ -154,11 +154,7 @@ impl CountedContainer {
 }
 
 fn target(protocol: Protocol, port: u16) -> Option<TargetPort> {
-    let protocol = match protocol {
-        Protocol::Tcp => lb::Protocol::Tcp,
-        Protocol::Udp => lb::Protocol::Udp,
-    };
-    Some((protocol, NonZeroU16::new(port)?))
+    Some((super::protocol(protocol), NonZeroU16::new(port)?))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use weft_model::{
 };
 use weft_netns::NamespaceIdentity;
 
+use super::failing::is_troubled;
 use super::near::Distances;
 
 /// A virtual IP address and its network.
@@ -50,7 +51,7 @@ pub struct ServicesDirty {
     pub places: BTreeSet<ContainerKey>,
     /// Containers of this node from which the backends' loads have changed.
     pub loads: BTreeSet<NamespaceIdentity>,
-    /// Removed backends, each with a virtual IP address that led to it.
+    /// Removed backends, each with a virtual IP address that led to it. If the endpoint is gone, also with its own.
     pub departed: BTreeSet<(Vip, IpAddr)>,
 }
 
@@ -120,10 +121,14 @@ impl ServiceIndex {
                 Change::EndpointGone(id) => {
                     if let Some(old) = self.remove_endpoint(*id) {
                         dirty.places.insert(container_of(&old));
-                        if active_weight(&old).is_some() {
+                        if active_weight(&old).is_some() || is_troubled(&old) {
                             dirty.vips.extend(self.vips_of_member(&old));
                         }
                         self.depart(&old, &mut dirty);
+                        let own = old.addresses().filter(|_| old.service.is_some());
+                        dirty
+                            .departed
+                            .extend(own.map(|address| ((old.network, address), address)));
                     }
                 }
                 Change::Service(service) => {
@@ -202,6 +207,11 @@ impl ServiceIndex {
     /// Whether a service has this address.
     pub fn is_service(&self, vip: Vip) -> bool {
         self.vips.contains_key(&vip)
+    }
+
+    /// Returns all virtual IP addresses.
+    pub fn vips(&self) -> impl Iterator<Item = Vip> {
+        self.vips.keys().copied()
     }
 
     /// Returns the virtual IP addresses of a network.
@@ -303,11 +313,21 @@ impl ServiceIndex {
         let before = old.filter(is_same).and_then(active_weight);
         let after = active_weight(new);
         let vips = self.vips_of_member(new);
+        let is_troubled = old.into_iter().chain([new.as_ref()]).any(is_troubled);
         match (before.unwrap_or(0), after.unwrap_or(0)) {
-            _ if before == after => {}
-            (0, 1..) => dirty.grown.extend(vips),
+            _ if before == after && !is_troubled => {}
+            // Flows move from a troubled member only once all tables have its successor.
+            (0, 1..) if !is_troubled && !self.has_troubled_peer(new) => dirty.grown.extend(vips),
             _ => dirty.vips.extend(vips),
         }
+    }
+
+    fn has_troubled_peer(&self, row: &Endpoint) -> bool {
+        let mut peers = row
+            .service
+            .into_iter()
+            .flat_map(|service| self.members(service));
+        peers.any(|id| self.rows.get(&id).is_some_and(|peer| is_troubled(peer)))
     }
 
     fn depart(&self, row: &Endpoint, dirty: &mut ServicesDirty) {

@@ -1,16 +1,22 @@
 //! Derives load balancing from the cluster state: the virtual IP addresses and backends of each container.
 
 pub mod counted;
+mod failing;
 mod index;
 pub mod near;
 pub mod published;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
+use weft_lb::flows::ServiceBackends;
 use weft_lb::spec::{self as lb, Address, Backend, MaglevSize, ServiceKey, ServicePorts, Spec};
-use weft_model::{Availability, Endpoint, EndpointId, NetworkId, NodeId, Scheduler, Service, View};
+use weft_model::{
+    Availability, Endpoint, EndpointId, NetworkId, NodeId, Protocol, Scheduler, Service,
+    TargetPort, View,
+};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
 
@@ -74,11 +80,8 @@ pub fn container_services(view: &View, index: &ServiceIndex, container: &LocalCo
     let mut spec = Spec::new();
     for network in &container.networks {
         for vip in index.vips_on(*network) {
-            let key = key(vip);
-            if !spec.contains_key(&key)
-                && let Some(service) = service_at(view, index, vip)
-            {
-                spec.insert(key, service);
+            if !spec.contains_key(&key(vip)) {
+                spec.extend(services_at(view, index, vip));
             }
         }
     }
@@ -91,11 +94,43 @@ pub fn container_service(
     index: &ServiceIndex,
     container: &LocalContainer,
     (_, address): Vip,
-) -> Option<lb::VirtualService> {
-    let networks = container.networks.iter();
-    networks
-        .map(|network| (*network, address))
-        .find_map(|vip| service_at(view, index, vip))
+) -> Spec {
+    let mut vips = container.networks.iter().map(|network| (*network, address));
+    let first = vips.find(|vip| index.is_service(*vip));
+    first
+        .map(|vip| services_at(view, index, vip))
+        .unwrap_or_default()
+}
+
+/// Returns the backends whose flows through a virtual IP address should move to another one, as far as they can.
+pub fn deserted(view: &View, index: &ServiceIndex, vip: Vip) -> ServiceBackends {
+    let mut deserted = ServiceBackends::new();
+    if !members(view, index, vip).any(failing::is_troubled) {
+        return deserted;
+    }
+    let available = available(view, index, vip);
+    for port in failing_ports(view, index, vip)
+        .into_iter()
+        .map(Some)
+        .chain([None])
+    {
+        if port.is_some_and(|port| port.protocol != Protocol::Udp) {
+            continue;
+        }
+        let kept = failing::avoid(
+            available.clone(),
+            Protocol::Udp,
+            port.map(|port| port.number),
+        );
+        let kept: BTreeSet<EndpointId> = kept.iter().map(|(row, _)| row.id).collect();
+        let left = available.iter().filter(|(row, _)| !kept.contains(&row.id));
+        deserted.extend(
+            left.filter_map(|(row, _)| {
+                Some((port_key(vip, port), backend_behind(vip, port, row)?))
+            }),
+        );
+    }
+    deserted
 }
 
 /// Returns all existing backends of each address that a container balances, including those that are draining
@@ -108,11 +143,8 @@ pub fn container_members(
     let mut members = VipBackends::new();
     for network in &container.networks {
         for vip in index.vips_on(*network) {
-            let ids = index.service_at(vip).map(|service| index.members(service));
-            let rows = ids.into_iter().flatten();
-            let rows = rows.filter_map(|id| view.endpoints.get(&id));
-            let here = rows.filter(|row| row.network == *network);
-            let addresses = here.filter_map(|row| address_behind(vip, row));
+            let addresses =
+                self::members(view, index, vip).filter_map(|row| address_behind(vip, row));
             members.entry(key(vip)).or_default().extend(addresses);
         }
     }
@@ -141,7 +173,8 @@ pub fn backend(address: IpAddr) -> Backend {
     }
 }
 
-/// Returns the backends on nodes that are down or avoided, by network, each with whether it receives new flows.
+/// Returns the backends on nodes that are down or avoided, by network, each with whether it receives new flows. Each one
+/// also has the key of its own address, for the clients that connect to it directly.
 pub fn on_down_nodes(view: &View, index: &ServiceIndex) -> BTreeMap<NetworkId, DownBackends> {
     let mut found: BTreeMap<NetworkId, DownBackends> = BTreeMap::new();
     let mut balanced = BTreeMap::new();
@@ -163,13 +196,17 @@ pub fn on_down_nodes(view: &View, index: &ServiceIndex) -> BTreeMap<NetworkId, D
             )
         };
         for row in index.members_on(node).filter(is_away) {
+            let direct = row
+                .addresses()
+                .map(|address| ((key((row.network, address)), backend(address)), false));
+            found.entry(row.network).or_default().extend(direct);
             for vip in index.vips_of_member(row) {
                 let Some(address) = address_behind(vip, row) else {
                     continue;
                 };
                 let service = balanced
                     .entry(vip)
-                    .or_insert_with(|| service_at(view, index, vip));
+                    .or_insert_with(|| service_at(view, index, vip, None));
                 let backend = backend(address);
                 let is_used = { service.iter() }.any(|it| it.backends.contains_key(&backend));
                 let of_network = found.entry(row.network).or_default();
@@ -198,20 +235,31 @@ pub fn ready_once_there<'a>(
     })
 }
 
-fn service_at(view: &View, index: &ServiceIndex, vip: Vip) -> Option<lb::VirtualService> {
-    let service = view.services.get(&index.service_at(vip)?)?;
-    let (network, _) = vip;
-    let members = index
-        .members(service.id)
-        .filter_map(|id| view.endpoints.get(&id));
-    let members = members.map(AsRef::as_ref);
-    let members = members.filter(|row| row.network == network);
-    let via = view.networks.get(&network).map(AsRef::as_ref);
-    let is_away = |node| index.is_away(view, node, via);
-    let weights = near::prefer(service, index.distances(), weights(view, members, is_away));
-    let backends: BTreeMap<Backend, u16> = weights
+/// Returns a virtual IP address with all its ports, and each port on which a backend fails.
+fn services_at(view: &View, index: &ServiceIndex, vip: Vip) -> Spec {
+    let ports = failing_ports(view, index, vip)
         .into_iter()
-        .filter_map(|(row, weight)| Some((backend(address_behind(vip, row)?), weight)))
+        .map(Some)
+        .chain([None]);
+    ports
+        .filter_map(|port| Some((port_key(vip, port), service_at(view, index, vip, port)?)))
+        .collect()
+}
+
+fn service_at(
+    view: &View,
+    index: &ServiceIndex,
+    vip: Vip,
+    port: Option<TargetPort>,
+) -> Option<lb::VirtualService> {
+    let service = view.services.get(&index.service_at(vip)?)?;
+    let mut weights = available(view, index, vip);
+    if let Some(port) = port {
+        weights = failing::avoid(weights, port.protocol, Some(port.number));
+    }
+    let backends: BTreeMap<Backend, u16> = near::prefer(service, index.distances(), weights)
+        .into_iter()
+        .filter_map(|(row, weight)| Some((backend_behind(vip, port, row)?, weight)))
         .collect();
     Some(lb::VirtualService {
         scheduler: scheduler(service, backends.len()),
@@ -221,10 +269,67 @@ fn service_at(view: &View, index: &ServiceIndex, vip: Vip) -> Option<lb::Virtual
     })
 }
 
-/// Returns how long a client keeps its backend.
-fn affinity(service: &Service) -> Option<Duration> {
+/// Returns the endpoints behind a virtual IP address.
+fn members<'a>(
+    view: &'a View,
+    index: &ServiceIndex,
+    vip: Vip,
+) -> impl Iterator<Item = &'a Endpoint> {
+    let ids = index
+        .service_at(vip)
+        .into_iter()
+        .flat_map(|service| index.members(service));
+    let rows = ids.filter_map(|id| view.endpoints.get(&id).map(AsRef::as_ref));
+    rows.filter(move |row| row.network == vip.0)
+}
+
+fn available<'a>(view: &'a View, index: &ServiceIndex, vip: Vip) -> Vec<(&'a Endpoint, u16)> {
+    let via = view.networks.get(&vip.0).map(AsRef::as_ref);
+    weights(view, members(view, index, vip), |node| {
+        index.is_away(view, node, via)
+    })
+}
+
+fn failing_ports(view: &View, index: &ServiceIndex, vip: Vip) -> BTreeSet<TargetPort> {
+    members(view, index, vip)
+        .flat_map(Endpoint::failing_ports)
+        .collect()
+}
+
+/// Returns the key of one port of a virtual IP address, or of all.
+fn port_key(vip: Vip, port: Option<TargetPort>) -> ServiceKey {
+    let one = port.and_then(|port| {
+        Some(ServicePorts::One(
+            protocol(port.protocol),
+            NonZeroU16::new(port.number)?,
+        ))
+    });
+    ServiceKey {
+        ports: one.unwrap_or(ServicePorts::All),
+        ..key(vip)
+    }
+}
+
+fn backend_behind(vip: Vip, port: Option<TargetPort>, row: &Endpoint) -> Option<Backend> {
+    Some(Backend {
+        address: address_behind(vip, row)?,
+        port: port.and_then(|port| NonZeroU16::new(port.number)),
+    })
+}
+
+/// Returns a protocol in the balancer's terms.
+pub fn protocol(protocol: Protocol) -> lb::Protocol {
+    match protocol {
+        Protocol::Tcp => lb::Protocol::Tcp,
+        Protocol::Udp => lb::Protocol::Udp,
+    }
+}
+
+fn affinity(service: &Service) -> Option<lb::Affinity> {
     let affinity = service.affinity?;
-    Some(Duration::from_secs(affinity.timeout_s.into()))
+    Some(lb::Affinity::new(Duration::from_secs(
+        affinity.timeout_s.into(),
+    )))
 }
 
 /// Returns how long an idle flow keeps its backend.
@@ -263,6 +368,8 @@ fn scheduler(service: &Service, backends: usize) -> lb::Scheduler {
         Scheduler::RoundRobin => lb::Scheduler::RoundRobin,
         Scheduler::WeightedRoundRobin => lb::Scheduler::WeightedRoundRobin,
         Scheduler::Random => lb::Scheduler::Random,
+        // The hash of a client must not depend on the load.
+        Scheduler::LeastConnections if service.affinity.is_some() => lb::Scheduler::Random,
         Scheduler::LeastConnections => lb::Scheduler::LeastConnections,
         Scheduler::SourceHash => lb::Scheduler::SourceHash,
         Scheduler::Maglev => lb::Scheduler::Maglev(maglev_size(backends)),

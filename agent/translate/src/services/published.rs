@@ -12,7 +12,7 @@ use ipnet::{IpNet, Ipv4Net};
 use weft_host::facts::MESH_IF;
 use weft_lb::ingress::{IngressSpec, PathsSpec};
 use weft_lb::relay::RelaySpec;
-use weft_lb::spec::{self as lb, Family, ServiceKey, Spec};
+use weft_lb::spec::{Family, ServiceKey, Spec};
 use weft_model::{
     Endpoint, EndpointKind, HostPort, MacAddr, Network, Node, NodeId, Protocol, PublishMode, View,
 };
@@ -28,7 +28,7 @@ use weft_overlay::names::ENCRYPTED_MESH;
 pub use self::mesh::{Mesh, encrypted_mesh, mesh, mesh_mtu, mesh_sandboxes, mesh_warnings, paths};
 pub use self::site::Site;
 use super::index::identity;
-use super::{DownBackends, LocalNode, ServiceIndex};
+use super::{DownBackends, LocalNode, ServiceIndex, protocol};
 use crate::{hosts, netns};
 
 // `weft_lb` sets the marks that `weft_overlay` routes.
@@ -320,13 +320,6 @@ pub(crate) fn mesh_members(view: &View, local: NodeId) -> Option<Vec<&Node>> {
     own(view, local).filter(|_| is_meshed(view))?;
     let members = others(view, local).filter(|node| node.ingress.is_some());
     Some(members.collect())
-}
-
-fn protocol(protocol: Protocol) -> lb::Protocol {
-    match protocol {
-        Protocol::Tcp => lb::Protocol::Tcp,
-        Protocol::Udp => lb::Protocol::Udp,
-    }
 }
 
 mod backends;

@@ -66,7 +66,8 @@ fn vip_uses_backend_addresses_of_its_family() {
         .departed
         .into_iter();
     let v4 = IpAddr::from([10, 0, 1, 3]);
-    assert!(departed.eq([(vip(1, 1), v4), (vip6, v6(3).into())]));
+    let through_vips = departed.filter(|((_, target), backend)| target != backend);
+    assert!(through_vips.eq([(vip(1, 1), v4), (vip6, v6(3).into())]));
 }
 
 #[test]
@@ -145,11 +146,12 @@ fn down_nodes_are_the_last_resort() {
     };
     known.mark_down(2);
     assert_eq!(known.backends(2, vip(1, 1)), [(6, 1)]);
-    assert_eq!(used(&known), [false; 3]);
+    // Each backend appears with its own address, and behind the virtual IP.
+    assert_eq!(used(&known), [false; 6]);
     let touched = known.put(with(BackendState::Unhealthy, 6, 3));
     assert_eq!(touched, dirty(&[vip(1, 1)], &[]));
     assert_eq!(known.backends(2, vip(1, 1)), [(3, 1), (6, 0)]);
-    assert_eq!(used(&known), [true, false, false]);
+    assert_eq!(used(&known), [false, false, false, true, false, false]);
     known.put(with(BackendState::Ready, 6, 3));
     known.mark_down(3);
     assert_eq!(known.backends(2, vip(1, 1)), [(3, 1), (6, 1)]);
@@ -190,7 +192,7 @@ fn affinity_timeout_fits_the_table() {
         let (key, service) = spec.first_key_value().unwrap();
         assert_eq!(
             service.affinity,
-            Some(Duration::from_secs(timeout_s.into()))
+            Some(lb::Affinity::new(Duration::from_secs(timeout_s.into())))
         );
         assert_eq!(service.check(key), Ok(()));
     }
@@ -208,8 +210,9 @@ fn change_affects_its_vips_and_containers() {
     state.labels = Labels::from([("a".to_owned(), "b".to_owned())]);
     assert!(known.put(state).is_clean());
     let gone = Change::EndpointGone(EndpointId::new([3; 10]));
+    let address = IpAddr::from([10, 0, 1, 3]);
     let touched = ServicesDirty {
-        departed: [(vip(1, 1), IpAddr::from([10, 0, 1, 3]))].into(),
+        departed: [(vip(1, 1), address), ((vip(1, 1).0, address), address)].into(),
         ..dirty(&[vip(1, 1)], &[(2, 3)])
     };
     assert_eq!(known.apply(&[gone]), touched);
@@ -291,7 +294,7 @@ fn first_overlapping_network_gets_address() {
     let found = container(&known.index, HERE, place(2)).unwrap();
     let of_second = (NetworkId::new([2; 10]), vip(1, 1).1);
     let one = container_service(&known.view, &known.index, &found, of_second);
-    assert_eq!(one.as_ref(), known.spec(2).get(&key(vip(1, 1))));
+    assert_eq!(one, known.spec(2));
 }
 
 #[test]

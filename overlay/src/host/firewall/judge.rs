@@ -226,7 +226,7 @@ impl ChainWalk<'_> {
             | Expr::ReversePath { register }
             | Expr::RouteSegment { register }
             | Expr::RouteTransformed { register }
-            | Expr::NetworkOrder { register } => {
+            | Expr::NetworkOrder { register, .. } => {
                 registers.load(*register, None);
                 MatchResult::Yes
             }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use weft_model::cause::{Advice, Cause};
-use weft_model::{Endpoint, Protocol, Service};
+use weft_model::{Endpoint, Protocol, PublishedPort, Service, TargetPort};
 use weft_netns::listeners::ListeningSocket;
 
 use crate::host_ports::port_list;
@@ -28,11 +28,11 @@ enum PortFault {
 /// Returns an advice for each kind of fault.
 pub(super) fn faults(row: &Endpoint, service: &Service, sockets: &Sockets) -> Vec<Advice> {
     let mut found: BTreeMap<PortFault, BTreeSet<(Protocol, u16)>> = BTreeMap::new();
-    for port in &service.ports {
+    for port in TargetPort::steady(service.ports.iter().map(PublishedPort::target_port)) {
         let sockets = sockets.get(&port.protocol);
-        if let Some(fault) = sockets.and_then(|sockets| fault(row, port.target, sockets)) {
+        if let Some(fault) = sockets.and_then(|sockets| fault(row, port.number, sockets)) {
             let ports = found.entry(fault).or_default();
-            ports.insert((port.protocol, port.target));
+            ports.insert((port.protocol, port.number));
         }
     }
     let backend = format!(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_lb::flows::Removal;
 
 use super::{FlowNamespace, ProbeResults, Suspect};
 
@@ -12,14 +13,6 @@ const UNANSWERED_MAX: u32 = 3;
 /// Silence after which established TCP connections are reset. They survive a pause of a minute, such as a live
 /// migration or the restart of a switch, and the seconds until neighbours are resolved again.
 const PATIENCE: Duration = Duration::from_secs(70);
-
-/// Flows to remove.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Removal {
-    /// All except established TCP connections.
-    Movable,
-    All,
-}
 
 /// The suspects whose last probes failed: the number of these probes, and the time of the first.
 #[derive(Debug, Default)]

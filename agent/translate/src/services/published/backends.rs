@@ -4,19 +4,36 @@ mod relay;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroU32};
+use std::sync::Arc;
 
 use weft_lb::ingress::IngressSpec;
 use weft_lb::spec::{self as lb, Address, Backend, Family, ServiceKey, ServicePorts};
 use weft_model::{
-    Endpoint, NodeId, PublishMode, PublishedPort, Scheduler, Service, SourceMode, View,
+    Endpoint, NodeId, Protocol, PublishMode, PublishedPort, Scheduler, Service, SourceMode,
 };
-use weft_netns::NamespaceIdentity;
-use weft_overlay::gateway::LegAddresses;
+use weft_netns::{NamespaceIdentity, fnv1a};
+use weft_overlay::gateway::{LegAddresses, SUBNET6, host_addresses};
 
-use super::{addresses, on_mesh, own, protocol};
-use crate::services::index::{container_of, identity};
-use crate::services::{DownBackends, ServiceIndex, affinity, idle, near, scheduler, weights};
+pub(super) use self::relay::is_relayed;
+use super::{Site, addresses, on_mesh, own, protocol};
+use crate::services::index::{ContainerKey, container_of, identity};
+use crate::services::{DownBackends, affinity, failing, idle, near, scheduler, weights};
+
+/// Ports of a service up to which each gets a counter of round robin. A table has a few hundred counters, and a wide
+/// range must leave them to other services.
+const COUNTED_PORTS_MAX: usize = 64;
+
+/// What the ports of a service have in common if they have the same [`Backends`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PortKind {
+    pub(super) is_encrypted: bool,
+    pub(super) is_in_host_mode: bool,
+    pub(super) is_relayed: bool,
+    pub(super) protocol: Protocol,
+    /// The target port, if a backend fails on it.
+    pub(super) failing: Option<u16>,
+}
 
 /// Backends of a service's published ports.
 pub(super) struct Backends {
@@ -39,28 +56,35 @@ pub(super) struct Backends {
     nodes: BTreeMap<Ipv4Addr, u16>,
     /// Mesh addresses of other nodes that have members and are down or avoided.
     down: BTreeSet<Ipv4Addr>,
+    /// The service's affinity, if it has one.
+    affinities: BTreeMap<Family, lb::Affinity>,
 }
 
 impl Backends {
-    pub(super) fn of(
-        (view, index): (&View, &ServiceIndex),
-        encrypted: bool,
-        local: NodeId,
-        service: &Service,
-        gateway: (Ipv4Addr, Ipv6Addr),
-        legs: &BTreeMap<NamespaceIdentity, LegAddresses>,
-    ) -> Self {
+    pub(super) fn of(site: &Site<'_>, service: &Service, kind: PortKind) -> Self {
+        let Site {
+            view, index, legs, ..
+        } = *site;
+        let local = site.here.node;
         // A container on several of the service's networks is one backend.
-        let mut containers: BTreeMap<(NodeId, NamespaceIdentity), u16> = BTreeMap::new();
+        let mut containers: BTreeMap<ContainerKey, u16> = BTreeMap::new();
         let rows = index.members(service.id);
         let rows: Vec<&Endpoint> = rows
             .filter_map(|id| Some(&**view.endpoints.get(&id)?))
+            .filter(|row| !kind.is_in_host_mode || row.node == local)
             .collect();
-        let is_away = |node| node != local && index.is_off_mesh(view, node, encrypted);
+        let is_away = |node| node != local && index.is_off_mesh(view, node, kind.is_encrypted);
         let weights = weights(view, rows.iter().copied(), is_away);
+        let weights = failing::avoid(weights, kind.protocol, kind.failing);
         for (row, weight) in near::prefer(service, index.distances(), weights) {
             let known = containers.entry(container_of(row)).or_default();
-            *known = weight.max(*known);
+            // Round robin ignores weights.
+            let most = if service.scheduler == Scheduler::RoundRobin {
+                1
+            } else {
+                u16::MAX
+            };
+            *known = weight.min(most).max(*known);
         }
         let places = rows.iter().filter(|row| row.node == local);
         let places = places.map(|row| identity(&row.attachment));
@@ -70,7 +94,7 @@ impl Backends {
         let mut backends = Self {
             local,
             own: own(view, local),
-            gateway,
+            gateway: host_addresses(site.gateway4, SUBNET6),
             addresses: row
                 .map(|node| addresses(node).collect())
                 .unwrap_or_default(),
@@ -83,35 +107,71 @@ impl Backends {
             has_local: rows.iter().any(|row| row.node == local),
             nodes: BTreeMap::new(),
             down: down.filter_map(|row| own(view, row.node)).collect(),
+            affinities: BTreeMap::new(),
         };
-        for ((node, place), weight) in containers {
-            backends.add(view, node, legs.get(&place), weight, service);
+        for (&(node, place), &weight) in &containers {
+            if node == local {
+                backends
+                    .here
+                    .extend(legs.get(&place).map(|leg| (*leg, weight)));
+            } else if let Some(address) = own(view, node) {
+                let sum = backends.nodes.entry(address).or_default();
+                *sum = sum.saturating_add(weight);
+            }
+        }
+        if let Some(affinity) = affinity(service) {
+            // Ports of different kinds reach a container through different addresses.
+            let name = [
+                &service.id.bytes()[..],
+                &[kind.is_in_host_mode.into(), kind.is_relayed.into()],
+            ]
+            .concat();
+            for family in Family::ALL {
+                let affinity = lb::Affinity {
+                    group: NonZeroU32::new(fnv1a(&name) | 1),
+                    order: backends.order(site, &containers, kind, family),
+                    ..affinity.clone()
+                };
+                backends.affinities.insert(family, affinity);
+            }
         }
         backends
     }
 
-    fn add(
-        &mut self,
-        view: &View,
-        node: NodeId,
-        leg: Option<&LegAddresses>,
-        weight: u16,
-        service: &Service,
-    ) {
-        if node == self.local {
-            self.here.extend(leg.map(|leg| (*leg, weight)));
-            return;
+    /// Returns the next hop towards each container, in an order that is the same on all nodes. The entry node and the
+    /// container's node therefore derive the same container from the hash of a client.
+    fn order(
+        &self,
+        site: &Site<'_>,
+        containers: &BTreeMap<ContainerKey, u16>,
+        kind: PortKind,
+        family: Family,
+    ) -> Arc<[IpAddr]> {
+        let next_hop = |(node, place): ContainerKey| {
+            if node != self.local {
+                Some(on_mesh(own(site.view, node)?, family))
+            } else if kind.is_relayed {
+                Some(self.gateway_address(family))
+            } else {
+                leg_address(site.legs.get(&place)?, family)
+            }
+        };
+        let active = containers.iter().filter(|(_, weight)| **weight > 0);
+        // A container that this node cannot reach yet keeps its place.
+        let hops = active.map(|(container, weight)| {
+            (
+                next_hop(*container).unwrap_or(family.unspecified()),
+                *weight,
+            )
+        });
+        weft_lb::in_proportion(&Vec::from_iter(hops)).into()
+    }
+
+    fn gateway_address(&self, family: Family) -> IpAddr {
+        match family {
+            Family::V4 => self.gateway.0.into(),
+            Family::V6 => self.gateway.1.into(),
         }
-        let Some(address) = view.nodes.get(&node).and_then(|node| node.ingress) else {
-            return;
-        };
-        // Round robin ignores weights: a node counts once per backend.
-        let weight = match service.scheduler {
-            Scheduler::RoundRobin => weight.min(1),
-            _ => weight,
-        };
-        let sum = self.nodes.entry(address).or_default();
-        *sum = sum.saturating_add(weight);
     }
 
     /// Whether this node handles a port. Otherwise a container or program may have it here.
@@ -133,20 +193,23 @@ impl Backends {
         let here = self.here(service, port, family);
         if port.mode == PublishMode::Host {
             if let Some(address) = self.address(port, family).filter(|_| !here.is_empty()) {
-                made.insert(key(address), self.service(service, here));
+                made.insert(key(address), self.service(service, family, here));
             }
             return made;
         }
         if let Some(own) = self.own {
             let own = Address::Vip(on_mesh(own, family));
             let handed_on = self.forwarded_backends(port, family, &here);
-            made.insert(port_key(own, port, mesh), self.service(service, handed_on));
+            made.insert(
+                port_key(own, port, mesh),
+                self.service(service, family, handed_on),
+            );
         }
         if let Some(address) = self.address(port, family) {
             let nodes = self.nodes.iter();
             let nodes = nodes.map(|(node, weight)| (by_mesh(*node, mesh, family), *weight));
             let all = here.into_iter().chain(nodes).collect();
-            made.insert(key(address), self.service(service, all));
+            made.insert(key(address), self.service(service, family, all));
         }
         made
     }
@@ -177,18 +240,12 @@ impl Backends {
         port: &PublishedPort,
         family: Family,
     ) -> BTreeMap<Backend, u16> {
-        if relay::is_relayed(port) {
+        if is_relayed(port) {
             return self.by_relay(service, port, family);
         }
-        let weight = |weight: u16| match service.scheduler {
-            Scheduler::RoundRobin => weight.min(1),
-            _ => weight,
-        };
         let backends = self.here.iter();
         backends
-            .filter_map(|(leg, of_container)| {
-                Some((by_leg(leg, port, family)?, weight(*of_container)))
-            })
+            .filter_map(|(leg, weight)| Some((by_leg(leg, port, family)?, *weight)))
             .collect()
     }
 
@@ -203,7 +260,7 @@ impl Backends {
         if here.values().any(|weight| *weight > 0) {
             return here.clone();
         }
-        if relay::is_relayed(port) {
+        if is_relayed(port) {
             let any = u16::from(!self.members.is_empty());
             return here.keys().map(|relay| (*relay, any)).collect();
         }
@@ -276,14 +333,24 @@ impl Backends {
         }
     }
 
-    fn service(&self, service: &Service, backends: BTreeMap<Backend, u16>) -> lb::VirtualService {
+    fn service(
+        &self,
+        service: &Service,
+        family: Family,
+        backends: BTreeMap<Backend, u16>,
+    ) -> lb::VirtualService {
         lb::VirtualService {
             scheduler: match service.scheduler {
+                Scheduler::RoundRobin | Scheduler::WeightedRoundRobin
+                    if service.ports.len() > COUNTED_PORTS_MAX =>
+                {
+                    lb::Scheduler::Random
+                }
                 // A node is chosen once per backend.
                 Scheduler::RoundRobin => lb::Scheduler::WeightedRoundRobin,
                 _ => scheduler(service, backends.len()),
             },
-            affinity: affinity(service),
+            affinity: self.affinities.get(&family).cloned(),
             idle: idle(service),
             backends,
         }
@@ -314,10 +381,15 @@ fn by_mesh(node: Ipv4Addr, number: NonZeroU16, family: Family) -> Backend {
 
 /// Backend address of a local container at its gateway interface.
 pub(super) fn by_leg(leg: &LegAddresses, port: &PublishedPort, family: Family) -> Option<Backend> {
-    let address = match family {
-        Family::V4 => leg.v4.into(),
-        Family::V6 => leg.v6?.into(),
-    };
-    let port = NonZeroU16::new(port.target);
-    Some(Backend { address, port })
+    Some(Backend {
+        address: leg_address(leg, family)?,
+        port: NonZeroU16::new(port.target),
+    })
+}
+
+fn leg_address(leg: &LegAddresses, family: Family) -> Option<IpAddr> {
+    match family {
+        Family::V4 => Some(leg.v4.into()),
+        Family::V6 => leg.v6.map(IpAddr::V6),
+    }
 }

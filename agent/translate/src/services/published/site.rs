@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
 use weft_lb::spec::{Address, Family, Spec};
-use weft_model::{PublishMode, Service, ServiceId, View};
+use weft_model::{PublishMode, Service, ServiceId, TargetPort, View};
 use weft_netns::NamespaceIdentity;
-use weft_overlay::gateway::{LegAddresses, SUBNET6, host_addresses};
+use weft_overlay::gateway::LegAddresses;
 
-use super::backends::Backends;
+use super::backends::{Backends, PortKind, is_relayed};
 use super::{Published, host_ports, retired};
 use crate::services::{LocalNode, ServiceIndex};
 
@@ -55,21 +55,23 @@ impl Site<'_> {
             view, index, here, ..
         } = *self;
         let is_all_encrypted = view.ingress().is_some_and(|row| row.settings.encrypted);
-        let gateway = host_addresses(self.gateway4, SUBNET6);
+        let members = index
+            .members(service.id)
+            .filter_map(|id| view.endpoints.get(&id));
+        let failing: BTreeSet<TargetPort> = members.flat_map(|row| row.failing_ports()).collect();
         let is_retired = service.is_retired();
-        let mut by_path = BTreeMap::new();
+        let mut by_kind = BTreeMap::new();
         for port in &service.ports {
-            let encrypted = is_all_encrypted || view.encrypts_port(service, port);
-            let backends = by_path.entry(encrypted).or_insert_with(|| {
-                Backends::of(
-                    (view, index),
-                    encrypted,
-                    here.node,
-                    service,
-                    gateway,
-                    self.legs,
-                )
-            });
+            let kind = PortKind {
+                is_encrypted: is_all_encrypted || view.encrypts_port(service, port),
+                is_in_host_mode: port.mode == PublishMode::Host,
+                is_relayed: is_relayed(port),
+                protocol: port.protocol,
+                failing: failing.contains(&port.target_port()).then_some(port.target),
+            };
+            let backends = by_kind
+                .entry(kind)
+                .or_insert_with(|| Backends::of(self, service, kind));
             if !backends.is_needed(port) {
                 continue;
             }

@@ -4,7 +4,7 @@ use weft_model::SourceMode;
 
 use std::sync::Arc;
 
-use weft_lb::spec::{Address, Backend, ServicePorts};
+use weft_lb::spec::{self as lb, Address, Backend, ServicePorts};
 use weft_model::samples::{client, member, network, node, on, service, view};
 use weft_model::*;
 

@@ -19,7 +19,7 @@ use super::Backends;
 use crate::services::published::mesh_mtu;
 
 /// Whether the data-plane process relays the connections of this port.
-pub(super) fn is_relayed(port: &PublishedPort) -> bool {
+pub(in crate::services::published) fn is_relayed(port: &PublishedPort) -> bool {
     port.source == SourceMode::ProxyV2 && port.protocol == Protocol::Tcp
 }
 
@@ -34,10 +34,7 @@ impl Backends {
     ) -> BTreeMap<Backend, u16> {
         let at = self.listens_at(service, port, family);
         let at = at.filter(|_| port.mode == PublishMode::Ingress || !self.members.is_empty());
-        let weights = self.here.iter().map(|(_, weight)| match service.scheduler {
-            Scheduler::RoundRobin => (*weight).min(1),
-            _ => *weight,
-        });
+        let weights = self.here.iter().map(|(_, weight)| *weight);
         let weight = weights.fold(0, u16::saturating_add);
         let backend = |at: SocketAddr| Backend {
             address: at.ip(),
@@ -84,10 +81,7 @@ impl Backends {
         port: &PublishedPort,
         family: Family,
     ) -> Option<SocketAddr> {
-        let gateway = match family {
-            Family::V4 => IpAddr::V4(self.gateway.0),
-            Family::V6 => IpAddr::V6(self.gateway.1),
-        };
+        let gateway = self.gateway_address(family);
         let (address, number) = match (port.mode, self.address(port, family)) {
             (PublishMode::Host, None) => return None,
             (PublishMode::Host, Some(Address::Vip(address))) if !self.is_floating(port) => {
