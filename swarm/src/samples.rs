@@ -23,6 +23,7 @@ pub(crate) fn task(desired: Desired) -> Task {
         settled_ms: None,
         reason: String::new(),
         warning: String::new(),
+        follows_listener: false,
     };
     Task {
         id: TaskId::MIN,

@@ -13,9 +13,9 @@ use weft_api::types::{ApiError, Event, EventAction, EventType};
 use weft_base::mutex::lock;
 use weft_engine::{Engine, EngineError};
 use weft_host::config::Config;
-use weft_model::protocol::{DATA_IDENTITY, VOLUME_RECORDS};
-use weft_model::workload::Workloads;
-use weft_model::{Labels, NodeId, TaskId, View, WatchItem};
+use weft_model::protocol::{DATA_IDENTITY, SILENT_RELEASES, VOLUME_RECORDS};
+use weft_model::workload::{Task, Workloads};
+use weft_model::{LABEL_LISTENS, LABEL_TASK, Labels, NodeId, TaskId, View, WatchItem};
 use weft_tasks::image_use::ImageUse;
 use weft_tasks::plan::Input;
 use weft_tasks::version::Versions;
@@ -203,10 +203,25 @@ impl Shared {
             versions: &self.versions(workloads),
             nodes: &nodes,
             down: &down,
+            listens: &|task| self.is_at(SILENT_RELEASES) && self.listens(task),
             now_ms: now_ms(),
             seed,
             stores_records,
             identifies_data: stores_records && self.is_at(DATA_IDENTITY),
+        })
+    }
+
+    fn listens(&self, task: &Task) -> bool {
+        let id = task.id.to_string();
+        self.plugin().with_index(|_, index| {
+            let mut rows = task
+                .plan
+                .node
+                .into_iter()
+                .flat_map(|node| index.endpoints_on(node));
+            rows.any(|row| {
+                row.labels.get(LABEL_TASK) == Some(&id) && row.labels.contains_key(LABEL_LISTENS)
+            })
         })
     }
 

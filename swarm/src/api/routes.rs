@@ -12,7 +12,7 @@ use super::{
 };
 
 /// Largest body of Swarm's routes: the largest config in base64, with room for labels.
-const SPEC_BYTES: usize = 2 << 20;
+const SPEC_BYTES: usize = 4 << 20;
 
 pub(super) async fn answer(call: &Call, body: Bytes) -> Answer {
     let (method, path) = call.route();

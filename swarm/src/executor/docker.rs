@@ -349,8 +349,8 @@ impl Runtime for Docker {
         endpoints::announce(&self.shared, &assigned.task, container).await
     }
 
-    async fn admit(&self, assigned: &Assigned, container: &Container) -> Step {
-        endpoints::admit(&self.shared, assigned, container).await
+    async fn admit(&self, assigned: &Assigned, container: &Container, progress: &Progress) -> Step {
+        endpoints::admit(&self.shared, assigned, container, progress).await
     }
 
     async fn watch(&self, assigned: &Assigned, container: &Container, since_ms: u64) {

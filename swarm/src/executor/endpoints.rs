@@ -23,7 +23,7 @@ use weft_tasks::plan::LOST_AFTER;
 use weft_tasks::spec::Spec;
 
 use super::listening;
-use super::runner::{Fault, Step, transient};
+use super::runner::{Fault, Progress, Step, transient};
 use crate::feed::Assigned;
 use crate::shared::Shared;
 
@@ -129,14 +129,19 @@ pub(super) async fn remove_stale(shared: &Shared, task: TaskId) -> Step {
 }
 
 /// Releases a task's endpoints, and waits until they get requests.
-pub(super) async fn admit(shared: &Shared, assigned: &Assigned, container: &Container) -> Step {
+pub(super) async fn admit(
+    shared: &Shared,
+    assigned: &Assigned,
+    container: &Container,
+    progress: &Progress,
+) -> Step {
     let task = &assigned.task;
-    let open_ports = listening::wait(shared, task, container).await;
+    let labels = listening::wait(shared, task, container, progress).await?;
     let own = rows(shared, task.id);
     let releases = own.iter().map(|row| {
         let change = EndpointChange {
             hold: (row.hold == Some(Hold::Starting)).then_some(None),
-            labels_add: listening::labels(open_ports),
+            labels_add: labels.clone(),
             ..EndpointChange::default()
         };
         shared.plugin().change(row, change)

@@ -12,22 +12,31 @@ use tokio::time::{Instant, sleep};
 use weft_engine::objects::Container;
 use weft_model::command::EndpointChange;
 use weft_model::workload::{Cause, Task};
-use weft_model::{BackendState, Endpoint, LABEL_LISTENS, Labels, Protocol, PublishedPort};
+use weft_model::{
+    BackendState, Endpoint, LABEL_FAILING, LABEL_LISTENS, Labels, Protocol, PublishedPort,
+    TargetPort,
+};
 use weft_netns::listeners::{IPPROTO_TCP, IPPROTO_UDP, parse_table_line};
 
 use super::endpoints::rows;
+use super::runner::{Fault, Progress, Step};
 use crate::shared::{Shared, now_ms};
 
-/// Time for a replacement to listen if no other task serves. It paces an update.
+/// Time for a replacement to listen if no other task serves, and its predecessor is not known to have listened. It
+/// paces an update.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same if another task serves. A standby may listen only when that one has ended.
+/// The same otherwise. A standby may listen only when the serving task has ended.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time after which a task's status says what it waits for. Most tasks listen sooner.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
+/// Ports that such a text names.
+const NAMED_PORTS: usize = 5;
 /// Limits of the pause between two looks at a container's sockets.
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(300);
 
 /// Returns the labels of a task with this many open ports.
-pub(super) fn labels(open: usize) -> Labels {
+fn labels(open: usize) -> Labels {
     Labels::from_iter((open > 0).then(|| (LABEL_LISTENS.to_owned(), open.to_string())))
 }
 
@@ -35,24 +44,88 @@ fn labelled_ports(row: &Endpoint) -> Option<usize> {
     row.labels.get(LABEL_LISTENS)?.parse().ok()
 }
 
-/// Waits until a task may get requests. Returns the number of its open ports.
-pub(super) async fn wait(shared: &Shared, task: &Task, container: &Container) -> usize {
+/// Waits until a task may get requests. Returns the labels of its endpoints.
+///
+/// # Errors
+/// If the task of an update opens none of its published ports, although its predecessor did.
+pub(super) async fn wait(
+    shared: &Shared,
+    task: &Task,
+    container: &Container,
+    progress: &Progress,
+) -> Step<Labels> {
     let ports = ExpectedPorts::of(shared, task, container);
     let replaces =
         task.plan.starts_first || matches!(task.plan.cause, Cause::Update | Cause::Eviction);
+    let must_listen =
+        task.plan.cause == Cause::Update && task.plan.follows_listener && ports.are_published;
     let started = Instant::now();
-    while let Ok(open) = ports.count_open(container).await {
-        let waited = started.elapsed();
-        let waits = match served_ports(shared, task) {
-            Some(served) => open < served && waited < SERVED_TIMEOUT,
-            None => replaces && open == 0 && !ports.0.is_empty() && waited < REPLACEMENT_TIMEOUT,
+    while let Ok(open) = ports.open(container).await {
+        let wanted = match served_ports(shared, task) {
+            Some(served) => Wanted::new(served, SERVED_TIMEOUT),
+            None if must_listen => Wanted::new(1, SERVED_TIMEOUT),
+            None => Wanted::new(
+                usize::from(replaces && !ports.ports.is_empty()),
+                REPLACEMENT_TIMEOUT,
+            ),
         };
-        if !waits || ports.are_all(open) || container.state.health.status == "healthy" {
-            return open;
+        let mut labels = labels(open.len());
+        if open.len() >= wanted.ports
+            || ports.are_all(open.len())
+            || container.state.health.status == "healthy"
+        {
+            return Ok(labels);
         }
-        sleep(pause(waited)).await;
+        let closed = &ports.ports - &open;
+        let waited = started.elapsed();
+        if waited >= wanted.timeout {
+            if must_listen && open.is_empty() {
+                return Err(Fault::Final(format!(
+                    "it has not listened on {} within {} s, although its predecessor did; correct the port, or give a \
+                     slow program or a standby a health check",
+                    names(&closed),
+                    wanted.timeout.as_secs()
+                )));
+            }
+            // The first clients would otherwise be refused, until the node notices.
+            if ports.are_published {
+                labels.insert(LABEL_FAILING.to_owned(), TargetPort::label(&closed));
+            }
+            return Ok(labels);
+        }
+        if waited >= EXPLAIN_AFTER {
+            let text = format!(
+                "waits up to {} s until it listens on {}",
+                wanted.timeout.as_secs(),
+                names(&closed)
+            );
+            progress.send_if_modified(|shown| std::mem::replace(shown, text) != *shown);
+        }
+        sleep(pause(waited).min(wanted.timeout - waited)).await;
     }
-    0
+    Ok(Labels::new())
+}
+
+/// The number of open ports for which a task waits, and for how long.
+struct Wanted {
+    ports: usize,
+    timeout: Duration,
+}
+
+impl Wanted {
+    fn new(ports: usize, timeout: Duration) -> Self {
+        Self { ports, timeout }
+    }
+}
+
+fn names(closed: &BTreeSet<TargetPort>) -> String {
+    let named = Vec::from_iter(closed.iter().take(NAMED_PORTS).map(ToString::to_string)).join(", ");
+    match closed.len() {
+        0 => "as many TCP ports as the other tasks".to_owned(),
+        1 => format!("port {named}"),
+        2..=NAMED_PORTS => format!("ports {named}"),
+        count => format!("ports {named} and {} more", count - NAMED_PORTS),
+    }
 }
 
 /// Updates the labels of a task that runs since `since_ms`. Returns when no further port is expected.
@@ -66,7 +139,7 @@ pub(super) async fn watch(shared: &Shared, task: &Task, container: &Container, s
         if pending.is_empty() && shared.backend.has_state() {
             return;
         }
-        let Ok(open) = ports.count_open(container).await else {
+        let Ok(open) = ports.open(container).await.map(|open| open.len()) else {
             return;
         };
         pending.retain(|row| open > 0 && labelled_ports(row) != Some(open));
@@ -100,8 +173,11 @@ fn served_ports(shared: &Shared, task: &Task) -> Option<usize> {
     })
 }
 
-/// The ports that count, in Docker's form: `80/tcp`. Without any, every TCP port does.
-struct ExpectedPorts(BTreeSet<String>);
+/// The ports that count. Without any, every TCP port does.
+struct ExpectedPorts {
+    ports: BTreeSet<TargetPort>,
+    are_published: bool,
+}
 
 impl ExpectedPorts {
     /// Prefers published ports to exposed ones.
@@ -109,39 +185,51 @@ impl ExpectedPorts {
         let service = shared
             .plugin()
             .with_view(|view| view.services.get(&task.service).cloned());
-        let key = |port: &PublishedPort| format!("{}/{}", port.target, port.protocol);
-        match service.filter(|row| !row.ports.is_empty()) {
-            Some(row) => Self(row.ports.iter().map(key).collect()),
-            None => Self(container.config.exposed_ports.keys().cloned().collect()),
+        let in_ingress_mode = service
+            .iter()
+            .flat_map(|row| &row.ports)
+            .map(PublishedPort::target_port);
+        let in_host_mode = container
+            .host_ports()
+            .into_iter()
+            .map(|(protocol, number, _)| TargetPort { protocol, number });
+        let mut ports = TargetPort::steady(in_ingress_mode.chain(in_host_mode));
+        let are_published = !ports.is_empty();
+        if !are_published {
+            let exposed = container.config.exposed_ports.keys();
+            ports = TargetPort::steady(exposed.filter_map(|port| TargetPort::parse(port)));
+        }
+        Self {
+            ports,
+            are_published,
         }
     }
 
     fn are_all(&self, open: usize) -> bool {
-        !self.0.is_empty() && open >= self.0.len()
+        !self.ports.is_empty() && open >= self.ports.len()
     }
 
     /// Fails if the container has ended.
-    async fn count_open(&self, container: &Container) -> io::Result<usize> {
-        let mut open = 0;
+    async fn open(&self, container: &Container) -> io::Result<BTreeSet<TargetPort>> {
+        let mut open = BTreeSet::new();
         for protocol in [Protocol::Tcp, Protocol::Udp] {
             let path = format!("/proc/{}/net/{protocol}", container.state.pid);
             let v4 = tokio::fs::read_to_string(&path).await?;
             let v6 = tokio::fs::read_to_string(path + "6").await;
-            open += self.count_in(protocol, &(v4 + &v6.unwrap_or_default()));
+            open.extend(self.open_in(protocol, &(v4 + &v6.unwrap_or_default())));
         }
         Ok(open)
     }
 
-    fn count_in(&self, protocol: Protocol, table: &str) -> usize {
-        let number = protocol_number(protocol);
-        let counts_all = self.0.is_empty() && protocol == Protocol::Tcp;
+    fn open_in(&self, protocol: Protocol, table: &str) -> BTreeSet<TargetPort> {
+        let counts_all = self.ports.is_empty() && protocol == Protocol::Tcp;
         let ports = table.lines().filter_map(|line| {
-            let (address, port, _) = parse_table_line(number, line)?;
-            let counts = counts_all || self.0.contains(&format!("{port}/{protocol}"));
+            let (address, number, _) = parse_table_line(protocol_number(protocol), line)?;
+            let port = TargetPort { protocol, number };
             // Name servers, and databases that initialise themselves, listen on loopback addresses.
-            (counts && !address.is_loopback()).then_some(port)
+            ((counts_all || self.ports.contains(&port)) && !address.is_loopback()).then_some(port)
         });
-        BTreeSet::from_iter(ports).len()
+        ports.collect()
     }
 }
 
@@ -169,8 +257,14 @@ mod tests {
                 let address = u32::from_ne_bytes(address);
                 format!("0: {address:08X}:{port:04X} 00000000:0000 {state}\n")
             });
-            let expected = ExpectedPorts(expected.iter().map(ToString::to_string).collect());
-            expected.count_in(protocol, &lines.concat())
+            let expected = ExpectedPorts {
+                ports: expected
+                    .iter()
+                    .filter_map(|port| TargetPort::parse(port))
+                    .collect(),
+                are_published: true,
+            };
+            expected.open_in(protocol, &lines.concat()).len()
         };
         assert_eq!(count(&[], Protocol::Tcp, "0A"), 2);
         assert_eq!(

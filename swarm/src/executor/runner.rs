@@ -25,6 +25,7 @@ const PERSISTENT: u32 = 3;
 /// Times after which the status names a step that has not returned.
 const SLOW_PREPARATION: Duration = Duration::from_secs(120);
 const SLOW_START: Duration = Duration::from_secs(20);
+const SLOW_ADMISSION: Duration = Duration::from_secs(180);
 /// Released, so filters of `--log-level` may name it.
 const LOG_TARGET: &str = "weft_swarm::executor::worker";
 
@@ -68,7 +69,12 @@ pub(super) trait Runtime: Send + Sync + 'static {
     fn announce(&self, task: &Assigned, container: &Container)
     -> impl Future<Output = Step> + Send;
     /// Lets it take requests.
-    fn admit(&self, task: &Assigned, container: &Container) -> impl Future<Output = Step> + Send;
+    fn admit(
+        &self,
+        task: &Assigned,
+        container: &Container,
+        progress: &Progress,
+    ) -> impl Future<Output = Step> + Send;
     /// Records its open ports on its endpoints, and may never return. `since_ms` is its start time.
     fn watch(
         &self,
@@ -118,7 +124,7 @@ impl<R: Runtime> TaskRunner<R> {
         statuses: Statuses,
     ) -> Self {
         let mut status = task.borrow().task.status.clone();
-        // That transfer has ended with the previous agent.
+        // That step has ended with the previous agent.
         if std::mem::take(&mut status.is_progress) {
             status.error.clear();
         }
@@ -258,13 +264,25 @@ impl<R: Runtime> TaskRunner<R> {
             return Ok(Next::Step);
         }
         if self.status.state < TaskState::Running {
-            self.reach(TaskState::Starting, &self.status.error.clone());
-            self.runtime.announce(task, container).await?;
             // A container without a health check has no such status.
-            let health = container.state.health.status.as_str();
-            if !matches!(health, "starting" | "unhealthy") {
+            let awaits_health = matches!(
+                container.state.health.status.as_str(),
+                "starting" | "unhealthy"
+            );
+            self.advance(TaskState::Starting);
+            let mut status = self.status.clone();
+            if awaits_health && status.error.is_empty() {
+                "waits until its health check passes".clone_into(&mut status.error);
+                status.is_progress = true;
+            }
+            self.publish(status);
+            self.runtime.announce(task, container).await?;
+            if !awaits_health {
+                let progress = Progress::default();
+                let admit = self.runtime.admit(task, container, &progress);
+                let why = "its endpoints do not become ready; see 'weft status'";
                 tokio::select! {
-                    admitted = self.runtime.admit(task, container) => admitted?,
+                    admitted = self.explain(admit, &progress, SLOW_ADMISSION, why) => admitted?,
                     () = unwanted(self.task.clone()) => return Ok(Next::Step),
                 }
                 // An update must not continue because of a program that has exited meanwhile.
@@ -331,15 +349,19 @@ impl<R: Runtime> TaskRunner<R> {
     }
 
     fn reach(&mut self, state: TaskState, error: &str) {
-        let task = self.task.borrow().clone();
         self.status.error = short_line(error);
+        self.advance(state);
+        self.publish(self.status.clone());
+    }
+
+    fn advance(&mut self, state: TaskState) {
+        let task = self.task.borrow().clone();
         if state > self.status.state {
             (self.status.state, self.status.time_ms) = (state, now_ms());
             if state >= TaskState::Running {
                 info!(target: LOG_TARGET, task = task.name, %state, "a task has a new state");
             }
         }
-        self.publish(self.status.clone());
     }
 
     fn publish(&self, status: TaskStatus) {

@@ -23,6 +23,7 @@ fn decide(workloads: &Workloads, versions: &Versions, nodes: &Nodes) -> Decision
         versions,
         nodes,
         down: &BTreeMap::new(),
+        listens: &|_| false,
         now_ms: 1,
         seed: fastrand::u64(..),
         stores_records: true,

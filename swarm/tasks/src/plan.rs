@@ -134,6 +134,8 @@ pub struct Input<'a> {
     pub nodes: &'a BTreeMap<NodeId, Arc<Node>>,
     /// For how long the nodes that are not [up](Workloads::is_up) have been so.
     pub down: &'a BTreeMap<NodeId, Duration>,
+    /// Whether a task has opened any of the ports that its node watches. Never, until all nodes can store that.
+    pub listens: &'a dyn Fn(&Task) -> bool,
     /// Milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// Source of the IDs of new tasks.

@@ -103,6 +103,13 @@ fn check_ports(spec: &Spec) -> Result<(), String> {
         count <= limit,
         "EndpointSpec.Ports: {count} ports are too many; at most {limit} are accepted"
     );
+    let in_host_mode = spec.ports(PublishMode::Host).count();
+    ensure!(
+        in_host_mode <= limits::SOCKETS_PER_SERVICE,
+        "EndpointSpec.Ports: {in_host_mode} ports in mode host are too many, because Docker starts a process for each; \
+         use at most {}, mode ingress, or the network host",
+        limits::SOCKETS_PER_SERVICE
+    );
     ensure!(
         endpoint.mode != Some(EndpointMode::DnsRr)
             || spec.ports(PublishMode::Ingress).next().is_none(),

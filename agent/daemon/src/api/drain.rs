@@ -8,9 +8,9 @@ use std::time::Duration;
 use tracing::{debug, info};
 use weft_api::WaitFor;
 use weft_api::types::ApiError;
-use weft_model::command::Command;
-use weft_model::{BackendState, Endpoint, Revision};
-use weft_node::service_plane::server_flows;
+use weft_model::command::{Command, EndpointChange};
+use weft_model::{BackendState, Endpoint, EndpointMode, Hold, Revision};
+use weft_node::service_plane::server_flows::{BackendContainer, Clients};
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::wait;
@@ -45,6 +45,36 @@ pub(super) async fn drain(daemon: &Daemon, row: &Endpoint) -> Result<(), ApiErro
     Ok(())
 }
 
+/// Drains the endpoint of a task, and then moves its UDP flows to other backends. They would otherwise stay until the
+/// task has ended, and a program usually closes its socket first.
+///
+/// # Errors
+/// If the cluster state cannot be updated.
+pub(super) async fn drain_task(daemon: &Daemon, row: &Endpoint) -> Result<(), ApiError> {
+    drain(daemon, row).await?;
+    let exists = daemon
+        .control
+        .with_view(|view| view.endpoints.contains_key(&row.id));
+    if !exists
+        || clients(daemon, row)
+            .await
+            .is_ok_and(|clients| !clients.have_datagrams())
+    {
+        return Ok(());
+    }
+    let change = EndpointChange {
+        hold: Some(Some(Hold::Stopping)),
+        ..EndpointChange::default()
+    };
+    let stopping = Command::UpdateEndpoint {
+        id: row.id,
+        change: Box::new(change),
+    };
+    let told = daemon.control.propose(stopping, PROPOSE_TIMEOUT).await?;
+    confirm(daemon, row, told.revision).await;
+    Ok(())
+}
+
 /// Returns the drain timeout of an endpoint's service; `None` without a service, or if the endpoint is reserved
 /// and has never served.
 fn grace(daemon: &Daemon, row: &Endpoint) -> Option<Duration> {
@@ -57,38 +87,54 @@ fn grace(daemon: &Daemon, row: &Endpoint) -> Option<Duration> {
 
 async fn wait_for_drain(daemon: &Daemon, row: &Endpoint, revision: Revision, grace: Duration) {
     info!(endpoint = %row.id, ?grace, "draining");
-    let confirmed = wait::wait(daemon, WaitFor::Revision(revision), CONFIRM_TIMEOUT).await;
-    if let Err(error) = confirmed {
-        info!(endpoint = %row.id, %error, "some nodes have not confirmed the draining");
-    }
+    confirm(daemon, row, revision).await;
     tokio::select! {
         () = tokio::time::sleep(grace) => debug!(endpoint = %row.id, "drain timeout expired"),
         () = idle(daemon, row) => debug!(endpoint = %row.id, "no connections left"),
     }
 }
 
-/// Waits until the backend has no flows left. Never returns if that cannot be determined.
+async fn confirm(daemon: &Daemon, row: &Endpoint, revision: Revision) {
+    let confirmed = wait::wait(daemon, WaitFor::Revision(revision), CONFIRM_TIMEOUT).await;
+    if let Err(error) = confirmed {
+        info!(endpoint = %row.id, %error, "some nodes have not confirmed the draining");
+    }
+}
+
+/// Waits until the backend has no flows left, and gets no new ones. Never returns if that cannot be determined.
 async fn idle(daemon: &Daemon, row: &Endpoint) {
-    let inbound = (daemon.control).with_index(|view, index| server_flows::of(view, index, row));
-    let failed = daemon.kernel.borrow().failure(row).is_some();
-    let Some(inbound) = inbound.filter(|_| !failed) else {
-        return std::future::pending().await;
-    };
+    let mode = daemon
+        .control
+        .with_view(|view| Some(view.services.get(&row.service?)?.mode));
+    if mode == Some(EndpointMode::DnsRr) {
+        // Clients may still have its address in their caches.
+        tokio::time::sleep(Duration::from_secs(weft_lb::dns::TTL_S.into())).await;
+    }
+    let mut known = Clients::default();
     let mut idle = 0;
     while idle < IDLE_CHECKS {
-        let looked = inbound.clone();
-        let counts = tokio::task::spawn_blocking(move || looked.count()).await;
-        match counts {
-            Ok(Ok(counts)) if counts.values().all(|count| *count == 0) => idle += 1,
-            Ok(Ok(_)) => idle = 0,
-            Ok(Err(why)) => {
+        match clients(daemon, row).await.map(|now| known.have_left(now)) {
+            Ok(true) => idle += 1,
+            Ok(false) => idle = 0,
+            Err(why) => {
                 info!(endpoint = %row.id, why, "cannot count its connections");
                 return std::future::pending().await;
             }
-            Err(_) => return std::future::pending().await,
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
+}
+
+async fn clients(daemon: &Daemon, row: &Endpoint) -> Result<Clients, String> {
+    // Its container may lack the table that starts connection tracking.
+    if let Some(why) = daemon.kernel.borrow().failure(row) {
+        return Err(why.clone());
+    }
+    let container = daemon
+        .control
+        .with_index(|_, index| BackendContainer::of(index, row));
+    let read = tokio::task::spawn_blocking(move || container.clients()).await;
+    read.map_err(|error| error.to_string())?
 }
 
 /// Waits until the endpoint is removed or leaves its service.

@@ -66,7 +66,7 @@ impl SwarmBackend for Daemon {
     }
 
     fn drain<'a>(&'a self, row: &'a Endpoint) -> ApiFuture<'a, ()> {
-        Box::pin(drain::drain(self, row))
+        Box::pin(drain::drain_task(self, row))
     }
 
     fn withdraw(&self, endpoints: &[EndpointId]) -> ApiFuture<'_, ()> {

@@ -6,7 +6,7 @@ use weft_base::mutex::lock;
 use super::*;
 
 /// Docker's status of the container (empty without one, `away` without Docker, `pulling` for ever,
-/// `mounting` for ever, `outlived` if it has exited and Docker is newer), and the operations so far.
+/// `mounting` for ever, `silent` or `checking` while it is not ready, `outlived` if it has exited and Docker is newer), and the operations so far.
 struct Fake(Mutex<(&'static str, Vec<&'static str>)>);
 
 impl Fake {
@@ -29,6 +29,11 @@ impl Runtime for Fake {
             "away" => return Err(Fault::Transient("away".to_owned())),
             "mounting" => container.state.status = "created".to_owned(),
             "outlived" => container.state.status = "exited".to_owned(),
+            "silent" => container.state.status = "running".to_owned(),
+            "checking" => {
+                container.state.status = "running".to_owned();
+                container.state.health.status = "starting".to_owned();
+            }
             status => container.state.status = status.to_owned(),
         }
         Ok(Some(container))
@@ -50,10 +55,15 @@ impl Runtime for Fake {
     }
 
     async fn announce(&self, _: &Assigned, _: &Container) -> Step {
-        self.act("announce", "running")
+        let status = lock(&self.0).0;
+        self.act("announce", status)
     }
 
-    async fn admit(&self, _: &Assigned, _: &Container) -> Step {
+    async fn admit(&self, _: &Assigned, _: &Container, progress: &Progress) -> Step {
+        if lock(&self.0).0 == "silent" {
+            progress.send_replace("waits until it listens".to_owned());
+            return std::future::pending().await;
+        }
         self.act("admit", "running")
     }
 
@@ -176,4 +186,28 @@ async fn progress_that_stalls_becomes_a_problem() {
             "{status:?}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn starting_task_says_what_it_waits_for() {
+    for (container, text) in [
+        ("silent", "until it listens"),
+        ("checking", "its health check"),
+    ] {
+        let (status, _) = run(&[(container, Desired::Running)]).await;
+        assert_eq!(status.state, TaskState::Starting);
+        assert!(
+            status.error.contains(text) && status.is_progress,
+            "{status:?}"
+        );
+    }
+    let (status, _) = run(&[
+        ("checking", Desired::Running),
+        ("running", Desired::Running),
+    ])
+    .await;
+    assert_eq!(
+        (status.error.as_str(), status.is_progress),
+        ("differs", false)
+    );
 }

@@ -97,6 +97,7 @@ impl<'a> Inventory<'a> {
             versions,
             nodes,
             down: &NONE_DOWN,
+            listens: &|_| false,
             now_ms: 0,
             seed: 0,
             stores_records: true,

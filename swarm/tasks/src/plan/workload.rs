@@ -141,6 +141,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             Some(task) if keeps_warning => task.plan.warning.clone(),
             _ => String::new(),
         };
+        let follows_listener = last.is_some_and(|task| self.has_listened(task));
         let is_job = self.version.spec.mode.is_job();
         let plan = TaskPlan {
             slot: slot.key,
@@ -165,6 +166,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
                 is_withheld: self.round.hosts.identify_data,
                 ..DataPlan::default()
             },
+            follows_listener,
         };
         let id = TaskId::new(std::array::from_fn(|_| self.round.random.u8(..)));
         let task = Task {
@@ -178,6 +180,18 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
         self.round.changes += 1;
         self.round.tasks += 1;
         self.edit(slot, 0)
+    }
+
+    /// Whether a task, or an earlier one of its slot, has listened on a published port. The earlier ones count, or a
+    /// second broken release would pass for as good as the first.
+    fn has_listened(&self, task: &Task) -> bool {
+        let input = &self.round.input;
+        let endpoint = input
+            .versions
+            .of_task(task)
+            .and_then(|version| version.spec.endpoint_spec.as_ref());
+        let publishes = endpoint.is_some_and(|endpoint| !endpoint.ports.is_empty());
+        publishes && (task.plan.follows_listener || (input.listens)(task))
     }
 
     /// Whether a task has just left one host that shuts down for another. It returns to the first after the boot.

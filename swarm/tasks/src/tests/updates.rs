@@ -203,3 +203,16 @@ fn second_attempt_must_last_before_the_old_task_stops() {
     world.wait(1);
     assert_eq!(world.serving(), "b1");
 }
+
+#[test]
+fn task_knows_that_its_predecessor_listened() {
+    let ports = json!({"Ports": [{"TargetPort": 80, "PublishedPort": 80, "PublishMode": "host"}]});
+    for (fields, follows_listener) in [(vec![("EndpointSpec", ports)], true), (vec![], false)] {
+        let mut world = World::new(1);
+        world.deploy("a", 1, &fields);
+        assert!(world.tasks(|task| task.plan.follows_listener).is_empty());
+        world.deploy("b", 1, &fields);
+        let new = world.tasks(|task| task.plan.cause == Cause::Update);
+        assert_eq!(new[0].plan.follows_listener, follows_listener);
+    }
+}

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_model::command::{Command, NodeChange, NodeSpec, Outcome, Proposal};
-use weft_model::protocol::{DATA_IDENTITY, VOLUME_RECORDS};
+use weft_model::protocol::{DATA_IDENTITY, SILENT_RELEASES, VOLUME_RECORDS};
 use weft_model::state::testing::{
     init_cluster, node_id, node_spec, proposal, service_id, service_spec,
 };
@@ -92,7 +92,7 @@ pub(super) fn engine() -> EngineInfo {
 impl World {
     /// Node 1 is the manager.
     pub(super) fn new(nodes: u8) -> Self {
-        Self::at_protocol(DATA_IDENTITY, nodes)
+        Self::at_protocol(SILENT_RELEASES, nodes)
     }
 
     pub(super) fn at_protocol(protocol: u16, nodes: u8) -> Self {
@@ -125,7 +125,7 @@ impl World {
     pub(super) fn upgrade(&mut self) {
         for id in Vec::from_iter(self.state.view().nodes.keys().copied()) {
             let change = Box::new(NodeChange {
-                protocol: Some(DATA_IDENTITY),
+                protocol: Some(SILENT_RELEASES),
                 ..NodeChange::default()
             });
             self.done(Command::UpdateNode { id, change });
@@ -281,6 +281,11 @@ impl World {
             versions: &self.versions,
             nodes: &view.nodes,
             down: &self.down,
+            listens: if view.is_at(SILENT_RELEASES) {
+                &|task| task.status.state == TaskState::Running
+            } else {
+                &|_| false
+            },
             now_ms: self.now_ms,
             seed: view.revision,
             stores_records: view.is_at(VOLUME_RECORDS),
