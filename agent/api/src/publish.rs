@@ -16,7 +16,7 @@ use ipnet::IpNet;
 use crate::types::{Port, PortKey, Protocol, PublishMode, SourceMode};
 
 /// Maximum number of ports in a range; a service cannot have more.
-const MAX_RANGE: usize = 1024;
+const MAX_RANGE: usize = weft_model::limits::PORTS_PER_SERVICE;
 
 /// Parses a `--publish` value into one port, or one for each port of a range. The error describes the
 /// accepted form.

@@ -64,5 +64,18 @@ export function destination(name, port, protocol) {
 
 /** @param {Api.Service} [service] */
 export function published(service) {
-  return service?.ports.map((port) => `${port.published} → ${port.target}/${port.protocol}`).join(", ") ?? "";
+  /** @type {{first: Api.Service["ports"][number], count: number}[]} */
+  const ranges = [];
+  for (const port of service?.ports ?? []) {
+    const last = ranges.at(-1);
+    const follows =
+      last?.first.protocol === port.protocol &&
+      last.first.published + last.count === port.published &&
+      last.first.target + last.count === port.target;
+    if (follows) last.count += 1;
+    else ranges.push({ first: port, count: 1 });
+  }
+  /** @param {number} first @param {number} count */
+  const span = (first, count) => (count > 1 ? `${first}-${first + count - 1}` : first);
+  return ranges.map(({ first, count }) => `${span(first.published, count)} → ${span(first.target, count)}/${first.protocol}`).join(", ");
 }

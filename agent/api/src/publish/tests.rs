@@ -28,7 +28,7 @@ fn short_form_is_parsed() {
     ] {
         assert_eq!(parse(text), Ok(ports), "{text}");
     }
-    assert_eq!(parse("1-1024:1-1024").unwrap().len(), 1024);
+    assert_eq!(parse("1-17000:1-17000").unwrap().len(), 17_000);
 }
 
 #[test]
@@ -96,8 +96,8 @@ fn invalid_port_names_accepted_form() {
         ("8080-8081:80", "published ports: 2, target ports: 1"),
         ("8080:80-81", "published ports: 1, target ports: 2"),
         (
-            "1-1025:1-1025",
-            "the range 1-1025 has 1025 ports; the maximum is 1024",
+            "1-17001:1-17001",
+            "the range 1-17001 has 17001 ports; the maximum is 17000",
         ),
         ("8080:80/sctp", "unknown protocol `sctp`; use tcp or udp"),
         ("8080:80/TCP", "unknown protocol `TCP`; use tcp or udp"),

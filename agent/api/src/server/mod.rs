@@ -42,8 +42,8 @@ use answer::ErrorResponse;
 
 pub use routes::{document, router};
 
-/// Maximum size of a request body; enough for the longest command line of `run`.
-const MAX_BODY_BYTES: usize = 256 << 10;
+/// Maximum size of a request body; enough for a service with the widest range of ports.
+const MAX_BODY_BYTES: usize = 4 << 20;
 /// Timeout for the request line and headers, which arrive immediately on a local socket.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a request body. A backup file may have [`MAX_BACKUP_BYTES`] and gets more time.

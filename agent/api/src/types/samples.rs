@@ -138,6 +138,7 @@ pub fn a_service() -> Service {
             ipv6: None,
             weight: 1,
             state: BackendState::Ready,
+            failing_ports: Vec::new(),
             connections: Some(7),
             totals: Some(a_total()),
             numbers_error: None,

@@ -36,7 +36,7 @@ pub struct Service {
     pub affinity: Affinity,
     /// Time for connection draining, in milliseconds.
     pub drain_timeout_ms: u32,
-    /// Seconds until an idle flow expires; `null` uses the kernel's timeouts.
+    /// Seconds until an idle flow expires; `null` means five days for TCP and five minutes for UDP.
     pub idle_timeout_s: Option<u32>,
     /// `null`: an endpoint is ready as soon as it is programmed.
     pub health: Option<HealthCheck>,
@@ -98,6 +98,10 @@ pub struct ServiceEndpoint {
     pub weight: u16,
     /// Whether it receives new flows.
     pub state: BackendState,
+    /// Ports on which it refuses or ignores clients, such as `80/tcp`. There it receives no new flows while another
+    /// endpoint works.
+    #[serde(default)]
+    pub failing_ports: Vec<String>,
     /// Current flows; `null` if unknown.
     pub connections: Option<u64>,
     /// Traffic counters since it was attached; `null` if unknown.
@@ -211,13 +215,14 @@ pub fn port_warnings(row: &weft_model::Service, view: &weft_model::View) -> Vec<
         let concern = notices.filter(|notice| notice.service.is_none_or(|id| id == row.id));
         concern.map(|notice| Warning::of_notice(node, notice))
     });
-    let nowhere = row.ports.iter().filter_map(|port| Some((port, port.ip?)));
+    let nowhere =
+        weft_model::PortRange::split(&row.ports).filter_map(|range| Some((range, range.first.ip?)));
     let nowhere = nowhere.filter(|(_, ip)| !weft_model::is_of_a_node(view, *ip));
-    let nowhere = nowhere.map(|(port, ip)| {
+    let nowhere = nowhere.map(|(range, ip)| {
         let remedy = "give a node that address, or publish the port at another one";
         Warning::advised(
             None,
-            &Advice::new(Cause::PublishedPort, unassigned_address(ip, port), remedy),
+            &Advice::new(Cause::PublishedPort, unassigned_address(ip, range), remedy),
         )
     });
     let mut warnings: Vec<Warning> = told.chain(nowhere).collect();
@@ -226,12 +231,13 @@ pub fn port_warnings(row: &weft_model::Service, view: &weft_model::View) -> Vec<
     warnings
 }
 
-/// Describes a port published at an address that no node has.
-pub fn unassigned_address(ip: IpAddr, port: &weft_model::PublishedPort) -> String {
+/// Describes ports published at an address that no node has.
+pub fn unassigned_address(ip: IpAddr, range: weft_model::PortRange<'_>) -> String {
     format!(
         "no node has the address {ip}, so port {}/{} is unreachable there until a node gets the \
          address",
-        port.published, port.protocol
+        range.published(),
+        range.first.protocol
     )
 }
 
@@ -286,6 +292,7 @@ impl ServiceEndpoint {
             ipv6: row.ipv6,
             weight: row.weight,
             state: BackendState::of(row, view),
+            failing_ports: row.failing_ports().map(|port| port.to_string()).collect(),
             connections: numbers.as_ref().ok().map(|numbers| numbers.connections),
             totals: numbers.as_ref().ok().map(Totals::from),
             numbers_error: numbers.err(),

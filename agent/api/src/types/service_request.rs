@@ -25,8 +25,8 @@ pub struct ServiceCreateRequest {
     pub affinity: Affinity,
     /// Time for connection draining, in milliseconds. Default: 10000.
     pub drain_timeout_ms: Option<u32>,
-    /// Seconds until an idle flow expires; applies to new flows. Default: the kernel's timeouts, with at
-    /// least five days for established TCP connections.
+    /// Seconds until an idle flow expires; applies to new flows. Default: five days for TCP, and five minutes
+    /// for UDP.
     pub idle_timeout_s: Option<u32>,
     /// Without a health check, an endpoint is ready as soon as it is programmed.
     pub health: Option<HealthCheck>,
@@ -54,7 +54,7 @@ pub struct ServiceUpdateRequest {
     pub affinity: Option<Affinity>,
     /// See [`ServiceCreateRequest::drain_timeout_ms`].
     pub drain_timeout_ms: Option<u32>,
-    /// See [`ServiceCreateRequest::idle_timeout_s`]; 0 restores the kernel's timeouts.
+    /// See [`ServiceCreateRequest::idle_timeout_s`]; 0 restores the default.
     pub idle_timeout_s: Option<u32>,
     /// Changes the health check or adds one.
     pub health: Option<HealthUpdate>,

@@ -111,7 +111,7 @@ pub struct ServiceCreateArgs {
     /// Time for connection draining [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = value::drain_timeout)]
     pub drain_timeout: Option<Duration>,
-    /// Expiry of idle flows [default: the kernel's timeouts]
+    /// Expiry of idle flows [default: 5 days for TCP, 5m for UDP]
     #[arg(long, value_name = "DURATION", value_parser = value::idle_timeout)]
     pub idle_timeout: Option<Duration>,
     /// tcp:PORT, http:PORT/PATH or 'exec:COMMAND ARG..'
@@ -162,7 +162,7 @@ pub struct ServiceUpdateArgs {
     /// Time for connection draining
     #[arg(long, value_name = "DURATION", value_parser = value::drain_timeout)]
     pub drain_timeout: Option<Duration>,
-    /// Expiry of idle flows; 0s: the kernel's timeouts
+    /// Expiry of idle flows; 0s restores the default
     #[arg(long, value_name = "DURATION", value_parser = value::idle_timeout_or_none)]
     pub idle_timeout: Option<Duration>,
     /// none, tcp:PORT, http:PORT/PATH or 'exec:COMMAND ARG..'

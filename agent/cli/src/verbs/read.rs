@@ -4,8 +4,9 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 use weft_api::exit::CliError;
-use weft_api::types::{Endpoint, Network, Node, Port, PublishMode, Service};
+use weft_api::types::{Endpoint, Network, Node, PublishMode, Service};
 use weft_base::terminal;
+use weft_model::{PortRange, PublishedPort};
 
 use crate::args::{Format, InspectArgs, ListArgs};
 use crate::filter::{Filtered, selects};
@@ -208,6 +209,7 @@ impl Listed for Service {
     }
 
     fn cells(&self) -> Vec<String> {
+        let published = Vec::from_iter(self.ports.iter().cloned().map(PublishedPort::from));
         // `web:10.0.1.2,web:fd00::2`
         let networks = self.networks.iter().flat_map(|network| {
             let vips = network.vips().map(|vip| format!("{}:{vip}", network.name));
@@ -221,7 +223,7 @@ impl Listed for Service {
             self.scheduler.to_string(),
             format!("{}/{}", self.ready(), self.endpoints.len()),
             networks.collect::<Vec<_>>().join(","),
-            self.ports.iter().map(port).collect::<Vec<_>>().join(","),
+            Vec::from_iter(PortRange::split(&published).map(ports)).join(","),
         ]
     }
 
@@ -233,15 +235,18 @@ impl Listed for Service {
     }
 }
 
-/// Formats a port as `8080->80/tcp`, like Docker; adds `host` if not every host accepts connections.
-fn port(port: &Port) -> String {
+/// Formats ports as `8080->80/tcp`, like Docker; adds `host` if not every host accepts connections.
+fn ports(range: PortRange<'_>) -> String {
+    let port = range.first;
     let host = match port.mode {
         PublishMode::Ingress => "",
         PublishMode::Host => " (host)",
     };
     let arrow = format!(
         "{}->{}/{}{host}",
-        port.published, port.target, port.protocol
+        range.published(),
+        range.targets(),
+        port.protocol
     );
     match port.ip {
         None => arrow,

@@ -1,5 +1,6 @@
 //! Converts service requests of the API into commands.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use weft_api::lookup;
@@ -116,18 +117,26 @@ fn ports(
     add: Vec<Port>,
     remove: &[PortKey],
 ) -> Result<Vec<PublishedPort>, ApiError> {
-    let mut ports = row.ports.clone();
-    for key in remove {
-        let named =
-            |port: &PublishedPort| (port.published, port.protocol) == (key.published, key.protocol);
-        if !row.ports.iter().any(named) {
-            return Err(ApiError::not_found(format!(
-                "service `{}` does not publish {}/{}; 'weft service inspect {}' lists its ports",
-                row.name, key.published, key.protocol, row.name
-            )));
-        }
-        ports.retain(|port| !named(port));
+    let present: BTreeSet<_> = row
+        .ports
+        .iter()
+        .map(|port| (port.published, port.protocol))
+        .collect();
+    if let Some(key) = remove
+        .iter()
+        .find(|key| !present.contains(&(key.published, key.protocol)))
+    {
+        return Err(ApiError::not_found(format!(
+            "service `{}` does not publish {}/{}; 'weft service inspect {}' lists its ports",
+            row.name, key.published, key.protocol, row.name
+        )));
     }
+    let removed: BTreeSet<_> = remove
+        .iter()
+        .map(|key| (key.published, key.protocol))
+        .collect();
+    let mut ports = row.ports.clone();
+    ports.retain(|port| !removed.contains(&(port.published, port.protocol)));
     ports.extend(add.into_iter().map(PublishedPort::from));
     Ok(ports)
 }

@@ -283,7 +283,7 @@ pub(super) async fn new_warnings(
     row: &weft_model::Service,
     before: &PriorState,
 ) -> Result<Vec<Warning>, ApiError> {
-    let new = row.ports.iter().filter(|port| !before.ports.contains(port));
+    let new = PublishedPort::added(&before.ports, &row.ports);
     let mut new: Vec<Port> = new.map(Port::from).collect();
     if new.is_empty() {
         return Ok(Vec::new());

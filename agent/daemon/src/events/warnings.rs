@@ -104,8 +104,8 @@ fn addresses(
     };
     let mut events = Vec::new();
     for service in view.services.values() {
-        for port in &service.ports {
-            let Some(ip) = port.ip else {
+        for range in weft_model::PortRange::split(&service.ports) {
+            let Some(ip) = range.first.ip else {
                 continue;
             };
             let action = match (has(before, ip), has(now, ip)) {
@@ -121,7 +121,7 @@ fn addresses(
                 event,
                 Some(&service.name),
                 None,
-                &unassigned_address(ip, port),
+                &unassigned_address(ip, range),
             ));
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use weft_api::types::{Event, EventAction, EventType, FieldChange, Task};
 use weft_model::{
     BackendState, CaDigest, Change, Cluster, Endpoint, FloatingIp, HIDDEN_LABELS, Labels, Network,
-    Node, NodeStatus, Policy, PolicyId, Probe, PublishMode, PublishedPort, Revision, Service,
+    Node, NodeStatus, Policy, PolicyId, PortRange, Probe, PublishMode, Revision, Service,
     SourceMode, View,
 };
 
@@ -227,8 +227,14 @@ fn name<K: Ord, R: Row>(rows: &BTreeMap<K, Arc<R>>, id: K) -> Option<String> {
     rows.get(&id).map(|row| row.identity().0.clone())
 }
 
-fn port(port: &PublishedPort) -> String {
-    let mut text = format!("{}:{}/{}", port.published, port.target, port.protocol);
+fn ports(range: PortRange<'_>) -> String {
+    let port = range.first;
+    let mut text = format!(
+        "{}:{}/{}",
+        range.published(),
+        range.targets(),
+        port.protocol
+    );
     text.extend(port.ip.map(|ip| format!(",ip={ip}")));
     text.extend((port.mode != PublishMode::Ingress).then(|| format!(",mode={}", port.mode)));
     text.extend((port.source != SourceMode::Preserve).then(|| format!(",source={}", port.source)));
@@ -362,6 +368,7 @@ impl Row for Endpoint {
             ("name", self.name.clone()),
             ("aliases", list(aliases)),
             ("backend", list(self.service.map(|_| self.backend))),
+            ("failing-ports", list(self.failing_ports())),
             ("weight", self.weight.to_string()),
         ]
     }
@@ -384,7 +391,7 @@ impl Row for Service {
                         .filter_map(|on| name(&view.networks, on.network)),
                 ),
             ),
-            ("ports", list(self.ports.iter().map(port))),
+            ("ports", list(PortRange::split(&self.ports).map(ports))),
         ]
     }
 
