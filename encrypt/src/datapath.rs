@@ -111,6 +111,9 @@ pub struct PathState {
     /// Outgoing packets that could not be parsed, or had no peer as destination.
     #[serde(default)]
     pub rejected: RejectionCounters,
+    /// Packets that found no room on their way to or through the path.
+    #[serde(default)]
+    pub queues: QueueDrops,
     /// Opened packets that the kernel did not accept.
     #[serde(default)]
     pub undelivered: u64,
@@ -129,6 +132,18 @@ pub struct PathState {
     pub ports: BTreeMap<u32, PortState>,
     /// Reason why the path carries no traffic, if it carries none.
     pub error: Option<String>,
+}
+
+/// Packets dropped at the queues of a data path, for all peers together. [`RejectionCounters::crowded`] counts
+/// those of the backlog before sealing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueDrops {
+    /// Outgoing packets that the kernel dropped at the full queue of a device.
+    pub device_queue: u64,
+    /// Incoming datagrams that the kernel dropped at the full buffer of a socket.
+    pub receive_buffer: u64,
+    /// Incoming packets of flows that would have filled that buffer.
+    pub throttled: u64,
 }
 
 /// State of an inbound SA.

@@ -11,10 +11,6 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::sys;
 
-/// Receive buffer in bytes: about 0.5 ms of 10 Gbit/s in packets of 1,500 bytes, as the kernel counts them
-/// (it also doubles the requested size). Queued packets are already sealed and delay later ones, so an excess
-/// is better dropped by the sender before it seals.
-const RECEIVE_BUFFER: usize = 1 << 19;
 /// Send buffer in bytes.
 const SEND_BUFFER: usize = 2 << 20;
 /// Longest wait for space in the send buffer. Packets that still do not fit are dropped, as by the full queue
@@ -34,8 +30,12 @@ pub(crate) struct EspSocket {
 
 impl EspSocket {
     /// Opens `count` sockets in this thread's network namespace. The kernel distributes received flows among
-    /// them.
-    pub(crate) fn open(local: SocketAddr, count: usize) -> io::Result<Vec<Self>> {
+    /// them. It doubles `receive_buffer`, and counts one to two kilobytes for each datagram.
+    pub(crate) fn open(
+        local: SocketAddr,
+        count: usize,
+        receive_buffer: usize,
+    ) -> io::Result<Vec<Self>> {
         (0..count)
             .map(|_| {
                 let socket =
@@ -45,22 +45,22 @@ impl EspSocket {
                 }
                 socket.set_reuse_port(count > 1)?;
                 socket.bind(&local.into())?;
-                Self::with(socket)
+                Self::with(socket, receive_buffer)
             })
             .collect()
     }
 
     /// Continues with the socket of another process.
-    pub(crate) fn adopt(fd: OwnedFd) -> io::Result<Self> {
-        Self::with(Socket::from(fd))
+    pub(crate) fn adopt(fd: OwnedFd, receive_buffer: usize) -> io::Result<Self> {
+        Self::with(Socket::from(fd), receive_buffer)
     }
 
-    fn with(socket: Socket) -> io::Result<Self> {
+    fn with(socket: Socket, receive_buffer: usize) -> io::Result<Self> {
         let bytes = |bytes: usize| libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
         let fd = socket.as_fd();
         // Without the privilege in the initial user namespace, the sysctl limits apply.
-        if sys::force_buffer(fd, libc::SO_RCVBUFFORCE, bytes(RECEIVE_BUFFER)).is_err() {
-            socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
+        if sys::force_buffer(fd, libc::SO_RCVBUFFORCE, bytes(receive_buffer)).is_err() {
+            socket.set_recv_buffer_size(receive_buffer)?;
         }
         if sys::force_buffer(fd, libc::SO_SNDBUFFORCE, bytes(SEND_BUFFER)).is_err() {
             socket.set_send_buffer_size(SEND_BUFFER)?;
@@ -89,6 +89,13 @@ impl EspSocket {
 
     pub(crate) fn local(&self) -> SocketAddr {
         self.local
+    }
+
+    /// Returns how many datagrams the kernel has dropped at the full receive buffer, or for a wrong checksum.
+    /// Merged datagrams may count as one.
+    pub(crate) fn dropped(&self) -> u64 {
+        // Fails only before Linux 4.12.
+        sys::socket_drops(self.as_fd()).map_or(0, u64::from)
     }
 
     pub(crate) fn is_ipv4(&self) -> bool {

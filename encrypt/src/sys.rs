@@ -192,6 +192,24 @@ pub(crate) fn has_udp_gro(socket: BorrowedFd<'_>) -> bool {
     returned == 0 && value != 0
 }
 
+/// Returns the number of received packets that a socket has dropped (`SO_MEMINFO`).
+pub(crate) fn socket_drops(socket: BorrowedFd<'_>) -> io::Result<u32> {
+    const DROPS: usize = libc::SK_MEMINFO_DROPS as usize;
+    let mut values = [0_u32; DROPS + 1];
+    let mut length = size_of_val(&values) as libc::socklen_t;
+    // SAFETY: getsockopt writes at most that many bytes and their length, which live until the call returns.
+    result(unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_MEMINFO,
+            values.as_mut_ptr().cast(),
+            &raw mut length,
+        )
+    })?;
+    Ok(values[DROPS])
+}
+
 /// Set of numbered descriptors that reports the readable ones (epoll(7)). A closed descriptor leaves the set.
 #[derive(Debug)]
 pub(crate) struct Epoll(OwnedFd);

@@ -27,6 +27,7 @@
 #![expect(clippy::disallowed_methods, reason = "a data path does I/O")]
 
 mod backlog;
+mod device_drops;
 mod engine;
 mod error;
 mod hand_over;
@@ -38,12 +39,13 @@ mod probe;
 mod receive;
 mod tables;
 mod tap;
+mod throttle;
 mod transmit;
 
 pub use error::{PathError, StartError};
 pub use hand_over::{HandedOver, HandedOverState};
 pub use probe::probe_form;
-pub use tap::{IFNAME, PORT_IFNAME, TAP_QUEUE};
+pub use tap::{IFNAME, PORT_IFNAME};
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -53,6 +55,8 @@ use std::num::NonZero;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
+
+use weft_netns::Netns;
 
 use crate::datapath::{DeviceForm, PathSpec, PathState, SaName};
 use crate::esp::Spi;
@@ -75,9 +79,11 @@ const MOST_THREADS: usize = 16;
 /// Changes take effect before the call returns, and wait for one batch of packets at most.
 pub struct Userspace {
     shared: Arc<EngineState>,
-    threads: Vec<JoinHandle<(DeviceQueues, EspSocket)>>,
-    /// Number of sockets, one per thread.
-    sockets: usize,
+    threads: Vec<JoinHandle<DeviceQueues>>,
+    /// One socket per thread.
+    sockets: Vec<Arc<EspSocket>>,
+    /// Namespace of the sockets and the tunnel device.
+    netns: Netns,
     /// Serialises changes of the specification. It has the second address for which a failure was logged.
     changing: Mutex<Option<SocketAddr>>,
     /// Closed to end the threads.
@@ -112,11 +118,14 @@ impl Userspace {
             None => EngineResources::open(&spec, threads.clamp(1, MOST_THREADS))?,
             Some(from) => EngineResources::adopt(&spec, from)?,
         };
+        let netns =
+            Netns::current().map_err(|error| StartError::Thread(io::Error::other(error)))?;
         let (reader, writer) = io::pipe().map_err(StartError::Thread)?;
         let mut path = Self {
             shared: Arc::new(EngineState::new(tables)),
             threads: Vec::new(),
-            sockets: pairs.len(),
+            sockets: pairs.iter().map(|(_, socket)| Arc::clone(socket)).collect(),
+            netns,
             changing: Mutex::new(None),
             end: Some(writer),
         };
@@ -150,7 +159,7 @@ impl Userspace {
             tables.check(spec)?;
             tables.ports.needed(wanted)
         };
-        let made = PortSet::make(wanted, &needed, self.sockets);
+        let made = PortSet::make(wanted, &needed, self.sockets.len());
         let second = self.second_socket(spec, &mut failed);
         let gone = {
             let mut tables = self.shared.write();
@@ -174,7 +183,7 @@ impl Userspace {
         if let Some(open) = open.filter(|socket| socket.local() == local) {
             return Some(open);
         }
-        match EspSocket::open(local, 1) {
+        match EspSocket::open(local, 1, receive::RECEIVE_BUFFER) {
             Ok(mut sockets) => sockets.pop().map(Arc::new),
             Err(error) => {
                 if failed.replace(local) != Some(local) {
@@ -229,6 +238,8 @@ impl Userspace {
     /// Returns the current SAs and counters.
     pub fn state(&self) -> PathState {
         let mut state = self.shared.read().state(self.shared.now_ms());
+        state.queues.device_queue = self.dropped_by_devices();
+        state.queues.receive_buffer = self.dropped_by_sockets();
         // A thread ends by itself only if it panics.
         let ended = self.threads.iter().any(JoinHandle::is_finished);
         let ended = ended.then(|| "a thread of the data path stopped unexpectedly".to_owned());
@@ -236,11 +247,32 @@ impl Userspace {
         state
     }
 
+    fn dropped_by_devices(&self) -> u64 {
+        let tables = self.shared.read();
+        let form = tables.spec.form;
+        let sandboxes = tables.ports.sandboxes();
+        drop(tables);
+        match form {
+            DeviceForm::Vxlan => device_drops::read(&self.netns, IFNAME).unwrap_or(0),
+            DeviceForm::Port => sandboxes
+                .iter()
+                .filter_map(|sandbox| device_drops::read(&Netns::open(sandbox).ok()?, PORT_IFNAME))
+                .sum(),
+        }
+    }
+
+    fn dropped_by_sockets(&self) -> u64 {
+        let tables = self.shared.read();
+        let sockets = self.sockets.iter().chain(&tables.second);
+        sockets.map(|socket| socket.dropped()).sum()
+    }
+
     /// Stops the path, and returns its state and descriptors for the next process ([`HandedOver::new`]).
     /// Packets wait in the descriptors until then: for each thread, as many frames as the device's queue
     /// holds.
     pub fn hand_over(mut self) -> (HandedOverState, Vec<OwnedFd>) {
-        let (sources, sockets): (Vec<_>, Vec<_>) = self.stop().into_iter().unzip();
+        let sources = self.stop();
+        let sockets = self.sockets.drain(..).filter_map(Arc::into_inner);
         let mut tables = self.shared.write();
         let second = tables.second.take().and_then(Arc::into_inner);
         let mut state = HandedOverState::of(&tables);
@@ -251,12 +283,12 @@ impl Userspace {
         });
         let fds = taps
             .chain(std::mem::take(&mut tables.ports).into_queues())
-            .chain(sockets.into_iter().chain(second).map(OwnedFd::from));
+            .chain(sockets.chain(second).map(OwnedFd::from));
         (state, fds.collect())
     }
 
     /// Stops all threads: nothing is sealed or opened afterwards.
-    fn stop(&mut self) -> Vec<(DeviceQueues, EspSocket)> {
+    fn stop(&mut self) -> Vec<DeviceQueues> {
         self.shared.stop();
         self.end = None;
         let threads = self.threads.drain(..);

@@ -68,7 +68,6 @@ use weft_netns::Netns;
 use weft_netns::engine::{self, ApplyError, Session};
 use weft_netns::nft::{OwnedTable, TableError};
 
-pub use crate::userspace::TAP_QUEUE;
 use guard::GuardCounters;
 use kernel::Routing;
 pub use spec::{ALLOWED_MAX, HostSpec, Mode};

@@ -4,11 +4,11 @@
 use std::net::IpAddr;
 
 use weft_netns::Family;
-use weft_netns::engine::{Kind, Link, Objects, Setting};
+use weft_netns::engine::{Kind, Link, Objects, Setting, TAP_SETTINGS};
 use weft_netns::objects::{Route, RouteKind, RoutingRule, RuleAction, RuleSelector};
 
 use super::spec::HostSpec;
-use super::{PROTOCOL, ROUTE_TABLE, RULE_PRIORITY, TAP, TAP_ADDRESS, TAP_QUEUE};
+use super::{PROTOCOL, ROUTE_TABLE, RULE_PRIORITY, TAP, TAP_ADDRESS};
 
 /// Metric of the route to the device.
 const METRIC_DEVICE: u32 = 1;
@@ -42,12 +42,11 @@ pub(super) fn objects(spec: &HostSpec, families: &[Family], has_tap: bool) -> Ob
 fn tap(spec: &HostSpec) -> Link {
     let settings = [
         Setting::Mtu(spec.tap_mtu),
-        Setting::Queue(TAP_QUEUE),
         Setting::NoArp,
         Setting::NoLinkLocal,
         Setting::Up,
     ];
-    let mut tap = Link::new(Kind::Borrowed, settings);
+    let mut tap = Link::new(Kind::Borrowed, settings.into_iter().chain(TAP_SETTINGS));
     if spec.family() == Family::V4 {
         tap.settings.insert(Setting::LooseSources);
         tap.addresses.insert(IpAddr::V4(TAP_ADDRESS).into());

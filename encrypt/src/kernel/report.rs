@@ -73,6 +73,7 @@ impl KernelPathState {
         state.strays = strays(&counted);
         // All peers together: the policy blocks packets before any rule could count them by peer.
         state.no_key = counted("XfrmOutPolBlock");
+        state.queues.receive_buffer = self.steered.dropped();
         Ok(state)
     }
 

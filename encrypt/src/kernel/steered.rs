@@ -26,6 +26,8 @@ use crate::sys;
 /// Buffers filled at once, and the length that merged datagrams need.
 const BUFFERS: usize = 32;
 const BUFFER: usize = 65_535;
+/// Receive buffer of the relay. It is small, because nothing keeps a bulk flow from filling it.
+const RELAY_BUFFER: usize = 1 << 19;
 /// Time after a relayed datagram in which more may come. Probes of relayed pairs are more frequent.
 const RELAYED_MS: u64 = 60_000;
 
@@ -83,7 +85,9 @@ impl Steered {
             rules: Mutex::new(rules),
         };
         // Without it, the first specification opens a new one.
-        let relay = from.relay.and_then(|fd| EspSocket::adopt(fd).ok());
+        let relay = from
+            .relay
+            .and_then(|fd| EspSocket::adopt(fd, RELAY_BUFFER).ok());
         Ok(Self {
             shared: Arc::new(shared),
             relay: relay.map(Arc::new),
@@ -93,6 +97,11 @@ impl Steered {
 
     pub(super) fn steering(&self) -> MutexGuard<'_, Steering> {
         lock(&self.shared.steering)
+    }
+
+    /// Returns how many datagrams did not fit into the relay's receive buffer.
+    pub(super) fn dropped(&self) -> u64 {
+        self.relay.as_deref().map_or(0, EspSocket::dropped)
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -131,7 +140,8 @@ impl Steered {
 
     fn relay_port(&mut self, netns: &Netns, local: SocketAddr) -> io::Result<u16> {
         if self.relay.is_none() {
-            let opened = netns.run(|| EspSocket::open(SocketAddr::new(local.ip(), 0), 1));
+            let opened =
+                netns.run(|| EspSocket::open(SocketAddr::new(local.ip(), 0), 1, RELAY_BUFFER));
             self.relay = opened.map_err(io::Error::other)??.pop().map(Arc::new);
         }
         let relay = self.relay.as_ref().ok_or(io::ErrorKind::NotFound)?;

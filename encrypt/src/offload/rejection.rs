@@ -66,6 +66,24 @@ pub struct RejectionCounters {
 }
 
 impl RejectionCounters {
+    /// Returns the number of packets whose headers or length prevented sending them.
+    pub fn malformed(&self) -> u64 {
+        [
+            self.short_vnet,
+            self.bad_length,
+            self.not_ip,
+            self.outer_header,
+            self.bad_offload,
+            self.bad_checksum_offset,
+            self.unsegmentable,
+            self.too_many_segments,
+            self.too_long,
+            self.family,
+        ]
+        .iter()
+        .sum()
+    }
+
     /// Counts a packet.
     pub fn count(&mut self, cause: Rejection) {
         let counter = match cause {

@@ -125,6 +125,12 @@ impl Vnet {
     pub const fn is_super_packet(&self) -> bool {
         self.gso_type & !GSO_ECN != GSO_NONE
     }
+
+    /// Whether the packet consists of several TCP segments, in a tunnel or not.
+    pub const fn is_tcp_super_packet(&self) -> bool {
+        let modifiers = GSO_ECN | GSO_UDP_TUNNEL_IPV4 | GSO_UDP_TUNNEL_IPV6;
+        matches!(self.gso_type & !modifiers, GSO_TCPV4 | GSO_TCPV6)
+    }
 }
 
 #[cfg(test)]

@@ -5,19 +5,47 @@
 //! not for all earlier frames of a bulk flow. This is FQ-CoDel (RFC 8290) without CoDel. Frames of one flow
 //! keep their order.
 //!
-//! The number of waiting bytes is limited. An excess drops the oldest frame of the largest queue, which
-//! informs its sender soonest.
+//! Only bytes are limited, so a burst of small frames fits. A flow above its limit loses its oldest frame, which
+//! informs its sender soonest. Above the limit of all flows, the largest queue does.
 
 use std::collections::VecDeque;
 
-/// Number of queues. Flows that share a queue also share its turns.
-const QUEUES: usize = 256;
+/// Number of queues. Flows that share a queue also share its turns and limits.
+pub(super) const FLOWS: usize = 256;
 /// Bytes that a queue may send in one turn.
 const QUANTUM: i64 = 16 << 10;
-/// Limit for waiting bytes: a core forwards them in about 1.5 ms, and its cache holds them.
-const MOST_BYTES: usize = 3 << 19;
-/// Limit for waiting frames.
-pub(super) const MOST_FRAMES: usize = 256;
+/// Waiting bytes up to which streams lose nothing: a core forwards them in some milliseconds, and its cache
+/// holds them.
+const STANDING_BYTES: usize = 3 << 19;
+/// Bytes of a stream that may wait beyond that, so that many short transfers at once lose nothing.
+const STREAM_BYTES: usize = 256 << 10;
+/// Bytes of any other flow that may wait.
+pub(super) const BURST_BYTES: usize = 8 << 20;
+/// Limit for the memory of all waiting frames.
+const MOST_MEMORY: usize = 32 << 20;
+/// Memory of a frame besides its buffer: its place in a queue, and the allocator's header.
+const FRAME_OVERHEAD: usize = 128;
+/// Places that an idle queue keeps.
+const IDLE_PLACES: usize = 32;
+
+/// How a flow copes with loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FlowKind {
+    /// Bulk data of TCP, which fills any queue until it loses a packet, and repairs the loss.
+    Stream,
+    /// Anything else. A loss may be final, or cost a timeout.
+    Other,
+}
+
+/// Returns a number below [`FLOWS`] for a flow's hash.
+pub(super) fn flow_index(flow: u64) -> usize {
+    (flow >> (u64::BITS - FLOWS.ilog2())) as usize
+}
+
+/// Returns the hash of a flow with this number (Knuth's multiplicative hashing, golden ratio).
+pub(super) fn spread(number: impl Into<u64>) -> u64 {
+    number.into().wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
 
 /// A frame, with the data that the caller needs.
 #[derive(Debug)]
@@ -30,6 +58,12 @@ pub(super) struct QueuedFrame<T> {
     pub(super) length: usize,
 }
 
+impl<T> QueuedFrame<T> {
+    fn memory(&self) -> usize {
+        self.buffer.len() + FRAME_OVERHEAD
+    }
+}
+
 /// Waiting frames.
 #[derive(Debug)]
 pub(super) struct Backlog<T> {
@@ -38,7 +72,7 @@ pub(super) struct Backlog<T> {
     new: VecDeque<usize>,
     old: VecDeque<usize>,
     bytes: usize,
-    frames: usize,
+    memory: usize,
 }
 
 #[derive(Debug)]
@@ -60,23 +94,30 @@ impl<T> Backlog<T> {
             listed: false,
         };
         Self {
-            queues: std::iter::repeat_with(queue).take(QUEUES).collect(),
+            queues: std::iter::repeat_with(queue).take(FLOWS).collect(),
             new: VecDeque::new(),
             old: VecDeque::new(),
             bytes: 0,
-            frames: 0,
+            memory: 0,
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.frames == 0
+        self.memory == 0
     }
 
-    /// Adds a frame of the flow with this hash. Returns a frame that exceeds the limits, possibly this one.
-    pub(super) fn push(&mut self, flow: u64, frame: QueuedFrame<T>) -> Option<QueuedFrame<T>> {
-        let at = (flow >> (u64::BITS - QUEUES.ilog2())) as usize;
+    /// Adds a frame of the flow with this hash. Passes the frames that exceed the limits to `lose`, possibly
+    /// this one.
+    pub(super) fn push(
+        &mut self,
+        flow: u64,
+        kind: FlowKind,
+        frame: QueuedFrame<T>,
+        mut lose: impl FnMut(QueuedFrame<T>),
+    ) {
+        let at = flow_index(flow);
         self.bytes += frame.length;
-        self.frames += 1;
+        self.memory += frame.memory();
         let queue = &mut self.queues[at];
         queue.bytes += frame.length;
         queue.frames.push_back(frame);
@@ -85,10 +126,24 @@ impl<T> Backlog<T> {
             queue.credit = QUANTUM;
             self.new.push_back(at);
         }
-        let is_full = self.bytes > MOST_BYTES || self.frames > MOST_FRAMES;
-        let largest = || (0..QUEUES).max_by_key(|at| self.queues[*at].bytes);
-        let largest = is_full.then(largest).flatten()?;
-        self.take(largest)
+        while let Some(lost) = self.excess(at, kind).and_then(|at| self.take(at)) {
+            lose(lost);
+        }
+    }
+
+    /// Returns the queue that must lose a frame, after the queue `at` has got one of this kind.
+    fn excess(&self, at: usize, kind: FlowKind) -> Option<usize> {
+        let limit = match kind {
+            FlowKind::Stream if self.bytes > STANDING_BYTES => STREAM_BYTES,
+            _ => BURST_BYTES,
+        };
+        if self.queues[at].bytes > limit {
+            Some(at)
+        } else if self.memory > MOST_MEMORY {
+            (0..FLOWS).max_by_key(|at| self.queues[*at].bytes)
+        } else {
+            None
+        }
     }
 
     /// Returns the next frame to send.
@@ -108,6 +163,7 @@ impl<T> Backlog<T> {
             // An emptied queue waits for one more turn, or it would always count as new.
             if queue.frames.is_empty() && (!is_new || self.old.is_empty()) {
                 queue.listed = false;
+                queue.frames.shrink_to(IDLE_PLACES);
             } else {
                 queue.credit = (queue.credit + QUANTUM).min(QUANTUM);
                 self.old.push_back(at);
@@ -120,7 +176,7 @@ impl<T> Backlog<T> {
         let frame = queue.frames.pop_front()?;
         queue.bytes -= frame.length;
         self.bytes -= frame.length;
-        self.frames -= 1;
+        self.memory -= frame.memory();
         Some(frame)
     }
 }
@@ -145,15 +201,56 @@ mod tests {
         number << 56
     }
 
+    /// Returns the numbers of the lost frames.
+    fn push(
+        backlog: &mut Backlog<usize>,
+        flow: u64,
+        kind: FlowKind,
+        frame: QueuedFrame<usize>,
+    ) -> Vec<usize> {
+        let mut lost = Vec::new();
+        backlog.push(flow, kind, frame, |frame| lost.push(frame.origin));
+        lost
+    }
+
+    #[test]
+    fn burst_fits_up_to_its_bytes() {
+        let mut backlog = Backlog::new();
+        let fitting = BURST_BYTES / 1200;
+        let lost = (0..fitting + 2)
+            .flat_map(|number| push(&mut backlog, flow(1), FlowKind::Other, frame(number, 1200)));
+        assert_eq!(Vec::from_iter(lost), [0, 1]);
+    }
+
+    #[test]
+    fn memory_of_all_flows_is_limited() {
+        let mut backlog = Backlog::new();
+        let mut lost = 0;
+        for number in 0..1000 {
+            let long = QueuedFrame {
+                buffer: vec![0; LONG],
+                ..frame(number, LONG)
+            };
+            lost += push(
+                &mut backlog,
+                flow(number as u64 % 100),
+                FlowKind::Other,
+                long,
+            )
+            .len();
+        }
+        assert!(lost > 0 && backlog.memory <= MOST_MEMORY);
+    }
+
     #[test]
     fn small_frame_waits_for_one_frame() {
         let mut backlog = Backlog::new();
         for number in 0..20 {
-            assert!(backlog.push(flow(1), frame(number, LONG)).is_none());
+            assert!(push(&mut backlog, flow(1), FlowKind::Stream, frame(number, LONG)).is_empty());
         }
         assert_eq!(backlog.pop().unwrap().origin, 0);
         for ping in 1000..1010 {
-            assert!(backlog.push(flow(2), frame(ping, 98)).is_none());
+            assert!(push(&mut backlog, flow(2), FlowKind::Stream, frame(ping, 98)).is_empty());
             let next = [backlog.pop(), backlog.pop()].map(|frame| frame.unwrap().origin);
             assert!(next.contains(&ping), "{next:?} before {ping}");
         }
@@ -163,10 +260,10 @@ mod tests {
     fn bulk_flows_alternate() {
         let mut backlog = Backlog::new();
         for number in 0..10 {
-            assert!(backlog.push(flow(1), frame(number, LONG)).is_none());
+            assert!(push(&mut backlog, flow(1), FlowKind::Stream, frame(number, LONG)).is_empty());
         }
         for number in 100..110 {
-            assert!(backlog.push(flow(2), frame(number, LONG)).is_none());
+            assert!(push(&mut backlog, flow(2), FlowKind::Stream, frame(number, LONG)).is_empty());
         }
         let first: Vec<_> = (0..10).map(|_| backlog.pop().unwrap().origin).collect();
         let of_one = first.iter().filter(|number| **number < 100).count();
@@ -174,11 +271,12 @@ mod tests {
     }
 
     #[test]
-    fn longest_queue_drops_its_oldest() {
+    fn stream_loses_its_oldest() {
         let mut backlog = Backlog::new();
-        assert!(backlog.push(flow(2), frame(1000, 98)).is_none());
-        let lost = (0..60).filter_map(|number| backlog.push(flow(1), frame(number, LONG)));
-        let lost: Vec<_> = lost.map(|frame| frame.origin).collect();
+        assert!(push(&mut backlog, flow(2), FlowKind::Stream, frame(1000, 98)).is_empty());
+        let lost = (0..60)
+            .flat_map(|number| push(&mut backlog, flow(1), FlowKind::Stream, frame(number, LONG)));
+        let lost: Vec<_> = lost.collect();
         assert_eq!(lost, (0..lost.len()).collect::<Vec<_>>());
         assert!(lost.len() > 30);
         assert_eq!(backlog.pop().unwrap().origin, 1000);
@@ -200,10 +298,10 @@ mod tests {
             for (number, (of, length, pops)) in steps.into_iter().enumerate() {
                 let frame = QueuedFrame { origin: (of, number), buffer: Vec::new(), length };
                 pushed += 1;
-                if let Some(lost) = backlog.push(flow(of), frame) {
+                backlog.push(flow(of), FlowKind::Stream, frame, |lost| {
                     see(lost);
                     left += 1;
-                }
+                });
                 for frame in (0..pops).map_while(|_| backlog.pop()) {
                     see(frame);
                     left += 1;

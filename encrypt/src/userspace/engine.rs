@@ -95,7 +95,7 @@ impl AsFd for DeviceQueues {
 /// State of one thread.
 pub(super) struct Engine {
     pub(super) source: DeviceQueues,
-    pub(super) socket: EspSocket,
+    pub(super) socket: Arc<EspSocket>,
     /// Pipe that the controller closes to stop the thread.
     pub(super) end: PipeReader,
     /// Whether this thread sends the keepalives for all.
@@ -108,7 +108,7 @@ pub(super) struct Engine {
 
 impl Engine {
     pub(super) fn new(
-        (source, socket): (DeviceQueues, EspSocket),
+        (source, socket): (DeviceQueues, Arc<EspSocket>),
         end: PipeReader,
         first: bool,
         config: MergeConfig,
@@ -124,8 +124,8 @@ impl Engine {
         }
     }
 
-    /// Forwards until stopped, then returns its queues and socket.
-    pub(super) fn run(mut self, shared: &EngineState) -> (DeviceQueues, EspSocket) {
+    /// Forwards until stopped, then returns its queues.
+    pub(super) fn run(mut self, shared: &EngineState) -> DeviceQueues {
         let (mut tick_ms, mut spin) = (0, BusyPoll::new());
         let mut ready = Ready::ALL;
         while !shared.stopped.load(Relaxed) {
@@ -159,7 +159,7 @@ impl Engine {
         while self.transmit.has_more() {
             self.send(&shared.read(), shared.now_ms());
         }
-        (self.source, self.socket)
+        self.source
     }
 
     /// Forwards one batch in each direction that may have packets. Returns whether any arrived.
@@ -174,10 +174,13 @@ impl Engine {
         let mut any = false;
         if ready.socket {
             ready.socket = false;
-            for from in [&*socket].into_iter().chain(self.second.as_deref()) {
+            for from in [&**socket].into_iter().chain(self.second.as_deref()) {
                 let received = self.receive.forward(&tables, source, from, socket, now_ms);
                 ready.socket |= received == receive::BUFFERS;
                 any |= received > 0;
+            }
+            if !ready.socket {
+                self.receive.end_backlog();
             }
         }
         let transmit = &mut self.transmit;

@@ -12,6 +12,7 @@ use super::engine::DeviceQueues;
 use super::hand_over::HandedOver;
 use super::ports::PortSet;
 use super::probe;
+use super::receive::RECEIVE_BUFFER;
 use super::tables::DatapathTables;
 use super::tap::{PORT_LAYOUT, Tap};
 use super::{PathError, StartError};
@@ -24,7 +25,7 @@ const PEER_MAC: [u8; 6] = [0x02, 0x77, 0x66, 0xff, 0xff, 0xff];
 pub(super) struct EngineResources {
     pub(super) tables: DatapathTables,
     /// One pair per thread.
-    pub(super) pairs: Vec<(DeviceQueues, EspSocket)>,
+    pub(super) pairs: Vec<(DeviceQueues, Arc<EspSocket>)>,
     /// Configuration for merging packets.
     pub(super) config: MergeConfig,
 }
@@ -46,7 +47,7 @@ impl EngineResources {
             }
         }
         let local = SocketAddr::new(spec.local, spec.esp_port);
-        let sockets = EspSocket::open(local, threads);
+        let sockets = EspSocket::open(local, threads, RECEIVE_BUFFER);
         let sockets = sockets.map_err(|source| StartError::Socket { local, source })?;
         Self::of(spec, tables, taps, sockets)
     }
@@ -62,7 +63,7 @@ impl EngineResources {
         tables.want(spec, 0).map_err(StartError::HandOver)?;
         // Without it, the first specification opens a new one.
         tables.second = second
-            .and_then(|fd| EspSocket::adopt(fd).ok())
+            .and_then(|fd| EspSocket::adopt(fd, RECEIVE_BUFFER).ok())
             .map(Arc::new);
         if fds.is_empty() || fds.len() != threads * per_thread {
             return Err(StartError::HandOver(PathError::BadState));
@@ -82,7 +83,7 @@ impl EngineResources {
                 tables.ports = adopted.map_err(StartError::Thread)?;
             }
         }
-        let sockets: io::Result<_> = fds.map(EspSocket::adopt).collect();
+        let sockets: io::Result<_> = fds.map(|fd| EspSocket::adopt(fd, RECEIVE_BUFFER)).collect();
         let sockets = sockets.map_err(|source: io::Error| StartError::Socket {
             local: SocketAddr::new(spec.local, spec.esp_port),
             source,
@@ -128,7 +129,10 @@ impl EngineResources {
             sources.extend(of_ports);
         }
         Ok(Self {
-            pairs: sources.into_iter().zip(sockets).collect(),
+            pairs: sources
+                .into_iter()
+                .zip(sockets.into_iter().map(Arc::new))
+                .collect(),
             tables,
             config,
         })

@@ -7,12 +7,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
-use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::{LinkAttribute, LinkMessage};
-use weft_netns::rtnl::{Rtnl, RtnlRequest};
 use weft_netns::{NamespaceIdentity, Netns};
 
-use super::tap::{PORT_IFNAME, TAP_QUEUE, Tap};
+use super::tap::{PORT_IFNAME, Tap};
 use crate::datapath::{PortSpec, PortState};
 use crate::forwarding::{DropCounters, ForwardingTable, FrameDropReason, TableError};
 use crate::sys::Epoll;
@@ -145,21 +142,5 @@ pub(super) fn open(netns: &Netns, queues: usize) -> Result<(Vec<Tap>, bool), Str
     let opened = netns
         .run(|| Tap::open_port(queues))
         .map_err(|e| e.to_string())?;
-    let opened =
-        opened.map_err(|(step, e)| format!("cannot use TAP {PORT_IFNAME}: {step}: {e}"))?;
-    // The queue has the same length as in the other form.
-    let mut message = LinkMessage::default();
-    message.attributes = vec![
-        LinkAttribute::IfName(PORT_IFNAME.to_owned()),
-        LinkAttribute::TxQueueLen(TAP_QUEUE),
-    ];
-    let bound = RtnlRequest {
-        message: RouteNetlinkMessage::SetLink(message),
-        flags: 0,
-        tolerate: &[],
-    };
-    Rtnl::open(netns)?
-        .change(&bound)
-        .map_err(|e| format!("cannot limit the queue of TAP {PORT_IFNAME}: {e}"))?;
-    Ok(opened)
+    opened.map_err(|(step, e)| format!("cannot use TAP {PORT_IFNAME}: {step}: {e}"))
 }

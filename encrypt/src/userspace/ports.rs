@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -76,6 +77,12 @@ impl PortSet {
     pub(super) fn states(&self) -> BTreeMap<u32, PortState> {
         let states = self.ports.iter();
         states.map(|(vni, port)| (*vni, port.state())).collect()
+    }
+
+    /// Returns the sandboxes of the open ports.
+    pub(super) fn sandboxes(&self) -> Vec<PathBuf> {
+        let open = self.ports.values().filter(|port| port.device.is_some());
+        open.map(|port| port.spec.netns.clone()).collect()
     }
 
     /// Determines the missing parts of the wanted ports.

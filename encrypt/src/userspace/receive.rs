@@ -17,14 +17,20 @@ use crate::offload::{self, Coalescer, MergeConfig, OpenedPayload};
 use crate::outlet::{Outlet, Sockets};
 use crate::sa::InboundSaEntry;
 
+use super::backlog::{FlowKind, spread};
 use super::engine::DeviceQueues;
 use super::tables::{DatapathPeer, DatapathTables};
+use super::throttle::{Throttle, kind_of_frame, kind_of_sealed};
 use crate::socket::EspSocket;
+use crate::steering::Handled;
 
 /// Buffers filled at once, each with datagrams of one sender.
 pub(super) const BUFFERS: usize = 8;
 /// Length of a buffer: the kernel discards the excess (`UDP_GRO`).
 const BUFFER: usize = 65_535;
+
+/// Size of a socket's receive buffer, which the kernel doubles. It holds the bursts of several peers.
+pub(super) const RECEIVE_BUFFER: usize = 16 << 20;
 
 /// Length of an empty datagram (RFC 768): a test packet, or a keepalive from a peer with kernel ESP.
 const EMPTY: usize = 8;
@@ -35,6 +41,7 @@ pub(super) struct Receive {
     meta: [RecvMeta; BUFFERS],
     coalescer: Coalescer,
     outlet: Outlet,
+    throttle: Throttle,
 }
 
 impl Receive {
@@ -44,7 +51,13 @@ impl Receive {
             meta: [RecvMeta::default(); BUFFERS],
             coalescer: Coalescer::new(config),
             outlet: Outlet::default(),
+            throttle: Throttle::new(),
         }
+    }
+
+    /// Notes that the thread's sockets are empty.
+    pub(super) fn end_backlog(&mut self) {
+        self.throttle.reset();
     }
 
     /// Updates the hardware address of the tunnel device.
@@ -78,6 +91,7 @@ impl Receive {
             tables,
             coalescer: &mut self.coalescer,
             outlet: &mut self.outlet,
+            throttle: (filled == BUFFERS).then_some(&mut self.throttle),
             sockets: tables.sockets(own),
             now_ms,
             current: None,
@@ -134,6 +148,8 @@ struct Opener<'a> {
     tables: &'a DatapathTables,
     coalescer: &'a mut Coalescer,
     outlet: &'a mut Outlet,
+    /// Present while more datagrams may wait.
+    throttle: Option<&'a mut Throttle>,
     sockets: Sockets<'a>,
     now_ms: u64,
     current: Option<Current<'a>>,
@@ -148,6 +164,21 @@ struct Current<'a> {
 }
 
 impl Opener<'_> {
+    /// Returns whether a packet may pass, and otherwise counts it.
+    fn admits(
+        &mut self,
+        flow: u64,
+        length: usize,
+        kind: impl FnOnce() -> Option<FlowKind>,
+    ) -> bool {
+        let throttle = self.throttle.as_mut();
+        let is_admitted = throttle.is_none_or(|throttle| throttle.admits(flow, length, kind));
+        if !is_admitted {
+            self.tables.throttled.fetch_add(1, Relaxed);
+        }
+        is_admitted
+    }
+
     /// Handles a probe, or ESP for another host.
     fn steer(&mut self, from: SocketAddr, tos: u8, datagram: &[u8]) {
         // Other threads may wait for this SA.
@@ -156,6 +187,12 @@ impl Opener<'_> {
         let handled = steering.receive(self.now_ms, from, datagram);
         self.tables.follow(&mut steering);
         drop(steering);
+        if let (Handled::Forward(_), Some(spi)) = (&handled, datagram.first_chunk()) {
+            let flow = spread(u32::from_be_bytes(*spi));
+            if !self.admits(flow, datagram.len(), || Some(kind_of_sealed(datagram))) {
+                return;
+            }
+        }
         let is_taken = self.outlet.take(self.sockets, handled, datagram, tos);
         if !is_taken && !datagram.starts_with(&NON_ESP_MARKER) {
             self.tables.inbound.stray(PacketRefusal::UnknownSpi);
@@ -235,18 +272,32 @@ impl Opener<'_> {
             return;
         }
         let start = at.start + opened.payload.start;
-        let mut arrival = OpenedPayload {
+        let arrival = OpenedPayload {
             peer: peer.end,
             tos,
             inner,
             buffer,
             frame: start + frame.start..start + frame.end,
         };
+        self.deliver(arrival, bytes);
+    }
+
+    /// Passes an opened payload of the current SA to the coalescer.
+    fn deliver(&mut self, mut arrival: OpenedPayload, bytes: &mut [u8]) {
+        let tables = self.tables;
+        let frame = bytes.get(arrival.frame.clone()).unwrap_or_default();
+        if !self.admits(spread(arrival.inner.source), frame.len(), || {
+            kind_of_frame(frame)
+        }) {
+            return;
+        }
         if tables.spec.form == DeviceForm::Port && !decapsulate(tables, &mut arrival, bytes) {
             return;
         }
-        if self.coalescer.push(arrival, bytes).is_err() {
-            entry.refuse(PacketRefusal::BadInner);
+        if self.coalescer.push(arrival, bytes).is_err()
+            && let Some(current) = &mut self.current
+        {
+            current.entry.refuse(PacketRefusal::BadInner);
         }
     }
 }

@@ -32,6 +32,7 @@ pub(super) struct DatapathTables {
     rejected: Mutex<RejectionCounters>,
     pub(super) undelivered: AtomicU64,
     pub(super) no_port: AtomicU64,
+    pub(super) throttled: AtomicU64,
     /// Ports, including their specifications.
     pub(super) ports: PortSet,
     steering: Mutex<Steering>,
@@ -143,6 +144,7 @@ impl DatapathTables {
             rejected: Mutex::default(),
             undelivered: AtomicU64::new(0),
             no_port: AtomicU64::new(0),
+            throttled: AtomicU64::new(0),
             ports: PortSet::default(),
             steering: Mutex::default(),
             second: None,
@@ -323,6 +325,7 @@ impl DatapathTables {
             form: Some(self.spec.form),
             ..PathState::default()
         };
+        state.queues.throttled = self.throttled.load(Relaxed);
         let of_ports = state.ports.values();
         let of_ports: u64 = of_ports.map(|port| port.dropped.undelivered).sum();
         state.undelivered = self.undelivered.load(Relaxed) + of_ports;

@@ -13,10 +13,6 @@ use crate::sys::{self, flags};
 pub const IFNAME: &str = "wf-esp";
 /// Name of the device of [`DeviceForm::Port`](crate::datapath::DeviceForm::Port) in a network's sandbox.
 pub const PORT_IFNAME: &str = "esp0";
-/// Length of a device's queue, in packets. Filled with GSO packets it holds 3 MB, which one core forwards
-/// in 3 ms. Half of the round trips beside a bulk flow took 2.7 ms with a queue of 128, and 1.1 ms with 32.
-/// The queue must hold a burst of small packets, and packets that arrive while the process waits for a core.
-pub const TAP_QUEUE: u32 = 48;
 /// Longest frame, including its header: Ethernet and an IP packet of 65,535 bytes.
 pub(super) const LONGEST_READ: usize = VnetLayout::LONGEST + 14 + 65_535;
 /// Header before frames of ports: the default of a TAP.
@@ -98,7 +94,7 @@ impl Tap {
         Ok(Self(file))
     }
 
-    /// Reads a frame with its header; `WouldBlock` when there is none.
+    /// Reads a frame with its header; `WouldBlock` when there is none. The kernel discards what exceeds `buffer`.
     pub(super) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         (&self.0).read(buffer)
     }

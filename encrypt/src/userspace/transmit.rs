@@ -15,19 +15,22 @@ use crate::offload::vnet::{Vnet, VnetLayout};
 use crate::offload::{Rejection, SegmentedPacket};
 use crate::sys;
 
-use super::backlog::{Backlog, QueuedFrame};
+use super::backlog::{BURST_BYTES, Backlog, FlowKind, QueuedFrame, spread};
 use super::keepalive;
 use super::tables::{DatapathPeer, DatapathTables};
 use super::tap::{LONGEST_READ, Tap};
 use crate::socket::{EspSocket, LONGEST_SEND};
 
-/// Limit for frames read from a device at once: more than its queue holds.
-const MOST_READ: usize = 64;
+/// Limit for frames read from a device at once. It exceeds a batch, so that frames wait by flow instead of in
+/// the device.
+const MOST_READ: usize = 512;
+/// Size limit of the frames that wait in a copy instead of a whole buffer, exclusive.
+const SHORT_FRAME: usize = 16 << 10;
+/// Limit for unused buffers.
+const MOST_FREE: usize = 64;
 /// Limits of a batch, in bytes and frames. The thread reads nothing else while it sends one.
 const BATCH_BYTES: usize = 192 << 10;
 const BATCH_FRAMES: usize = 64;
-/// Multiplier that spreads a port over the bits of a hash (Knuth's multiplicative hashing, golden ratio).
-const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 /// ECN bits of the type of service (RFC 3168 section 5).
 const ECN: u8 = 3;
 
@@ -35,8 +38,7 @@ const ECN: u8 = 3;
 pub(super) struct Transmit {
     /// Waiting frames, with the VNI of their port.
     backlog: Backlog<u32>,
-    /// Unused buffers.
-    free: Vec<Vec<u8>>,
+    free: FreeBuffers,
     packets: Vec<u8>,
 }
 
@@ -44,7 +46,7 @@ impl Transmit {
     pub(super) fn new() -> Self {
         Self {
             backlog: Backlog::new(),
-            free: Vec::new(),
+            free: FreeBuffers::default(),
             packets: vec![0; LONGEST.max(LONGEST_SEND) + TAILROOM],
         }
     }
@@ -69,7 +71,7 @@ impl Transmit {
         });
     }
 
-    /// Reads frames from a device until its queue is empty. Returns their number.
+    /// Reads frames from a device into the backlog. Returns their number.
     fn take_in(
         &mut self,
         tables: &DatapathTables,
@@ -77,28 +79,47 @@ impl Transmit {
         origin: u32,
         flow: impl Fn(&[u8]) -> u64,
     ) -> io::Result<usize> {
+        let mut bytes = 0;
         for frames in 0..MOST_READ {
-            let mut buffer = self.free.pop().unwrap_or_else(|| vec![0; LONGEST_READ]);
-            let length = match tap.read(&mut buffer) {
+            // The device limits only the number of frames. Discarding long ones unread outpaces their senders.
+            let is_flooded = bytes > BURST_BYTES;
+            let room = if is_flooded {
+                SHORT_FRAME
+            } else {
+                LONGEST_READ
+            };
+            let mut buffer = self.free.take();
+            let length = match tap.read(&mut buffer[..room]) {
                 Ok(length) => length,
                 Err(error) => {
-                    self.free.push(buffer);
+                    self.free.put(buffer);
                     return match error.kind() {
                         io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => Ok(frames),
                         _ => Err(error),
                     };
                 }
             };
-            let flow = flow(buffer.get(..length).unwrap_or_default());
+            bytes += length;
+            if length < SHORT_FRAME {
+                let copy = buffer[..length].to_vec();
+                self.free.put(std::mem::replace(&mut buffer, copy));
+            } else if is_flooded {
+                tables.reject(Rejection::Crowded);
+                self.free.put(buffer);
+                continue;
+            }
+            let read = buffer.get(..length).unwrap_or_default();
+            let flow = flow(read);
+            let kind = kind(read);
             let frame = QueuedFrame {
                 origin,
                 buffer,
                 length,
             };
-            if let Some(lost) = self.backlog.push(flow, frame) {
+            self.backlog.push(flow, kind, frame, |lost| {
                 tables.reject(Rejection::Crowded);
-                self.free.push(lost.buffer);
-            }
+                self.free.put(lost.buffer);
+            });
         }
         Ok(MOST_READ)
     }
@@ -121,7 +142,7 @@ impl Transmit {
                 tables.reject(cause);
             }
             bytes += waiting.length;
-            self.free.push(waiting.buffer);
+            self.free.put(waiting.buffer);
             if bytes >= BATCH_BYTES {
                 break;
             }
@@ -158,8 +179,29 @@ fn flow(spec: &PathSpec, frame: &[u8]) -> u64 {
     spread(port.map_or(0, |port| u16::from_be_bytes(*port)))
 }
 
-fn spread(port: u16) -> u64 {
-    u64::from(port).wrapping_mul(SPREAD)
+/// Classifies a frame by its virtio header, whose layouts all start alike.
+fn kind(frame: &[u8]) -> FlowKind {
+    if Vnet::parse(frame, VnetLayout::Basic).is_ok_and(|(vnet, _)| vnet.is_tcp_super_packet()) {
+        FlowKind::Stream
+    } else {
+        FlowKind::Other
+    }
+}
+
+/// Unused buffers for the longest frame.
+#[derive(Default)]
+struct FreeBuffers(Vec<Vec<u8>>);
+
+impl FreeBuffers {
+    fn take(&mut self) -> Vec<u8> {
+        self.0.pop().unwrap_or_else(|| vec![0; LONGEST_READ])
+    }
+
+    fn put(&mut self, buffer: Vec<u8>) {
+        if buffer.len() == LONGEST_READ && self.0.len() < MOST_FREE {
+            self.0.push(buffer);
+        }
+    }
 }
 
 /// Seals the packets of one frame from the tunnel device.

@@ -62,7 +62,8 @@ fn device_carries_inner_port_traffic() {
     assert_eq!(reconciled(&mut host, &userspace()).ops, 0);
     let link = &ip_json(&pair.node, &["link", "show", "wf-esp"])[0];
     assert_eq!(link["mtu"], 1458);
-    assert_eq!(link["txqlen"], weft_encrypt::host::TAP_QUEUE);
+    assert_eq!(link["txqlen"], weft_netns::engine::TAP_QUEUE);
+    assert_eq!(link["qdisc"], "noqueue");
     let flags = link["flags"].to_string();
     assert!(
         flags.contains("NOARP") && flags.contains("\"UP\""),

@@ -13,10 +13,10 @@ use weft_encrypt::datapath::{
     DeviceForm, ESP_PORT, PathSpec, PeerSpec, PortSpec, RemoteSpec, SaName,
 };
 use weft_encrypt::esp::Spi;
-use weft_encrypt::host::TAP_QUEUE;
 use weft_encrypt::keys::{Epoch, SaKey};
 use weft_encrypt::rotation::{KeyId, SessionId};
 use weft_encrypt::userspace::{IFNAME, PORT_IFNAME, Userspace};
+use weft_netns::engine::TAP_QUEUE;
 use weft_test_netns::{DEADLINE, Ns, ip, join};
 
 use crate::translator::Translator;
@@ -34,8 +34,6 @@ pub(crate) struct Shape {
     pub(crate) underlay_mtu: u32,
     pub(crate) mtu: u32,
     pub(crate) threads: usize,
-    /// Length of the device's queue.
-    pub(crate) queue: u32,
     /// How each host exchanges frames with its containers.
     pub(crate) forms: [DeviceForm; 2],
 }
@@ -46,7 +44,6 @@ pub(crate) const V4: Shape = Shape {
     underlay_mtu: 1500,
     mtu: 1408,
     threads: 1,
-    queue: TAP_QUEUE,
     forms: [DeviceForm::Vxlan; 2],
 };
 
@@ -56,18 +53,11 @@ pub(crate) const V6: Shape = Shape {
     underlay_mtu: 1500,
     mtu: 1388,
     threads: 1,
-    queue: TAP_QUEUE,
     forms: [DeviceForm::Vxlan; 2],
 };
 
 /// Three threads, as on a machine with more cores than most test machines.
 pub(crate) const MANY: Shape = Shape { threads: 3, ..V4 };
-
-/// Three threads, and a queue that is long enough for a hand-over on slow machines.
-pub(crate) const PATIENT: Shape = Shape {
-    queue: 2000,
-    ..MANY
-};
 
 /// Both hosts with ports.
 pub(crate) const PORTS: Shape = Shape {
@@ -89,12 +79,6 @@ pub(crate) const PORTS_V6: Shape = Shape {
 pub(crate) const MANY_PORTS: Shape = Shape {
     forms: [DeviceForm::Port; 2],
     ..MANY
-};
-
-/// As [`PATIENT`].
-pub(crate) const PATIENT_PORTS: Shape = Shape {
-    forms: [DeviceForm::Port; 2],
-    ..PATIENT
 };
 
 pub(crate) const WIDE: Shape = Shape {
@@ -260,10 +244,9 @@ fn steer(host: &Host, shape: &Shape) {
 /// Adds the part that depends on the device.
 pub(crate) fn set_up(host: &Host, shape: &Shape) {
     let (family, around) = (family(host), if host.end.is_ipv4() { 50 } else { 70 });
-    let (mtu, queue) = (shape.mtu + around, shape.queue);
-    host.host(&format!(
-        "ip link set {IFNAME} up mtu {mtu} arp off txqueuelen {queue}"
-    ));
+    let mtu = shape.mtu + around;
+    lengthen_queue(&host.ns, IFNAME);
+    host.host(&format!("ip link set {IFNAME} up mtu {mtu} arp off"));
     let check = format!("ipv4/conf/{IFNAME}/rp_filter");
     host.ns.0.set_sysctl(&check, "2").unwrap();
     if host.end.is_ipv4() {
@@ -273,6 +256,11 @@ pub(crate) fn set_up(host: &Host, shape: &Shape) {
     host.host(&format!(
         "ip {family} route add default dev {IFNAME} table 4790 metric 1"
     ));
+}
+
+fn lengthen_queue(ns: &Ns, device: &str) {
+    succeed(ns, &format!("tc qdisc replace dev {device} root noqueue"));
+    succeed(ns, &format!("ip link set {device} txqueuelen {TAP_QUEUE}"));
 }
 
 fn family(host: &Host) -> &'static str {
@@ -308,11 +296,8 @@ pub(crate) fn bridge(host: &Host) {
 
 /// Configures the device in the sandbox, as the sandbox's owner does.
 pub(crate) fn set_up_port(host: &Host, shape: &Shape) {
-    let Shape { mtu, queue, .. } = shape;
-    if *queue != TAP_QUEUE {
-        let longer = format!("ip link set {PORT_IFNAME} txqueuelen {queue}");
-        succeed(&host.inside, &longer);
-    }
+    let mtu = shape.mtu;
+    lengthen_queue(&host.inside, PORT_IFNAME);
     let joined = format!("ip link set {PORT_IFNAME} up mtu {mtu} master vx0");
     succeed(&host.inside, &joined);
     // The bridge gets its carrier from the first port, and transmits after the kernel has processed this.

@@ -16,8 +16,8 @@ use weft_test_netns::ip;
 
 use crate::capture::{Capture, datagrams};
 use crate::lab::{
-    Host, INNER_PORT, MANY, MIXED, PATIENT, PATIENT_PORTS, Shape, V4, give_key, peers, run, set_up,
-    translated, until,
+    Host, INNER_PORT, MANY, MANY_PORTS, MIXED, Shape, V4, give_key, peers, run, set_up, translated,
+    until,
 };
 use crate::traffic::{PAUSE, exchange, stream};
 use crate::translator::OUTSIDE;
@@ -31,7 +31,7 @@ pub(crate) const TUNNELS: &[(&str, fn())] = &[
         rekeying_is_lossless(&MIXED);
     }),
     ("handover_loses_no_packet", || {
-        handover_is_lossless(&PATIENT);
+        handover_is_lossless(&MANY);
     }),
     ("removed_device_is_recreated", removed_device_returns),
     ("peer_behind_nat_is_found", peer_behind_nat),
@@ -39,7 +39,7 @@ pub(crate) const TUNNELS: &[(&str, fn())] = &[
 
 /// Cases for ports, on every kernel.
 pub(crate) const PORT_CASES: &[(&str, fn())] = &[("port_handover_loses_no_packet", || {
-    handover_is_lossless(&PATIENT_PORTS);
+    handover_is_lossless(&MANY_PORTS);
 })];
 
 /// Exchanges datagrams while `work` runs, and expects all of them to arrive.

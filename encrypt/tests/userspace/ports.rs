@@ -11,7 +11,6 @@ use std::sync::Arc;
 use socket2::Socket;
 use weft_encrypt::datapath::{DeviceForm, PathSpec, PortState};
 use weft_encrypt::forwarding::DropCounters;
-use weft_encrypt::host::TAP_QUEUE;
 use weft_encrypt::userspace::{PORT_IFNAME, probe_form};
 use weft_test_netns::{DEADLINE, Ns, tools};
 
@@ -79,8 +78,6 @@ fn port_changes() {
     let (left, right) = peers(&PORTS);
     assert_eq!(left.path().state().form, Some(DeviceForm::Port));
     exchange(&left, &right, 2, PAUSE, 100);
-    let shown = device(&right.inside).unwrap();
-    assert!(shown.contains(&format!("qlen {TAP_QUEUE}")), "{shown}");
 
     // Add a port whose sandbox does not exist yet.
     let other = Ns::new();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use weft_netns::engine::{Kind, Link, Objects, Place, Setting, State, Unavailable};
+use weft_netns::engine::{Kind, Link, Objects, Place, Setting, State, TAP_SETTINGS, Unavailable};
 use weft_netns::objects::Forward;
 use weft_netns::{EntryState, Family};
 
@@ -201,7 +201,11 @@ fn tunnel(sandbox: &mut Objects, id: &str, spec: &SandboxSpec, observed: &Observ
     for (way, device) in [first].into_iter().chain(spec.second).zip(names::VXLANS) {
         let (name, mut link) = match way.tunnel {
             Tunnel::Vxlan => (device, vxlan(id, spec, way, observed, remotes())),
-            Tunnel::Port if has_tap => (names::TAP, port(Kind::Tap, spec.mtu, id)),
+            Tunnel::Port if has_tap => {
+                let mut tap = port(Kind::Tap, spec.mtu, id);
+                tap.settings.extend(TAP_SETTINGS);
+                (names::TAP, tap)
+            }
             Tunnel::Port | Tunnel::Closed => continue,
         };
         if spec.second.is_some() {

@@ -260,6 +260,15 @@ fn a_tap() {
             assert_eq!(tap["linkinfo"]["info_slave_data"]["learning"], false);
             assert_eq!(tap["inet6_addr_gen_mode"], "none");
             assert_eq!(behind_tap().trim(), "1");
+            // An adopted device may have another queue.
+            sh(
+                &sandbox,
+                "ip link set esp0 txqueuelen 48 && tc qdisc replace dev esp0 root pfifo_fast",
+            );
+            assert!(pair.hosts[0].settle(&pair.spec(0)).await > 0);
+            let tap = link(&sandbox, "esp0");
+            assert_eq!(tap["txqlen"], weft_netns::engine::TAP_QUEUE);
+            assert_eq!(tap["qdisc"], "noqueue");
             // The program ends, and another one creates the device again.
             sh(&sandbox, "ip link del esp0");
             assert_eq!(pair.hosts[0].settle(&pair.spec(0)).await, 0);

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_encrypt::InboundCounters;
-use weft_encrypt::datapath::{PathState, PeerRoute, PortState};
+use weft_encrypt::datapath::{PathState, PeerRoute, PortState, QueueDrops};
+use weft_encrypt::offload::RejectionCounters;
 use weft_model::{NodeId, PathEnds, View};
 
 use super::{CleartextSelector, SelectedDatapath};
@@ -27,6 +28,12 @@ pub struct EncryptionReport {
     pub ports: BTreeMap<u32, PortState>,
     /// Packets without a matching security association.
     pub strays: InboundCounters,
+    /// Outgoing packets that the data path in user space did not seal.
+    pub rejected: RejectionCounters,
+    /// Packets dropped at its queues.
+    pub queues: QueueDrops,
+    /// Opened packets that the kernel did not accept.
+    pub undelivered: u64,
     /// Packets of networks whose port is not open.
     pub no_port: u64,
     /// Packets without a key, if the data path does not count them by peer.
@@ -47,6 +54,9 @@ impl Default for EncryptionReport {
             peers: BTreeMap::new(),
             ports: BTreeMap::new(),
             strays: InboundCounters::default(),
+            rejected: RejectionCounters::default(),
+            queues: QueueDrops::default(),
+            undelivered: 0,
             no_port: 0,
             no_key: 0,
             clear_dropped: (0, 0),
@@ -146,6 +156,9 @@ impl EncryptionReport {
     /// Copies the state of the data path.
     pub(super) fn take(&mut self, state: &PathState) {
         self.strays = state.strays;
+        self.rejected = state.rejected;
+        self.queues = state.queues;
+        self.undelivered = state.undelivered;
         self.no_port = state.no_port;
         self.no_key = state.no_key;
         self.ports.clone_from(&state.ports);

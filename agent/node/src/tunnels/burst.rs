@@ -91,7 +91,7 @@ impl Tunnels {
         let peers = peers.collect();
         let started = Instant::now();
         let mut reports = probe(&*sockets.bursts.lock().await, peers).await;
-        // A burst can overflow the queue of a busy host, so partial loss counts only if it repeats.
+        // A brief disturbance is no fault of the path, so partial loss counts only if it repeats.
         let lossy: BTreeMap<_, _> = reports
             .extract_if(.., |_, it| matches!(it.fault, Some(PathFault::Lossy(_))))
             .map(|(peer, it)| (peer, it.node))

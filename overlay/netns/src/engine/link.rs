@@ -98,6 +98,8 @@ pub enum Setting {
     GsoMaxSize(u32),
     /// Length of the transmit queue in packets.
     Queue(u32),
+    /// Has no queueing discipline (`noqueue`).
+    NoQdisc,
     /// Is a port of this bridge, or of none.
     Bridge(Option<String>),
     /// Resolves no neighbours.
@@ -135,6 +137,14 @@ pub enum Setting {
     /// Administratively up.
     Up,
 }
+
+/// Length of each queue of a TAP, in packets. It holds a burst until the reader gets a processor. The kernel
+/// has no limit in bytes, so the reader must apply one.
+pub const TAP_QUEUE: u32 = 20_000;
+
+/// Settings of a TAP's queues. A TAP drops packets instead of leaving them to a queueing discipline, and the
+/// default one would allocate three times this length for each of 256 possible queues.
+pub const TAP_SETTINGS: [Setting; 2] = [Setting::Queue(TAP_QUEUE), Setting::NoQdisc];
 
 /// Settings of IPv6. A link without it reports nothing about them, and needs no change.
 pub(super) const IPV6_SETTINGS: [Setting; 6] = [

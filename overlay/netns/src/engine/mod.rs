@@ -18,7 +18,7 @@ mod session;
 mod state;
 mod view;
 
-pub use link::{Kind, Link, SegmentDevice, Setting};
+pub use link::{Kind, Link, SegmentDevice, Setting, TAP_QUEUE, TAP_SETTINGS};
 pub use op::{Change, Op, RouteMode};
 pub use plan::{is_settled, plan};
 pub use reconcile::{ApplyError, Outcome, Reconciler, Step, reconcile};

@@ -12,6 +12,7 @@ use netlink_packet_route::link::{
     InfoData, InfoIpVlan, InfoKind, InfoMacVlan, InfoPortData, InfoPortKind, InfoVeth, InfoVlan,
     InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop,
 };
+use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage};
 
 use super::{Kind, Link, Place, SegmentDevice, Setting};
 use crate::rtnl::{RtnlError, RtnlRequest};
@@ -19,6 +20,8 @@ use crate::{Family, Netns};
 
 /// Outer hop limit of tunnels. Constant, so that it does not reveal the inner one.
 pub(super) const OUTER_TTL: u8 = 64;
+/// Kind of the queueing discipline of a link that has none.
+pub(super) const NO_QDISC: &str = "noqueue";
 
 /// Builds the request that creates a link, with those of its settings that need no further request. A veth pair
 /// needs [`create_veth`].
@@ -139,7 +142,18 @@ pub fn configure(
         }
     }
     let first = (!first.is_empty()).then(|| change(at(index, first)));
-    first.into_iter().chain(requests).collect()
+    // Before the length of the queue, for which the former discipline would allocate memory.
+    let unqueued = settings
+        .contains(&Setting::NoQdisc)
+        .then(|| remove_qdisc(index));
+    unqueued.into_iter().chain(first).chain(requests).collect()
+}
+
+fn remove_qdisc(index: u32) -> RtnlRequest {
+    let mut message = TcMessage::with_index(index.cast_signed());
+    message.header.parent = TcHandle::ROOT;
+    message.attributes = vec![TcAttribute::Kind(NO_QDISC.to_owned())];
+    RtnlRequest::replace(RouteNetlinkMessage::NewQueueDiscipline(message))
 }
 
 /// Returns the sysctls that implement a setting of a link, by path below `/proc/sys/net`.

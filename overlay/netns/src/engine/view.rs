@@ -9,7 +9,7 @@ use netlink_packet_route::link::{
 };
 
 use super::link::IPV6_SETTINGS;
-use super::requests::OUTER_TTL;
+use super::requests::{NO_QDISC, OUTER_TTL};
 use super::{Kind, Link, SegmentDevice, Setting};
 use crate::Family;
 use crate::objects::Mac;
@@ -104,6 +104,7 @@ impl LinkView {
             LinkAttribute::GsoMaxSegs(segments) => self.note(Setting::GsoMaxSegs(segments), true),
             LinkAttribute::GsoMaxSize(bytes) => self.note(Setting::GsoMaxSize(bytes), true),
             LinkAttribute::TxQueueLen(packets) => self.note(Setting::Queue(packets), true),
+            LinkAttribute::Qdisc(kind) => self.note(Setting::NoQdisc, kind == NO_QDISC),
             LinkAttribute::Address(bytes) => {
                 let mac = bytes.try_into().ok().map(|mac| Setting::Mac(Mac(mac)));
                 self.link.settings.extend(mac);
