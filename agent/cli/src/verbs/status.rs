@@ -285,6 +285,26 @@ fn protected(encryption: &EncryptionStatus) -> Table {
             heard.unwrap_or_else(|| "-".to_owned()),
         ]);
     }
+    // These packets are dropped before their peer is known.
+    let causes = ["device_queue", "send_queue", "receive_buffer", "throttled"];
+    let at_queues: u64 = causes
+        .iter()
+        .filter_map(|cause| encryption.strays.get(*cause))
+        .sum();
+    if at_queues > 0 {
+        let cells = [
+            "(queues)",
+            &path,
+            "-",
+            "-",
+            "-",
+            "-",
+            "-",
+            &at_queues.to_string(),
+            "-",
+        ];
+        table.row(cells.map(str::to_owned).into());
+    }
     table
 }
 

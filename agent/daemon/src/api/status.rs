@@ -80,7 +80,7 @@ pub(super) fn status(known: &LocalState<'_>, view: &View) -> Status {
             .chain(known.docker.warnings())
             .collect(),
         hung_engines: Vec::new(),
-        drops: drops(control, kernel),
+        drops: drops(control, kernel, encryption),
         certificate: certificate(control),
         dataplane: dataplane_status(dataplane),
         encryption: encryption_status(encryption, view),
@@ -194,7 +194,17 @@ pub(super) fn refusals(counters: &InboundCounters) -> impl Iterator<Item = (Stri
 
 /// Non-zero drop counters of packets without a known peer, by cause.
 pub(super) fn strays(report: &EncryptionReport) -> impl Iterator<Item = (String, u64)> + use<> {
-    let own = [("no_port", report.no_port), ("no_key", report.no_key)];
+    let own = [
+        ("no_port", report.no_port),
+        ("no_key", report.no_key),
+        ("no_peer", report.rejected.not_tunnel),
+        ("bad_frame", report.rejected.malformed()),
+        ("undelivered", report.undelivered),
+        ("device_queue", report.queues.device_queue),
+        ("send_queue", report.rejected.crowded),
+        ("receive_buffer", report.queues.receive_buffer),
+        ("throttled", report.queues.throttled),
+    ];
     let own = own.into_iter().filter(|(_, count)| *count > 0);
     refusals(&report.strays).chain(own.map(|(name, count)| (name.to_owned(), count)))
 }
@@ -296,7 +306,11 @@ fn peers(control: &ControlStatus, applied: &AppliedMap, view: &View) -> Vec<Peer
         .collect()
 }
 
-fn drops(control: &ControlStatus, kernel: &KernelState) -> BTreeMap<String, u64> {
+fn drops(
+    control: &ControlStatus,
+    kernel: &KernelState,
+    encryption: &EncryptionReport,
+) -> BTreeMap<String, u64> {
     let transport = &control.transport;
     let requests = &control.requests;
     [
@@ -314,6 +328,13 @@ fn drops(control: &ControlStatus, kernel: &KernelState) -> BTreeMap<String, u64>
         ("data_path_forwarded", kernel.guard_drops.forwarded),
         ("data_path_local", kernel.guard_drops.local),
         ("host_forwarding", kernel.forwarding_dropped),
+        ("encryption_device_queue", encryption.queues.device_queue),
+        ("encryption_send_queue", encryption.rejected.crowded),
+        (
+            "encryption_receive_buffer",
+            encryption.queues.receive_buffer,
+        ),
+        ("encryption_throttled", encryption.queues.throttled),
         ("kernel_repairs", kernel.repairs),
     ]
     .into_iter()
