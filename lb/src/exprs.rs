@@ -128,30 +128,35 @@ pub(crate) fn rewrite(family: Family, place: ServiceKeyKind) -> Vec<Expr> {
 
 /// `ct timeout set 0.0.0.0 . meta l4proto . 0 map @idle4`: the timeout of services without their own.
 pub(crate) fn usual_idle(family: Family) -> Vec<Expr> {
-    let protocol = address_slots(family);
-    vec![
-        Register::slot(0).constant(octets(family.unspecified())),
-        Register::slot(protocol).meta(MetaKey::L4PROTO),
-        Register::slot(protocol + 1).constant([0; 4]),
-        Expr::SetTimeout {
-            map: TableMap::Idles(family).name().to_owned(),
-            register: Register::slot(0),
-        },
-    ]
+    let address = Register::slot(0).constant(octets(family.unspecified()));
+    set_timeout(family, all_ports(family, address))
 }
 
 /// `ct timeout set ip daddr . meta l4proto . th dport map @idle4`, if the service has an idle timeout.
 pub(crate) fn idle(family: Family, place: ServiceKeyKind) -> Vec<Expr> {
-    let mut exprs = load_service(family, place);
-    if place == ServiceKeyKind::Address {
-        // Replaces the zero that stands for all protocols.
-        exprs.push(Register::slot(address_slots(family)).meta(MetaKey::L4PROTO));
-    }
-    exprs.push(Expr::SetTimeout {
+    let key = match place {
+        ServiceKeyKind::Address => all_ports(family, Register::slot(0).destination_address(family)),
+        ServiceKeyKind::Port | ServiceKeyKind::Local => load_service(family, place),
+    };
+    set_timeout(family, key)
+}
+
+/// Loads the key of a timeout for all ports of the packet's protocol.
+fn all_ports(family: Family, address: Expr) -> Vec<Expr> {
+    let protocol = address_slots(family);
+    vec![
+        address,
+        Register::slot(protocol).meta(MetaKey::L4PROTO),
+        Register::slot(protocol + 1).constant([0; 4]),
+    ]
+}
+
+fn set_timeout(family: Family, mut key: Vec<Expr>) -> Vec<Expr> {
+    key.push(Expr::SetTimeout {
         map: TableMap::Idles(family).name().to_owned(),
         register: Register::slot(0),
     });
-    exprs
+    key
 }
 
 /// `meta priority set 0`, through a free register slot.

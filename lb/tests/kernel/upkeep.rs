@@ -180,7 +180,12 @@ fn table_survives_its_agent() {
 pub(super) fn nft(ns: &Ns, arguments: &[&str]) -> String {
     let mut command = weft_test_netns::tools::command("nft");
     let output = ns.run(|| command.args(arguments).output()).expect("nft");
-    assert!(output.status.success(), "nft {arguments:?}: {output:?}");
+    // It reports a rule that it cannot print, but still succeeds.
+    let complains = String::from_utf8_lossy(&output.stderr).contains("Error");
+    assert!(
+        output.status.success() && !complains,
+        "nft {arguments:?}: {output:?}"
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
