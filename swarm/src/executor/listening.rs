@@ -213,6 +213,11 @@ impl ExpectedPorts {
     async fn open(&self, container: &Container) -> io::Result<BTreeSet<TargetPort>> {
         let mut open = BTreeSet::new();
         for protocol in [Protocol::Tcp, Protocol::Udp] {
+            // The kernel needs quadratic time to list the thousands of sockets of a media server.
+            if protocol == Protocol::Udp && self.ports.iter().all(|port| port.protocol != protocol)
+            {
+                continue;
+            }
             let path = format!("/proc/{}/net/{protocol}", container.state.pid);
             let v4 = tokio::fs::read_to_string(&path).await?;
             let v6 = tokio::fs::read_to_string(path + "6").await;
