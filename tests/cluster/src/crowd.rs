@@ -94,7 +94,7 @@ pub fn followers(cluster: &Cluster, hosts: impl IntoIterator<Item = usize>) -> R
     hosts.into_iter().map(count).collect()
 }
 
-/// Returns a metric without labels, of an agent that serves them at 127.0.0.1:9100.
+/// Returns a series of the metrics of an agent that serves them at 127.0.0.1:9100.
 pub fn metric(cluster: &Cluster, host: usize, name: &str) -> Result<usize> {
     const FETCH: &str = r"exec 3<>/dev/tcp/127.0.0.1/9100 &&
         printf 'GET /metrics HTTP/1.1

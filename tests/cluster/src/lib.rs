@@ -3,6 +3,7 @@
 
 pub mod api;
 pub mod backend;
+pub mod burst;
 pub mod capture;
 pub mod cluster;
 pub mod conform;

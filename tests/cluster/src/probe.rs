@@ -101,6 +101,10 @@ fn dispatch(args: &[&str]) -> Result<()> {
         ["outage", to, port] => {
             crate::floating::outage(SocketAddr::new(to.parse()?, port.parse()?))
         }
+        ["burst", to, count, length, flows] => {
+            crate::burst::send(to.parse()?, count.parse()?, length.parse()?, flows.parse()?)
+        }
+        ["count", port] => crate::burst::count(port.parse()?),
         ["marker", args @ ..] => crate::marker::main(args),
         ["reach"] => crate::reach::main(),
         ["serve-all", name] => crate::reach::serve(name),

@@ -157,8 +157,7 @@ fn all_answer(held: &mut [Talk]) -> Result<()> {
     Ok(())
 }
 
-/// On a busy machine, a full queue may drop a packet, which one retransmission repairs.
 fn unharmed(report: &PingReport) -> Result<()> {
     ensure!(report.received > 100, "{report:?}");
-    steady(report, 1)
+    steady(report, 0)
 }

@@ -60,8 +60,7 @@ pub(crate) fn replaced_under_load_with(agent_args: &[&str]) -> Result<()> {
             peers(&cluster, host)?
         );
     }
-    // Full queues may drop packets, as on any link; key changes must not.
-    steady(&report, report.sent / 50)?;
+    steady(&report, 0)?;
     sealed(watch)
 }
 
@@ -133,8 +132,7 @@ pub(crate) fn another_program_with(agent_args: &[&str]) -> Result<()> {
     let _ = std::fs::remove_dir_all(&dir);
     outcome?;
     for ping in pings {
-        // A queue that is full during the upgrade may drop packets, which one retransmission repairs.
-        steady(&ping.finish()?, 2)?;
+        steady(&ping.finish()?, 0)?;
     }
     sealed(watch)
 }

@@ -1,6 +1,7 @@
 //! Encrypted networks: underlay traffic, keys and failures.
 
 mod bridge_ports;
+mod bursts;
 mod keys;
 mod networks;
 pub(crate) mod ports;
@@ -12,6 +13,7 @@ mod wire;
 /// Test cases of this folder.
 pub(crate) const CASES: &[&[crate::Case]] = &[
     bridge_ports::CASES,
+    bursts::CASES,
     keys::CASES,
     networks::CASES,
     ports::CASES,

@@ -151,8 +151,7 @@ impl Web {
         })
     }
 
-    /// Waits until ten pings in a row succeed. On a busy machine, the data path's queue is full at
-    /// times; other tests check for lost pings.
+    /// Waits until ten pings in a row succeed.
     fn reaches(&self) -> Result<()> {
         let spec = PingSpec {
             timeout_ms: 1_000,

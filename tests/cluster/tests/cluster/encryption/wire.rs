@@ -208,7 +208,6 @@ pub(crate) fn nothing_is_in_clear_with(agent_args: &[&str]) -> Result<()> {
     let sealed = Sealed::open(2, agent_args)?;
     let cluster = &sealed.cluster;
     let taps = [1, 2].map(|host| Wiretap::start(cluster, host, "eth0", &[PING, TRANSFER]));
-    // No transfer at the same time: it would fill queues until packets are dropped.
     let endless = PingSpec::once(sealed.containers[1]).endless(10_000);
     let pings = cluster.host(1)?.start_ping(Some("c1.web"), &endless)?;
     sealed.keys_change_and_agents_die()?;
