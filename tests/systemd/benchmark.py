@@ -1,4 +1,4 @@
-"""Compares how fast weft and a real Swarm start tasks, in turn on the same three engines.
+"""Compares how fast weft and a real Swarm start and update tasks, in turn on the same three engines.
 
 Both have three managers and default settings, and get the same requests. The image is named by its ID, so neither
 pulls. A time ends when the API lists the tasks as running; the engines must then confirm that.
@@ -22,7 +22,14 @@ from hosts import Failure, Host, eventually
 ROUNDS = int(os.environ.get("WEFT_ROUNDS", "9"))
 SOCKETS = {"weft": "/run/weft/docker.sock", "Swarm": "/run/docker.sock"}
 REPLICAS = 20
-MEASURES = ["create until running", "container killed until its replacement runs", f"scale from 1 to {REPLICAS}"]
+UPDATED = 3
+MODES = ["vip", "dnsrr"]
+MEASURES = [
+    "create until running",
+    "container killed until its replacement runs",
+    f"scale from 1 to {REPLICAS}",
+    *(f"update {UPDATED} idle replicas, `{mode}`" for mode in MODES),
+]
 
 
 def request(host: Host, place: str, method: str, path: str, body: object = None) -> Any:
@@ -78,9 +85,26 @@ class System:
         update = f"{path}/update?version={service['Version']['Index']}"
         scale = self.timed(lambda: self.call("POST", update, service["Spec"]), REPLICAS, set())
 
-        self.rounds.append([create, replace, scale])
-        self.fresh.report(f"{self.name}: {create:.2f} s, {replace:.2f} s, {scale:.2f} s; load {os.getloadavg()[0]:.1f}")
-        self.call("DELETE", path)
+        self.remove()
+        times = [create, replace, scale, *(self.update(template, mode) for mode in MODES)]
+        self.rounds.append(times)
+        listed = ", ".join(f"{seconds:.2f} s" for seconds in times)
+        self.fresh.report(f"{self.name}: {listed}; load {os.getloadavg()[0]:.1f}")
+
+    def update(self, template: dict[str, Any], mode: str) -> float:
+        path = f"/services/{self.service}"
+        replicas = {"Replicated": {"Replicas": UPDATED}}
+        spec = {"Name": self.service, "TaskTemplate": template, "Mode": replicas, "EndpointSpec": {"Mode": mode}}
+        self.timed(lambda: self.call("POST", "/services/create", spec), UPDATED, set())
+        service = self.call("GET", path)
+        service["Spec"]["TaskTemplate"]["ForceUpdate"] = 1
+        update = f"{path}/update?version={service['Version']['Index']}"
+        seconds = self.timed(lambda: self.call("POST", update, service["Spec"]), UPDATED, self.running())
+        self.remove()
+        return seconds
+
+    def remove(self) -> None:
+        self.call("DELETE", f"/services/{self.service}")
         empty = '[ -z "$(docker ps --all --quiet)" ]'
         eventually("the containers are removed", lambda: [host.sh(empty) for host in self.fresh.hosts])
 

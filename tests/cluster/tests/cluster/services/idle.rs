@@ -9,6 +9,8 @@ use weft_cluster_tests::talk::Talk;
 cases![
     connection_survives_20_idle_minutes,
     idle_timeout_applies_on_every_hop,
+    udp_flow_outlasts_keepalives,
+    half_closed_connection_lasts,
 ];
 
 const PORT: u16 = 80;
@@ -121,6 +123,56 @@ fn idle_timeout_applies_on_every_hop() -> Result<()> {
             ensure!(most.is_some_and(|left| *left >= 431_000), "{left:?} s left");
             Ok(())
         })?;
+    }
+    Ok(())
+}
+
+fn udp_flow_outlasts_keepalives() -> Result<()> {
+    let (cluster, vip) = web("")?;
+    let mut flows = [
+        cluster.client(OUTSIDE).hold_udp(ENTRY, PUBLISHED)?,
+        cluster.client_in(1, "c1.app").hold_udp(&vip, PORT)?,
+    ];
+    all_answer(&mut flows)?;
+    are_left(&cluster, 200..=300)
+}
+
+fn half_closed_connection_lasts() -> Result<()> {
+    const CLIENT: &str = "import socket, sys, time
+server = socket.create_connection((sys.argv[1], int(sys.argv[2])))
+server.shutdown(socket.SHUT_WR)
+time.sleep(600)";
+    let (cluster, vip) = web("")?;
+    // The server's kernel acknowledges the end of a request, and the program does not close its own direction.
+    let stop = "kill -STOP $(pgrep -f 'serve b2 8[0]$')";
+    cluster.sh(2, &["sh", "-ec", stop])?;
+    let python = ["/usr/bin/python3", "-c", CLIENT];
+    let _clients = [
+        cluster.spawn(
+            OUTSIDE,
+            &[&python[..], &[ENTRY, &PUBLISHED.to_string()]].concat(),
+        )?,
+        cluster.spawn(
+            1,
+            &[
+                &["weft", "exec", "c1.app", "--"][..],
+                &python,
+                &[&vip, &PORT.to_string()],
+            ]
+            .concat(),
+        )?,
+    ];
+    eventually("both requests have ended", || {
+        let sockets = cluster.weft(2, "exec b2.app -- ss -Htn state close-wait")?;
+        ensure!(sockets.lines().count() == 2, "{sockets}");
+        Ok(())
+    })?;
+    for (hop, client, port) in hops(&cluster) {
+        let left = client.flows(port)?;
+        ensure!(
+            left.iter().any(|left| *left > USUAL - 1000),
+            "{hop}: {left:?} s left"
+        );
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 mod client_subnets;
 mod egress;
 mod endpoint_update;
+mod failing;
 mod firewalls;
 mod health;
 mod hooks;
@@ -14,10 +15,12 @@ mod lifecycle;
 mod port_obstacles;
 mod proxy;
 mod published;
+mod ranges;
 pub(crate) mod replacement;
 mod schedulers;
 mod settings;
 pub(crate) mod site;
+mod spread;
 mod statistics;
 pub(crate) mod vip;
 
@@ -26,6 +29,7 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     client_subnets::CASES,
     egress::CASES,
     endpoint_update::CASES,
+    failing::CASES,
     firewalls::CASES,
     health::CASES,
     hooks::CASES,
@@ -37,9 +41,11 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     port_obstacles::CASES,
     proxy::CASES,
     published::CASES,
+    ranges::CASES,
     replacement::CASES,
     schedulers::CASES,
     settings::CASES,
+    spread::CASES,
     statistics::CASES,
     vip::CASES,
 ];

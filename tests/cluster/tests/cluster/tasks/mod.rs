@@ -11,9 +11,12 @@ mod differential;
 mod endings;
 mod images;
 mod membership;
+mod multicast;
 mod placement;
 mod policy;
+mod programs;
 mod reach;
+mod readiness;
 mod recovery;
 mod releases;
 mod rollout;
@@ -32,6 +35,9 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     releases::CASES,
     copies::CASES,
     traffic::CASES,
+    programs::CASES,
+    readiness::CASES,
+    multicast::CASES,
     placement::CASES,
     policy::CASES,
     damage::CASES,
