@@ -77,5 +77,7 @@ export function published(service) {
   }
   /** @param {number} first @param {number} count */
   const span = (first, count) => (count > 1 ? `${first}-${first + count - 1}` : first);
-  return ranges.map(({ first, count }) => `${span(first.published, count)} → ${span(first.target, count)}/${first.protocol}`).join(", ");
+  return ranges
+    .map(({ first, count }) => `${span(first.published, count)} → ${span(first.target, count)}/${first.protocol}`)
+    .join(", ");
 }

@@ -1,7 +1,7 @@
 """Opens flows one after the other, and prints the name of the server that answers each.
 
-Arguments: tcp or udp, the server's address and port, the first source port, the flows of each client, and the clients. A client
-is the name of a network namespace, or a source address.
+Arguments: tcp or udp, the server's address and port, the first source port, the flows of each client, and the clients.
+A client is the name of a network namespace, or a source address.
 """
 
 import ctypes

@@ -1,4 +1,7 @@
-"""`serve FIRST LAST` answers on these UDP ports with the port's number. `ask HOST FIRST LAST` prints the wrong answers."""
+"""`serve FIRST LAST` answers on these UDP ports with the port's number.
+
+`ask HOST FIRST LAST` prints the wrong answers.
+"""
 
 import resource
 import selectors
