@@ -218,7 +218,11 @@ fn invalid_ports(cluster: &Cluster) -> Result<()> {
         // Ports that the cluster itself needs.
         (&["2377:80/udp"], 1, &["2377/udp", "control plane"]),
         (&["4789:80/udp"], 1, &["4789/udp", "tunnels"]),
-        (&["1-1024:1-1024", "2000:80"], 1, &["1025", "1024"]),
+        (
+            &["10000-26999:10000-26999", "2000:80"],
+            1,
+            &["17001", "17000"],
+        ),
         (&["target=80,source=proxy-v2,protocol=udp"], 2, &["TCP"]),
     ];
     lines.extend(
