@@ -12,9 +12,9 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
-use weft_lb::flows::Flows;
+use weft_lb::flows::{FlowCounts, Flows};
 use weft_lb::least_conn;
-use weft_lb::spec::{Backend, Scheduler, ServiceKey, VirtualService};
+use weft_lb::spec::{Address, Backend, Scheduler, ServiceKey, VirtualService};
 use weft_netns::NamespaceIdentity;
 use weft_overlay::NetnsRef;
 
@@ -35,8 +35,9 @@ pub(super) enum BalancingNamespace {
     Container(NamespaceIdentity),
 }
 
-/// Flows of each backend over all services.
-pub(super) type BackendLoad = BTreeMap<Backend, u64>;
+/// Flows of each backend over all ports of an address. A node's published ports thus ignore the flows that other nodes
+/// pass on to it. It sees those only for its own backends, which would seem busier than the others.
+pub(super) type BackendLoad = BTreeMap<Address, BTreeMap<Backend, u64>>;
 
 /// Loads by the namespace in which they were counted.
 pub(super) type ByPlace = BTreeMap<BalancingNamespace, BackendLoad>;
@@ -113,7 +114,12 @@ impl Drop for Loads {
 }
 
 /// Sets the weights of a `least-conn` service according to the loads.
-pub(super) fn set_weights(service: &mut VirtualService, load: Option<&BackendLoad>) {
+pub(super) fn set_weights(
+    key: &ServiceKey,
+    service: &mut VirtualService,
+    load: Option<&BackendLoad>,
+) {
+    let load = load.and_then(|load| load.get(&key.address));
     if let (Scheduler::LeastConnections, Some(load)) = (service.scheduler, load) {
         service.backends = least_conn::weights(load, &service.backends);
     }
@@ -177,16 +183,30 @@ fn count_at(
     let netns = site.open().map_err(|unopened| unopened.to_string())?;
     let mut flows = Flows::open(&netns).map_err(|error| error.to_string())?;
     let counts = flows.count(services).map_err(|error| error.to_string())?;
+    Ok(sum_ports(counts))
+}
+
+fn sum_ports(counts: FlowCounts) -> BackendLoad {
     let mut load = BackendLoad::new();
-    for (backend, flows) in counts.into_values().flatten() {
-        *load.entry(backend).or_default() += flows;
+    for (key, backends) in counts {
+        let sums = load.entry(key.address).or_default();
+        for (backend, flows) in backends {
+            *sums.entry(backend).or_default() += flows;
+        }
     }
-    Ok(load)
+    load
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_lb::spec::{Family, ServicePorts};
+
     use super::*;
+
+    const ENTRY: ServiceKey = ServiceKey {
+        address: Address::Local(Family::V4),
+        ports: ServicePorts::All,
+    };
 
     fn service(scheduler: Scheduler) -> VirtualService {
         let backend = |last| (backend(last), 2);
@@ -207,17 +227,32 @@ mod tests {
 
     #[test]
     fn only_least_conn_services_are_weighted() {
-        let load = BackendLoad::from([(backend(1), 50)]);
+        let load = sum_ports([(ENTRY, [(backend(1), 50)].into())].into());
         for scheduler in [Scheduler::Random, Scheduler::LeastConnections] {
             let mut weighed = service(scheduler);
-            set_weights(&mut weighed, None);
+            set_weights(&ENTRY, &mut weighed, None);
             assert_eq!(weighed, service(scheduler));
-            set_weights(&mut weighed, Some(&load));
+            set_weights(&ENTRY, &mut weighed, Some(&load));
             let weights: Vec<u16> = weighed.backends.into_values().collect();
             match scheduler {
                 Scheduler::LeastConnections => assert_eq!(weights, [1, 16]),
                 _ => assert_eq!(weights, [2, 2]),
             }
         }
+    }
+
+    #[test]
+    fn flows_from_other_nodes_do_not_count_at_the_entry() {
+        let mesh = ServiceKey {
+            address: Address::Vip([10, 0, 0, 2].into()),
+            ..ENTRY
+        };
+        let counts = [
+            (ENTRY, [(backend(1), 50), (backend(2), 50)].into()),
+            (mesh, [(backend(1), 100)].into()),
+        ];
+        let mut weighed = service(Scheduler::LeastConnections);
+        set_weights(&ENTRY, &mut weighed, Some(&sum_ports(counts.into())));
+        assert_eq!(weighed.backends[&backend(1)], weighed.backends[&backend(2)]);
     }
 }

@@ -149,6 +149,7 @@ impl ContainerPlanner<'_> {
             let mut changes = Changes::from([(services::key(vip), None)]);
             for (key, mut service) in services::container_service(view, index, &container, vip) {
                 loads::set_weights(
+                    &key,
                     &mut service,
                     loads.get(&BalancingNamespace::Container(place)),
                 );
@@ -189,8 +190,8 @@ impl ContainerPlanner<'_> {
             return spec;
         }
         let mut own = Spec::clone(&spec);
-        for service in own.values_mut() {
-            loads::set_weights(service, load);
+        for (key, service) in &mut own {
+            loads::set_weights(key, service, load);
         }
         Arc::new(own)
     }

@@ -225,8 +225,8 @@ impl PublishedPorts {
 
     fn weighed(&self, load: Option<&BackendLoad>) -> Spec {
         let mut weighed = self.by_load.clone();
-        for service in weighed.values_mut() {
-            loads::set_weights(service, load);
+        for (key, service) in &mut weighed {
+            loads::set_weights(key, service, load);
         }
         weighed
     }
