@@ -94,7 +94,7 @@ pub(crate) fn pick(
 }
 
 /// Counts through the slots, beginning with `first`. A counter always starts at 0, and rules cannot calculate. So one
-/// counter covers the slots from `first` on, another those before it, and a third tells whose turn it is.
+/// counter covers the slots from `first` on, another those before it, and a third selects one of the two.
 fn turns(slots: u32, first: u32, register: Register) -> Vec<Vec<Expr>> {
     let count = |range: Range<u32>| Expr::Counted {
         modulus: range.end - range.start,

@@ -158,7 +158,7 @@ pub struct Affinity {
     /// them. Without a group, the services of one destination address do.
     pub group: Option<NonZeroU32>,
     /// The backend address for each value of the hash, so that tables with different backends can agree on a client.
-    /// Active backends take the places of all others in turn. If it is empty, the weights decide.
+    /// Active backends replace the inactive ones in turn. With an empty list, the weights apply.
     pub order: Arc<[IpAddr]>,
 }
 

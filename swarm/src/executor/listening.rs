@@ -27,7 +27,7 @@ use crate::shared::{Shared, now_ms};
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same otherwise. A standby may listen only when the serving task has ended.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time after which a task's status says what it waits for. Most tasks listen sooner.
+/// Time after which a task's status lists its closed ports. Most tasks listen sooner.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
 /// Ports that such a text names.
 const NAMED_PORTS: usize = 5;

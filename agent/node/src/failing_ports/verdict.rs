@@ -42,7 +42,7 @@ pub(super) struct Sockets {
     pub(super) waiting: BTreeMap<TargetPort, BTreeSet<u64>>,
 }
 
-/// What a service says about the ports of its backends.
+/// The expected and the exempt ports of a service's backends.
 #[derive(Debug, Default)]
 pub(super) struct Expectation {
     /// Ports that should be open at all times.

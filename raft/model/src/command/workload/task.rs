@@ -175,7 +175,7 @@ pub struct TaskStatus {
     pub exit_code: i32,
     /// Ports on its host: protocol, target and published port.
     pub ports: Vec<(Protocol, u16, u16)>,
-    /// Whether `error` only tells how far the transfer of its image has come, or what it waits for after its start.
+    /// Whether `error` only reports progress: of the transfer of its image, or of the wait for its ports.
     #[serde(
         serialize_with = "since::write::<13, _, _>",
         deserialize_with = "since::read::<13, _, _>"
