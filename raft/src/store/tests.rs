@@ -1,7 +1,6 @@
 mod disk;
 mod flips;
 mod power;
-mod released;
 
 use std::io;
 use std::sync::Arc;

@@ -10,6 +10,7 @@ mod parts;
 mod peering;
 mod quorum;
 mod recover;
+mod released;
 mod rights;
 mod roles;
 mod single;

@@ -1,4 +1,3 @@
-use std::collections::BTreeSet;
 use std::fs;
 
 use super::cluster::{shut, three_managers, voters};
@@ -168,79 +167,4 @@ async fn backup_restores_cluster_on_new_host() {
     let new = new.restarted().await;
     new.network("later").await.unwrap();
     shut([new, worker]).await;
-}
-
-#[test]
-fn protocol_8_backup_is_read_completely() {
-    let file = include_bytes!("../../../testdata/protocol-8/cluster.backup");
-    let backup = backup::Backup::read(file).unwrap();
-    let view = backup.state.view();
-    let networks = view.networks.values().map(|network| network.name.as_str());
-    let networks: BTreeSet<_> = networks.collect();
-    let made = ["app", "ingress", "local", "mc", "priv", "secret"];
-    assert_eq!(networks, BTreeSet::from(made));
-    assert_eq!((view.services.len(), view.endpoints.len()), (2, 4));
-    assert_eq!(backup.last.index, view.revision);
-    assert!(backup.write().unwrap() == file, "it is written differently");
-}
-
-#[test]
-fn protocol_11_backup_is_read_completely() {
-    let file = include_bytes!("../../../testdata/protocol-11/cluster.backup");
-    let backup = backup::Backup::read(file).unwrap();
-    let view = backup.state.view();
-    let rows = [
-        view.networks.len(),
-        view.services.len(),
-        view.endpoints.len(),
-    ];
-    assert_eq!(rows, [7, 2, 4]);
-    assert!(backup.write().unwrap() == file, "it is written differently");
-}
-
-#[test]
-fn protocol_12_backup_is_read_completely() {
-    let file = include_bytes!("../../../testdata/protocol-12/cluster.backup");
-    let backup = backup::Backup::read(file).unwrap();
-    let (view, workloads) = (backup.state.view(), backup.state.workloads());
-    let rows = [
-        view.networks.len(),
-        view.services.len(),
-        view.endpoints.len(),
-        workloads.services.len(),
-        workloads.files.len(),
-    ];
-    assert_eq!(rows, [9, 6, 4, 4, 2]);
-    assert!(backup.write().unwrap() == file, "it is written differently");
-}
-
-#[test]
-fn protocol_13_backup_is_read_completely() {
-    let file = include_bytes!("../../../testdata/protocol-13/cluster.backup");
-    let backup = backup::Backup::read(file).unwrap();
-    let view = backup.state.view();
-    let rows = [
-        view.services.len(),
-        view.policies.len(),
-        view.floating_ips.len(),
-        backup.state.workloads().services.len(),
-    ];
-    assert_eq!(rows, [6, 2, 1, 4]);
-    assert!(backup.write().unwrap() == file, "it is written differently");
-}
-
-#[test]
-fn protocol_14_backup_is_read_completely() {
-    let file = include_bytes!("../../../testdata/protocol-14/cluster.backup");
-    let backup = backup::Backup::read(file).unwrap();
-    let view = backup.state.view();
-    let rows = [
-        view.services.len(),
-        view.policies.len(),
-        view.floating_ips.len(),
-        backup.state.workloads().services.len(),
-    ];
-    assert_eq!(rows, [7, 3, 1, 4]);
-    assert!(view.encryption().is_complete());
-    assert!(backup.write().unwrap() == file, "it is written differently");
 }
