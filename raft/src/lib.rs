@@ -6,6 +6,7 @@
 mod consensus;
 pub mod control;
 pub mod identity;
+pub mod identity_files;
 mod log;
 pub mod peering;
 mod store;

@@ -22,6 +22,7 @@ use super::storage_failure::{RaftParticipation, StorageFailure};
 use super::{InitError, InitRequest, Inner, Member, OpenError, duplicate, now_ms, random};
 use crate::consensus::{GroupConfig, RaftGroup};
 use crate::identity::{Authority, Identity, NodeKey};
+use crate::identity_files;
 use crate::log::RaftMember;
 use crate::store::{Padlock, Store, StoreHeader};
 use crate::transport::{BindError, Transport};
@@ -43,7 +44,7 @@ impl Inner {
             path: dir.join(Padlock::FILE),
             problem: Advice::new(Cause::Other, format!("it cannot be read ({error})"), ""),
         })?;
-        if locked && let Some((node, role, cluster)) = Identity::whose(dir)? {
+        if locked && let Some((node, role, cluster)) = identity_files::whose(dir)? {
             tracing::warn!("{}", super::error::LOCKED);
             self.set_locked(Some(Member {
                 node,
@@ -248,7 +249,7 @@ impl Inner {
             addr: local.advertise,
         };
         let made = first_write(&group, peer, proposal).await.and_then(|()| {
-            identity.save(dir)?;
+            identity_files::save(&identity, dir)?;
             local::save(dir, &local).map_err(|source| InitError::Write {
                 path: dir.clone(),
                 source,

@@ -18,6 +18,7 @@ use super::local::{self, Local};
 use super::{ControlConfig, Inner, JoinError, JoinRequest, Member};
 use crate::consensus::RaftGroup;
 use crate::identity::{Identity, NodeKey};
+use crate::identity_files;
 use crate::store::{Store, StoreHeader};
 use crate::transport::{CallError, Transport};
 use crate::wire::approach::ApproachStep;
@@ -126,13 +127,15 @@ impl Inner {
             }
             Role::Worker => None,
         };
-        let lasting = identity.save(dir).map_err(JoinError::from).and_then(|()| {
-            local::save(dir, &local).map_err(|source| JoinError::Write {
-                path: dir.clone(),
-                source,
-            })?;
-            Ok(local::finish_joining(dir)?)
-        });
+        let lasting = identity_files::save(&identity, dir)
+            .map_err(JoinError::from)
+            .and_then(|()| {
+                local::save(dir, &local).map_err(|source| JoinError::Write {
+                    path: dir.clone(),
+                    source,
+                })?;
+                Ok(local::finish_joining(dir)?)
+            });
         if let Err(error) = lasting {
             close(store).await;
             return Err(error);

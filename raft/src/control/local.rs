@@ -14,7 +14,8 @@ use weft_model::limits::NODE_CANDIDATES;
 use weft_model::{ClusterId, NodeId, Revision, codec};
 
 use super::OpenError;
-use crate::identity::{Identity, IdentityError, NodeKey};
+use crate::identity::{IdentityError, NodeKey};
+use crate::identity_files;
 use crate::store::{Padlock, Store, StoreError, files};
 
 /// File that contains [`Local`].
@@ -207,7 +208,7 @@ pub(super) fn recover(dir: &Path) -> Result<(), MarkError> {
 
 /// Removes everything except the marker files.
 pub(super) fn remove_half_made(dir: &Path) -> Result<(), MarkError> {
-    Identity::wipe(dir)?;
+    identity_files::wipe(dir)?;
     Store::wipe(dir)?;
     for name in [FILE, Padlock::FILE, ORIGINAL, RECOVERED] {
         let path = dir.join(name);

@@ -23,6 +23,7 @@ use super::split::RecoverySurvey;
 use super::{Inner, Member, OpenError, random};
 use crate::consensus::history;
 use crate::identity::{Authority, Identity, IdentityError, NodeKey};
+use crate::identity_files;
 use crate::log::{LogId, Membership, RaftMember, SnapshotMeta, StoredMembership, Vote};
 use crate::store::{Store, StoreError, StoreHeader};
 use crate::transport::{BindError, Transport};
@@ -298,7 +299,7 @@ impl Inner {
         let done = begin_anew((dir, &store), end, place, seen).await;
         close(Some(store)).await;
         let discarded = done?;
-        identity.save(dir)?;
+        identity_files::save(&identity, dir)?;
         local.managers = vec![(identity.node, place.addr)];
         local::save(dir, &local)?;
         local::finish_joining(dir)?;

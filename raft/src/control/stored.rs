@@ -7,7 +7,7 @@ use weft_model::Role;
 
 use super::enter::without_identity;
 use super::{Member, OpenError, local};
-use crate::identity::Identity;
+use crate::identity_files;
 use crate::store::{Padlock, Store, files};
 
 /// The data directory of an agent, which may be running.
@@ -39,14 +39,14 @@ impl DataDir<'_> {
         if local::is_void(dir) {
             return Ok(None);
         }
-        let Some((node, role, cluster)) = Identity::whose(dir)? else {
+        let Some((node, role, cluster)) = identity_files::whose(dir)? else {
             let orphan = self.has_state().then(|| without_identity(dir));
             return orphan.map_or(Ok(None), Err);
         };
         let store = [Store::FILE, Store::KEY_FILE].into_iter();
         let needed = store
             .filter(|_| role == Role::Manager)
-            .chain(Identity::FILES);
+            .chain(identity_files::FILES);
         if let Some(path) = needed
             .map(|name| dir.join(name))
             .find(|path| !path.exists())
@@ -54,7 +54,7 @@ impl DataDir<'_> {
             return Err(OpenError::damaged(dir, path, "it is missing"));
         }
         if !self.is_locked() {
-            Identity::load(dir)?;
+            identity_files::load(dir)?;
         }
         local::load(dir)?;
         Ok(Some(Member {
@@ -67,11 +67,12 @@ impl DataDir<'_> {
     /// Returns the paths of all files that the control plane may create, including temporary ones.
     pub fn files(self) -> impl Iterator<Item = PathBuf> {
         let dir = self.0.to_owned();
-        let identity = Identity::FILES.map(|name| dir.join(name).with_added_extension("partial"));
+        let identity =
+            identity_files::FILES.map(|name| dir.join(name).with_added_extension("partial"));
         let others = [Store::FILE, Store::KEY_FILE, Padlock::FILE];
         let names = others
             .into_iter()
-            .chain(Identity::FILES)
+            .chain(identity_files::FILES)
             .chain(local::FILES);
         let plain = [DirLock::FILE, files::ROOM_FILE].map(|name| dir.join(name));
         let replaced = names.flat_map(move |name| {

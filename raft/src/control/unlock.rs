@@ -12,6 +12,7 @@ use weft_model::{ClusterId, Revision};
 use super::running::ActiveMembership;
 use super::{Inner, Member, OpenError, ProposeError, random};
 use crate::identity::{Identity, IdentityError, UnlockKey};
+use crate::identity_files;
 use crate::store::{self, Padlock, PadlockError, Store};
 
 /// Time limit for committing a new unlock key.
@@ -75,13 +76,13 @@ impl Vault {
     }
 
     pub(super) fn load(&self) -> Result<Option<Identity>, IdentityError> {
-        Identity::load_locked(&self.dir, self.held().as_deref())
+        identity_files::load_locked(&self.dir, self.held().as_deref())
     }
 
     pub(super) fn save(&self, identity: &Identity) -> Result<(), IdentityError> {
         // Hold the lock during the write, because the padlock may be about to change.
         let padlock = self.held();
-        identity.save_locked(&self.dir, padlock.as_deref())
+        identity_files::save_locked(identity, &self.dir, padlock.as_deref())
     }
 
     /// Forgets the padlock of an ended membership.
@@ -111,7 +112,7 @@ impl Vault {
             *held = Some(padlock);
             tracing::info!("this manager requires the unlock key at the next start of its agent");
         }
-        for name in [Identity::KEY_FILE, Store::KEY_FILE] {
+        for name in [identity_files::KEY_FILE, Store::KEY_FILE] {
             store::settle(&self.dir, name, held.as_deref(), wanted.is_some())?;
         }
         if wanted.is_none() && held.take().is_some() {

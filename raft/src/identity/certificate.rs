@@ -85,7 +85,7 @@ impl CaFacts {
 }
 
 /// Splits concatenated certificates (DER).
-pub(super) fn split(mut der: &[u8]) -> Result<Vec<&[u8]>, IdentityError> {
+pub(crate) fn split(mut der: &[u8]) -> Result<Vec<&[u8]>, IdentityError> {
     if der.is_empty() {
         return Err(refused("it is empty"));
     }
@@ -101,7 +101,7 @@ pub(super) fn split(mut der: &[u8]) -> Result<Vec<&[u8]>, IdentityError> {
 }
 
 /// Checks that the key of the certificate `ca` made the signature on `cert`; both in DER.
-pub(super) fn check_signed_by(cert: &[u8], ca: &[u8]) -> Result<(), IdentityError> {
+pub(crate) fn check_signed_by(cert: &[u8], ca: &[u8]) -> Result<(), IdentityError> {
     let (cert, ca) = (parse(cert)?, parse(ca)?);
     cert.verify_signature(Some(ca.public_key()))
         .map_err(|_| refused("it is not signed by the CA in the same directory"))

@@ -1,20 +1,15 @@
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use rustls_pki_types::CertificateDer;
 use thiserror::Error;
 use weft_model::{CaDigest, ClusterId, NodeId, Role};
-use zeroize::Zeroizing;
 
+use super::NodeKey;
 use super::authority::BACKDATED;
-use super::certificate::{CaFacts, NodeFacts, check_signed_by, split};
+use super::certificate::{CaFacts, NodeFacts, check_signed_by};
 use super::renewal::Validity;
-use super::{NodeKey, files};
-use crate::store::{Padlock, reveal};
-
-const CERT_FILE: &str = "node.crt";
-const CA_FILE: &str = "ca.crt";
 
 /// Node identity: key, certificate and the CA that both sides trust. Debug output shows only public fields.
 pub struct Identity {
@@ -141,86 +136,11 @@ impl Identity {
         &self.trust
     }
 
-    /// File name of the node's key.
-    pub(crate) const KEY_FILE: &str = "node.key";
-    /// Names of the files from [`Self::save`], the certificate first.
-    pub(crate) const FILES: [&str; 3] = [CERT_FILE, Self::KEY_FILE, CA_FILE];
-
-    /// Reads the files from [`Self::save`]; `None` if there are none, or if saving was interrupted.
-    pub fn load(dir: &Path) -> Result<Option<Self>, IdentityError> {
-        Self::load_locked(dir, None)
-    }
-
-    /// Like [`Self::load`], for a key that a padlock may encrypt.
-    pub(crate) fn load_locked(
-        dir: &Path,
-        padlock: Option<&Padlock>,
-    ) -> Result<Option<Self>, IdentityError> {
-        let Some(cert) = files::read(&dir.join(CERT_FILE))? else {
-            return Ok(None);
-        };
-        let key_path = dir.join(Self::KEY_FILE);
-        let key = files::read_secret(&key_path)?.ok_or_else(|| missing(&key_path))?;
-        let key = reveal(padlock, Self::KEY_FILE, key)
-            .map_err(|e| files::problem(&key_path, format!("{e}; {REPAIR}")))?;
-        let key = NodeKey::from_der(&key).map_err(|e| damaged(&key_path, &e))?;
-        let ca_path = dir.join(CA_FILE);
-        let cas = files::read(&ca_path)?.ok_or_else(|| missing(&ca_path))?;
-        let cas = split(&cas).map_err(|e| damaged(&ca_path, &e))?;
-        let trust = Trust::of(cas.iter().copied()).map_err(|e| damaged(&ca_path, &e))?;
-        // During a CA rotation, either CA may have signed the certificate.
-        let own = cas.iter().find(|ca| check_signed_by(&cert, ca).is_ok());
-        let own = own.or(cas.first()).copied().unwrap_or_default();
-        Self::new(key, &cert, own)
-            .map(|identity| Some(identity.trusting(trust)))
-            .map_err(|e| damaged(&dir.join(CERT_FILE), &e))
-    }
-
-    /// Writes `node.key`, `ca.crt` (all CAs, concatenated) and `node.crt` (all DER) to `dir`, readable by the
-    /// owner only. Each file is replaced atomically and synced to disk. The certificate is written last: the
-    /// other files are ignored without it, and until then the former certificate still matches the CAs.
-    pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
-        self.save_locked(dir, None)
-    }
-
-    /// Like [`Self::save`], with the key encrypted by a padlock.
-    pub(crate) fn save_locked(
-        &self,
-        dir: &Path,
-        padlock: Option<&Padlock>,
-    ) -> Result<(), IdentityError> {
+    /// Returns the certificates of all trusted CAs in DER, concatenated, the node's own first.
+    pub(crate) fn ca_bundle(&self) -> Vec<u8> {
         let Trust { roots, successors } = &self.trust;
         let cas = [&self.ca].into_iter().chain(roots).chain(successors);
-        let cas: Vec<u8> = cas.flat_map(|ca| ca.iter().copied()).collect();
-        files::make_dir(dir)?;
-        let key = self.key.to_der();
-        let key = match padlock {
-            Some(padlock) => padlock.protect(Self::KEY_FILE, &key).map(Zeroizing::new),
-            None => Ok(key),
-        };
-        let key_path = dir.join(Self::KEY_FILE);
-        let key = key.map_err(|e| files::problem(&key_path, e.to_string()))?;
-        files::replace(&key_path, &key)?;
-        files::replace(&dir.join(CA_FILE), &cas)?;
-        files::replace(&dir.join(CERT_FILE), &self.cert)
-    }
-
-    /// Returns the owner of the identity in `dir`, without reading the key; `None` if there is no identity.
-    pub(crate) fn whose(dir: &Path) -> Result<Option<(NodeId, Role, ClusterId)>, IdentityError> {
-        let path = dir.join(CERT_FILE);
-        let Some(cert) = files::read(&path)? else {
-            return Ok(None);
-        };
-        let facts = NodeFacts::read(&cert).map_err(|e| damaged(&path, &e))?;
-        Ok(Some((facts.node, facts.role, facts.cluster)))
-    }
-
-    /// Removes the files from [`Self::save`], the certificate first. Missing files are no error.
-    pub fn wipe(dir: &Path) -> Result<(), IdentityError> {
-        for name in Self::FILES {
-            files::remove(&dir.join(name))?;
-        }
-        Ok(())
+        cas.flat_map(|ca| ca.iter().copied()).collect()
     }
 
     pub(crate) fn validity(&self) -> Validity {
@@ -276,20 +196,4 @@ impl fmt::Debug for Identity {
         } = self;
         write!(f, "Identity({node}, {role} of {cluster}, ..)")
     }
-}
-
-const REPAIR: &str = "restore the directory from a backup, or remove it and join the cluster again";
-
-fn missing(path: &Path) -> IdentityError {
-    files::problem(
-        path,
-        format!("missing, although {CERT_FILE} exists; {REPAIR}"),
-    )
-}
-
-fn damaged(path: &Path, error: &IdentityError) -> IdentityError {
-    files::problem(
-        path,
-        format!("damaged, or not created by weft: {error}; {REPAIR}"),
-    )
 }

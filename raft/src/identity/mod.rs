@@ -7,7 +7,6 @@
 mod authority;
 mod certificate;
 mod credentials;
-mod files;
 mod key;
 mod pasted;
 pub(crate) mod renewal;
@@ -19,7 +18,7 @@ use std::time::SystemTime;
 use weft_model::{ClusterId, NodeId, Revision, Role};
 
 pub use authority::Authority;
-pub(crate) use certificate::{CaFacts, NodeFacts};
+pub(crate) use certificate::{CaFacts, NodeFacts, check_signed_by, split};
 pub(crate) use credentials::Trust;
 pub use credentials::{Identity, IdentityError};
 pub use key::NodeKey;

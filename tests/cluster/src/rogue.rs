@@ -11,7 +11,7 @@ use rustls::DigitallySignedStruct;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use weft_raft::identity::Identity;
+use weft_raft::identity_files;
 
 /// Selects a client without a certificate.
 pub const STRANGER: &str = "-";
@@ -96,7 +96,7 @@ fn config(identity: &str, other_protocol: bool) -> Result<quinn::ClientConfig> {
     let mut tls = if identity == STRANGER {
         builder.with_no_client_auth()
     } else {
-        let own = Identity::load(Path::new(identity))?.context("no identity there")?;
+        let own = identity_files::load(Path::new(identity))?.context("no identity there")?;
         let chain = [own.cert_der(), own.ca_der()].map(|der| CertificateDer::from(der.to_vec()));
         let key = PrivateKeyDer::Pkcs8(own.key().to_der().to_vec().into());
         builder.with_client_auth_cert(chain.to_vec(), key)?

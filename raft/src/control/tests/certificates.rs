@@ -2,6 +2,7 @@ use super::cluster::shut;
 use super::rights::raw;
 use super::*;
 use crate::identity::{Authority, Identity, NodeKey};
+use crate::identity_files;
 use crate::transport::Transport;
 use crate::wire::Blob;
 
@@ -30,7 +31,7 @@ async fn renewal_keeps_open_connections() {
         let new = host.identity();
         assert_ne!(new.cert_der(), old.cert_der());
         assert_eq!((new.node, new.role), (old.node, old.role));
-        let kept = Identity::load(host.dir.path()).unwrap().unwrap();
+        let kept = identity_files::load(host.dir.path()).unwrap().unwrap();
         assert_eq!(kept.cert_der(), new.cert_der());
     }
     worker.network("after").await.unwrap();
@@ -83,13 +84,13 @@ impl TestAgent {
     /// Stops the agent and replaces its certificate by an expired one.
     async fn off_for_long(self, authority: &Authority) -> tempfile::TempDir {
         self.plane.shutdown().await;
-        let own = Identity::load(self.dir.path()).unwrap().unwrap();
+        let own = identity_files::load(self.dir.path()).unwrap().unwrap();
         let minute = Duration::from_secs(60);
         let then = SystemTime::now() - minute * 30;
         let csr = own.key().csr().unwrap();
         let cert = authority.sign(&csr, own.role, minute, then).unwrap();
         let ended = own.renewed(&cert, own.ca_der()).unwrap();
-        ended.save(self.dir.path()).unwrap();
+        identity_files::save(&ended, self.dir.path()).unwrap();
         self.dir
     }
 
@@ -139,7 +140,7 @@ async fn removed_node_gets_no_certificate() {
         .await
         .unwrap();
     // Send the request with its key directly; its agent would leave the cluster.
-    let own = Identity::load(dir.path()).unwrap().unwrap();
+    let own = identity_files::load(dir.path()).unwrap().unwrap();
     let request = Request::Renew(Blob(own.key().csr().unwrap()));
     let asker = Transport::bind(LOOPBACK, crate::transport::TransportLimits::default()).unwrap();
     asker.set_identity(Arc::new(own)).unwrap();
@@ -180,7 +181,7 @@ async fn ca_rotation_waits_for_absent_nodes() {
     for host in [&first, &second, &worker] {
         assert_ne!(host.identity().ca_digest(), old_ca.digest());
         // Also loaded from disk, and with the other CAs.
-        assert!(Identity::load(host.dir.path()).unwrap().is_some());
+        assert!(identity_files::load(host.dir.path()).unwrap().is_some());
     }
     worker.network("meanwhile").await.unwrap();
     let late = TestAgent::idle().await;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::identity::Identity;
+use crate::identity_files;
 use crate::store::Store;
 
 async fn locked_first() -> TestAgent {
@@ -23,7 +23,7 @@ async fn locked_manager_waits_for_its_key() {
     host.network("web").await.unwrap();
     let first = key(&host).unwrap();
     assert!(
-        Identity::load(host.dir.path()).is_err(),
+        identity_files::load(host.dir.path()).is_err(),
         "the key is readable"
     );
 
@@ -74,7 +74,7 @@ async fn only_managers_are_locked() {
     let first = locked_first().await;
     let second = TestAgent::joined(&first, Role::Manager).await;
     let worker = TestAgent::joined(&first, Role::Worker).await;
-    let locked = |host: &TestAgent| Identity::load(host.dir.path()).is_err();
+    let locked = |host: &TestAgent| identity_files::load(host.dir.path()).is_err();
     until("the second manager is locked", || locked(&second)).await;
     assert!(!locked(&worker));
     let set_role = async |host: &TestAgent, role| {
