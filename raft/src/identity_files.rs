@@ -5,9 +5,11 @@ mod files;
 use std::path::Path;
 
 use weft_model::{ClusterId, NodeId, Role};
+use weft_transport::identity::{
+    Identity, IdentityError, NodeFacts, NodeKey, Trust, check_signed_by, split,
+};
 use zeroize::Zeroizing;
 
-use crate::identity::{Identity, IdentityError, NodeFacts, NodeKey, Trust, check_signed_by, split};
 use crate::store::{Padlock, reveal};
 
 const CERT_FILE: &str = "node.crt";

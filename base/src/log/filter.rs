@@ -14,7 +14,7 @@ const RAFT_TASKS: [&str; 4] = [
 ];
 
 /// Targets of earlier releases, each with the next target of its code, oldest first. Filters accept all of them.
-const MOVED: [(&str, &str); 16] = [
+const MOVED: [(&str, &str); 18] = [
     ("weft_agent", "weft_base"),
     ("weft_agent::api", "weft_api"),
     ("weft_agent::cli", "weft_cli"),
@@ -31,6 +31,8 @@ const MOVED: [(&str, &str); 16] = [
     ("weft_daemon::health", "weft_node::health"),
     ("weft_daemon::node", "weft_node"),
     ("weft_daemon::node::health", "weft_node::backend_health"),
+    ("weft_raft::identity", "weft_transport::identity"),
+    ("weft_raft::transport", "weft_transport::quic"),
 ];
 
 /// Parses `--log-level`. A bare level applies to weft; libraries then log only warnings and errors. The Raft

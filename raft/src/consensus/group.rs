@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use weft_model::command::{Outcome, Proposal};
 use weft_model::timing::Timing;
 use weft_model::{NodeId, Revision, codec};
+use weft_transport::Transport;
 
 use super::elections::{self, Election};
 use super::machine::{Machine, Replica, Snapshot};
@@ -24,7 +25,6 @@ use super::timers::settings;
 use super::{Compaction, StoreStatus};
 use crate::log::{Payload, RaftId, RaftMember, TypeConfig, VoteRequest, frozen};
 use crate::store::{FlushTimes, Store};
-use crate::transport::Transport;
 use crate::watch::WatchHub;
 use crate::wire::{Failure, Request, Response, SnapshotPiece};
 

@@ -9,13 +9,13 @@ use openraft::raft::{AppendError, SnapshotResponse, TransferLeaderResponse};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use weft_model::codec;
 use weft_model::timing::Timing;
+use weft_transport::{CallError, Transport};
 
 use super::machine::{Replica, Snapshot};
 use crate::log::{
     AppendRequest, AppendResult, LogId, RaftId, RaftMember, TransferLeaderRequest, TypeConfig,
     Vote, VoteRequest, VoteResponse, frozen,
 };
-use crate::transport::{CallError, Transport};
 use crate::wire::{Blob, Failure, Request, Response, SnapshotPiece};
 
 /// Longer than a heartbeat, because the entries may be large and the follower writes them to disk.

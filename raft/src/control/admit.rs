@@ -5,12 +5,12 @@ use tokio::time::Instant;
 use weft_model::command::{Command, NodeSpec, Object, Proposal, Secrets};
 use weft_model::protocol::SITES;
 use weft_model::{NodeId, NodeSite, Revision, Role};
+use weft_transport::identity::{Authority, IdentityError};
 
 use super::counters::count;
 use super::running::ActiveMembership;
 use super::{ProposeError, random};
 use crate::consensus::RaftGroup;
-use crate::identity::{Authority, IdentityError};
 use crate::wire::{Blob, Failure, JoinAnswer, JoinAsk, Request, Response, Secret};
 
 /// Time that a manager searches for the leader on behalf of a joining node. The node retries afterwards.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use weft_model::command::Command;
 use weft_model::workload::WorkloadCommand;
 use weft_model::{HealthCheck, NodeId, Probe, Role, View};
+use weft_transport::identity::PeerIdentity;
 
-use crate::identity::PeerIdentity;
 use crate::wire::Request;
 
 /// Protocol version that added the requesting worker to proposals.

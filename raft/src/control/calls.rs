@@ -12,11 +12,11 @@ use weft_model::protocol::TOPICS;
 use weft_model::timing::Timing;
 use weft_model::topic::Topic;
 use weft_model::{Node, NodeId, Role, codec};
+use weft_transport::identity::PeerIdentity;
+use weft_transport::{CallError, FrameStream};
 
 use super::ControlPlane;
 use super::running::ActiveMembership;
-use crate::identity::PeerIdentity;
-use crate::transport::{CallError, FrameStream};
 use crate::wire::{Blob, Failure, Opening, Request, Response, earlier};
 
 /// Answers other nodes. The caller is a member that may use the topic.

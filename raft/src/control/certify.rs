@@ -8,11 +8,11 @@ use tokio::time::Instant;
 use weft_model::command::{Command, CommandResult, NewCa, NodeChange, Secrets};
 use weft_model::state::State;
 use weft_model::{Change, Cluster, NodeCertificate, NodeId, WatchItem};
+use weft_transport::identity::{Authority, Identity, IdentityError, PeerIdentity, Trust, renewal};
 
 use super::running::{ActiveMembership, lock};
 use super::{ProposeError, RenewError, random};
 use crate::consensus::RaftGroup;
-use crate::identity::{Authority, Identity, IdentityError, PeerIdentity, Trust, renewal};
 use crate::watch::Subscription;
 use crate::wire::{Blob, Failure, Issued, Request, Response};
 

@@ -9,13 +9,13 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{sleep, timeout};
 use weft_model::{Node, NodeId, Role, View, codec, limits};
+use weft_transport::identity::PeerIdentity;
+use weft_transport::{FrameStream, Relays, Tunnel};
 
 use super::ControlPlane;
 use super::counters::count;
 use super::follow::rank;
 use super::running::ActiveMembership;
-use crate::identity::PeerIdentity;
-use crate::transport::{FrameStream, Relays, Tunnel};
 use crate::wire::{Opening, Request, Response};
 
 /// Relays in one search, and the head start of each.

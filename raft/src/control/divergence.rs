@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weft_model::{NodeId, Revision, View};
+use weft_transport::CallError;
 
 use super::Inner;
 use super::running::ActiveMembership;
 use crate::consensus::RaftGroup;
-use crate::transport::CallError;
 use crate::wire::{Position, Request, Response};
 
 /// A position that no history contains.

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use weft_model::cause::Cause;
 use weft_model::fault::{Fault, Subject};
 use weft_model::{NodeId, codec};
+use weft_transport::Transport;
 
 use super::local::Local;
 use super::running::lock;
-use crate::transport::Transport;
 use crate::wire::Request;
 
 /// Timeout for a response from the node's address. QUIC retransmits a lost first packet after one

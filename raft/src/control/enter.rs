@@ -14,6 +14,8 @@ use weft_model::state::State;
 use weft_model::{
     Cluster, ClusterEncryption, ClusterId, EncryptionMode, NetworkId, NodeSite, Role, View, codec,
 };
+use weft_transport::identity::{Authority, Identity, NodeKey};
+use weft_transport::{BindError, Transport};
 
 use super::local::{self, Local};
 use super::running::{ActiveMembership, MembershipParts};
@@ -21,11 +23,9 @@ use super::saved_view::SavedView;
 use super::storage_failure::{RaftParticipation, StorageFailure};
 use super::{InitError, InitRequest, Inner, Member, OpenError, duplicate, now_ms, random};
 use crate::consensus::{GroupConfig, RaftGroup};
-use crate::identity::{Authority, Identity, NodeKey};
 use crate::identity_files;
 use crate::log::RaftMember;
 use crate::store::{Padlock, Store, StoreHeader};
-use crate::transport::{BindError, Transport};
 
 /// Raft ID of a cluster's first manager.
 const FIRST_RAFT_ID: u64 = 1;

@@ -7,11 +7,11 @@ use weft_base::lock::LockError;
 use weft_model::cause::{Advice, Cause};
 use weft_model::command::Refusal;
 use weft_model::{ClusterId, NodeId, Revision, Role};
+use weft_transport::identity::IdentityError;
+use weft_transport::{BindError, CallError};
 
 use crate::consensus::LEFT_BEHIND;
-use crate::identity::IdentityError;
 use crate::store::StoreError;
-use crate::transport::{BindError, CallError};
 use crate::wire::Quorum;
 
 /// Failure to open the control plane.

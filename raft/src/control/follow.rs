@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use weft_base::backoff::Backoff;
 use weft_model::{NodeId, Revision, View, codec};
+use weft_transport::{FrameSender, PeerActivity};
 
 use self::updates::{ENDED, WatchSession};
 use super::contact::LeaderContact;
 use super::lineage::PositionSlot;
 use super::running::{ActiveMembership, lock};
-use crate::transport::{FrameSender, PeerActivity};
 use crate::watch::{WatchHub, WatchLimits};
 use crate::wire::{NodeFrame, Opening, Position, Request, Response};
 

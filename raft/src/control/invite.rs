@@ -9,11 +9,11 @@ use weft_model::command::{Command, EncryptionChange, Refusal, Secrets};
 use weft_model::limits::NODE_CANDIDATES;
 use weft_model::protocol::SITES;
 use weft_model::{Node, NodeId, Role, View, is_public};
+use weft_transport::identity::{Authority, IdentityError};
 
 use super::duplicate::is_own;
 use super::public_address::mirror;
 use super::running::ActiveMembership;
-use crate::identity::{Authority, IdentityError};
 use crate::wire::approach::{
     ApproachStep, INTRODUCTIONS_MAX, Invitation, Meeting, MemberAddresses,
 };

@@ -11,16 +11,16 @@ use weft_model::codec::{self, CodecError};
 use weft_model::command::Refusal;
 use weft_model::protocol::SITES;
 use weft_model::{NodeSite, Role};
+use weft_transport::identity::{Identity, NodeKey};
+use weft_transport::{CallError, Transport};
 
 use self::survey::Survey;
 use super::enter::{addresses, close};
 use super::local::{self, Local};
 use super::{ControlConfig, Inner, JoinError, JoinRequest, Member};
 use crate::consensus::RaftGroup;
-use crate::identity::{Identity, NodeKey};
 use crate::identity_files;
 use crate::store::{Store, StoreHeader};
-use crate::transport::{CallError, Transport};
 use crate::wire::approach::ApproachStep;
 use crate::wire::{Blob, Failure, JoinAnswer, JoinAsk, Quorum, Request, Response, Secret};
 

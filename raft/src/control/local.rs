@@ -12,9 +12,9 @@ use weft_model::cause::{Advice, Cause};
 use weft_model::codec::since;
 use weft_model::limits::NODE_CANDIDATES;
 use weft_model::{ClusterId, NodeId, Revision, codec};
+use weft_transport::identity::{IdentityError, NodeKey};
 
 use super::OpenError;
-use crate::identity::{IdentityError, NodeKey};
 use crate::identity_files;
 use crate::store::{Padlock, Store, StoreError, files};
 

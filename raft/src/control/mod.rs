@@ -69,7 +69,6 @@ use weft_model::{
     BackupFile, CaDigest, ClusterId, Endpoint, EndpointIndex, NodeId, Revision, Role, View, codec,
 };
 
-use crate::identity::{JoinToken, UnlockKey};
 use crate::peering::Peering;
 use crate::watch::{Subscription, WatchHub};
 use crate::wire::{Failure, ProposalOrigin, Request, Response, Secret};
@@ -77,6 +76,7 @@ use calls::HandlerSlot;
 use counters::RejectedRequests;
 use running::ActiveMembership;
 use unlock::Vault;
+use weft_transport::identity::{JoinToken, UnlockKey};
 
 pub use crate::consensus::{Compaction, StoreStatus};
 pub use crate::store::StoreError;

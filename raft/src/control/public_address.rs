@@ -7,10 +7,10 @@ use weft_base::tick;
 use weft_model::command::{Command, NodeChange};
 use weft_model::protocol::SITES;
 use weft_model::{NodeId, View, codec, is_public};
+use weft_transport::Transport;
 
 use super::duplicate::is_own;
 use super::running::ActiveMembership;
-use crate::transport::Transport;
 use crate::wire::{Request, Response};
 
 /// Interval between checks, which also limits the changes of the node's row. It grows by [`PER_NODE`].

@@ -13,6 +13,8 @@ use openraft::{EntryPayload, RaftLogReader};
 use weft_model::command::Refusal;
 use weft_model::state::{State, TakeoverAddresses};
 use weft_model::{ClusterId, Revision, Role, View, codec};
+use weft_transport::identity::{Authority, Identity, IdentityError, NodeKey};
+use weft_transport::{BindError, Transport};
 
 use super::backup::{Backup, BackupError};
 use super::enter::{addresses, close};
@@ -22,11 +24,9 @@ use super::running::ActiveMembership;
 use super::split::RecoverySurvey;
 use super::{Inner, Member, OpenError, random};
 use crate::consensus::history;
-use crate::identity::{Authority, Identity, IdentityError, NodeKey};
 use crate::identity_files;
 use crate::log::{LogId, Membership, RaftMember, SnapshotMeta, StoredMembership, Vote};
 use crate::store::{Store, StoreError, StoreHeader};
-use crate::transport::{BindError, Transport};
 use crate::wire::{Request, Response};
 
 /// Addresses of the manager that continues the cluster.

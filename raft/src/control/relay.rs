@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use weft_model::protocol::HISTORIES;
 use weft_model::{NodeId, Role, codec};
+use weft_transport::identity::PeerIdentity;
 
 use super::route::LONGEST_WAIT;
 use super::running::ActiveMembership;
-use crate::identity::PeerIdentity;
 use crate::wire::{Blob, Failure, Request, Response};
 
 /// Whether a follower forwards this request. A relayed one is not among them, so requests do not nest.

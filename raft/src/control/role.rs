@@ -7,13 +7,13 @@ use tokio::time::{Duration, Instant};
 use weft_model::command::{Command, Object};
 use weft_model::state::State;
 use weft_model::{NodeId, Role, View};
+use weft_transport::identity::{Identity, PeerIdentity};
 
 use super::authorise::{self, AuthorisationError};
 use super::running::ActiveMembership;
 use super::storage_failure::RaftParticipation;
 use super::{Inner, ProposeError, RenewError};
 use crate::consensus::RaftGroup;
-use crate::identity::{Identity, PeerIdentity};
 use crate::log::RaftId;
 use crate::store::{Store, StoreHeader};
 use crate::wire::{ProbeAnswer, Request, Response};

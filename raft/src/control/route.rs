@@ -4,10 +4,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use weft_base::backoff::Backoff;
 use weft_model::NodeId;
+use weft_transport::CallError;
 
 use super::ProposeError;
 use super::running::ActiveMembership;
-use crate::transport::CallError;
 use crate::wire::{Failure, Leader, Request, Response};
 
 /// First and longest pause between attempts while there is no leader; doubled after each. A leadership

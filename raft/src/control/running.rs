@@ -10,6 +10,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use weft_base::task::{endless, essential};
 use weft_model::timing::Timing;
 use weft_model::{ClusterId, NodeId, Revision, Role, View, codec};
+use weft_transport::{CallError, Transport};
 
 use super::allocation_gate::AllocationGate;
 use super::calls::HandlerSlot;
@@ -30,7 +31,6 @@ use super::unlock::Vault;
 use super::{ControlConfig, Member, server};
 use crate::consensus::RaftGroup;
 use crate::peering::{self, PeerSessionTask, Peering, PeeringAcceptor};
-use crate::transport::{CallError, Transport};
 use crate::watch::WatchHub;
 use crate::wire::{Failure, Leader, Request, Response};
 

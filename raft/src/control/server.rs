@@ -5,6 +5,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use weft_model::command::Proposal;
 use weft_model::{NodeId, Role, View, codec};
+use weft_transport::identity::PeerIdentity;
+use weft_transport::{FrameStream, Handler, PeerClose, PeerConnection, is_placeholder};
 
 use super::allocation_gate::resembles_claim;
 use super::authorise::{self, AuthorisationError};
@@ -12,8 +14,6 @@ use super::counters::count;
 use super::running::ActiveMembership;
 use super::size_limit;
 use crate::consensus::{RaftGroup, WriteError};
-use crate::identity::PeerIdentity;
-use crate::transport::{FrameStream, Handler, PeerClose, PeerConnection, is_placeholder};
 use crate::wire::{Failure, Leader, Opening, ProgressReport, Request, Response, Secret, earlier};
 
 /// Maximum size of a request in bytes, excluding its command.

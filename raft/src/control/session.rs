@@ -8,14 +8,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use weft_model::state::cost;
 use weft_model::{Change, NodeId, NodeStatus, Revision, View, WatchItem, codec};
+use weft_transport::identity::PeerIdentity;
+use weft_transport::{FrameReceiver, FrameSender, FrameStream};
 
 use super::authorise;
 use super::counters::count;
 use super::running::{ActiveMembership, hastens_return};
 use super::sessions::SessionScope;
-use crate::identity::PeerIdentity;
 use crate::log::RaftId;
-use crate::transport::{FrameReceiver, FrameSender, FrameStream};
 use crate::watch::Subscription;
 use crate::wire::{Blob, Failure, Leader, ManagerFrame, NodeFrame, Opening};
 

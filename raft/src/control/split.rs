@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use weft_model::protocol::HISTORIES;
 use weft_model::{Node, NodeId, NodeStatus, Revision, Role, View, codec};
+use weft_transport::Transport;
 
 use super::running::ActiveMembership;
 use crate::consensus::{RaftGroup, history};
-use crate::transport::Transport;
 use crate::wire::{Failure, ProbeAnswer, Request, Response};
 
 /// Nodes that a survey asks at once.

@@ -6,10 +6,10 @@ use ipnet::{IpNet, Ipv4Net};
 use weft_model::fault::Fault;
 use weft_model::timing::Timing;
 use weft_model::{Availability, ClusterId, EncryptionMode, NodeId, Revision, Role};
+use weft_transport::identity::JoinToken;
+use weft_transport::{TransportCounters, TransportLimits};
 
 use crate::consensus::{Compaction, StoreStatus};
-use crate::identity::JoinToken;
-use crate::transport::{TransportCounters, TransportLimits};
 use crate::watch::WatchLimits;
 use crate::wire::Quorum;
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use weft_base::mutex;
 use weft_model::command::{Command, CommandResult, UnlockSecret};
 use weft_model::{ClusterId, Revision};
+use weft_transport::identity::{Identity, IdentityError, UnlockKey};
 
 use super::running::ActiveMembership;
 use super::{Inner, Member, OpenError, ProposeError, random};
-use crate::identity::{Identity, IdentityError, UnlockKey};
 use crate::identity_files;
 use crate::store::{self, Padlock, PadlockError, Store};
 

@@ -2,8 +2,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, SystemTime};
 
+use weft_transport::identity::Authority;
+
 use super::*;
-use crate::identity::Authority;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const CLUSTER: ClusterId = ClusterId::new([7; 10]);

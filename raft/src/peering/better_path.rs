@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use weft_base::backoff::Backoff;
 use weft_model::NodeId;
-
-use crate::transport::Transport;
+use weft_transport::Transport;
 
 /// Pauses between the attempts. Most such pairs have no better path.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(5));

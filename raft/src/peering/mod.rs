@@ -23,9 +23,9 @@ use weft_model::NodeId;
 
 use outbox::Outbox;
 
-pub use crate::transport::{ExportError, MAX_PEER_MESSAGE};
 pub use session::PeerSession;
 pub(crate) use session_task::{PeerSessionTask, PeeringAcceptor, doorway};
+pub use weft_transport::{ExportError, MAX_PEER_MESSAGE};
 
 /// Events queued for the reader, in addition to the outbox.
 const EVENTS: usize = 16;

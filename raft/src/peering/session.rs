@@ -6,9 +6,9 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use weft_base::mutex;
 use weft_model::{NodeId, PathEnds};
+use weft_transport::{ExportError, Exporter, MAX_PEER_MESSAGE};
 
 use super::outbox::push_bounded;
-use crate::transport::{ExportError, Exporter, MAX_PEER_MESSAGE};
 
 /// Capacity of a session's send queue; when full, the oldest message is dropped.
 pub(super) const SEND_QUEUE: usize = 64;

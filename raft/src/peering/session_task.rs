@@ -9,14 +9,12 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 use weft_model::{NodeId, codec, is_public};
+use weft_transport::{CallError, FrameStream, PeerClose, PeerConnection, PeerDialError, Transport};
 
 use super::better_path::better_path;
 use super::link::{CloseReason, LinkEffect, Number, PeerLink};
 use super::outbox::Outbox;
 use super::{PeerSession, Peering, PeeringRequests};
-use crate::transport::{
-    CallError, FrameStream, PeerClose, PeerConnection, PeerDialError, Transport,
-};
 use crate::watch::WatchHub;
 use crate::wire::PeerGreeting;
 

@@ -16,10 +16,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use weft_model::{Availability, Change, ClusterId, Labels, Node, NodeStatus, Role, View};
+use weft_transport::identity::{Authority, Identity, NodeKey, PeerIdentity};
+use weft_transport::{FrameStream, Handler, PeerConnection, Transport, TransportLimits};
 
 use super::*;
-use crate::identity::{Authority, Identity, NodeKey, PeerIdentity};
-use crate::transport::{FrameStream, Handler, PeerConnection, Transport, TransportLimits};
 use crate::watch::{WatchHub, WatchLimits};
 
 /// Timeout for all operations, generous for busy machines.

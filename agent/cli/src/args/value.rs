@@ -8,7 +8,7 @@ use weft_api::types::{Availability, Route};
 use weft_api::{MAX_WAIT, name, publish};
 use weft_base::duration;
 use weft_model::{Driver, MacAddr, limits};
-use weft_raft::identity::pasted;
+use weft_transport::identity::pasted;
 
 use super::fleet::Advertise;
 use super::service::{Publish, Unpublish};

@@ -20,8 +20,8 @@ use weft_api::types::{
 use weft_api::{ApiBackend, ApiFuture, UpkeepBackend, WaitFor, lookup};
 use weft_model::BackupFile;
 use weft_model::command::Command;
-use weft_raft::identity::UnlockKeyError;
 use weft_translate::EndpointIndex;
+use weft_transport::identity::UnlockKeyError;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 use super::{

@@ -1,8 +1,8 @@
 //! Converts between the halves of a stream between nodes and [`Frames`].
 
 use futures_util::{StreamExt, stream};
-use weft_raft::transport::{FrameReceiver, FrameSender};
 use weft_swarm::Frames;
+use weft_transport::{FrameReceiver, FrameSender};
 
 pub(super) fn received(receiver: FrameReceiver) -> Frames {
     let frames = stream::try_unfold(receiver, |mut receiver| async {

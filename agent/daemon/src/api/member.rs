@@ -13,7 +13,7 @@ use weft_node::host_info::{other_overlay, surroundings};
 use weft_node::this_host::host_name;
 use weft_overlay::host::{self, HostFacts};
 use weft_raft::control::{self, JoinError, Member, NodeFacts, Recovered, RecoveryAddresses};
-use weft_raft::identity::JoinToken;
+use weft_transport::identity::JoinToken;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
 

@@ -10,7 +10,7 @@ use weft_api::types::NodePath;
 use weft_model::topic::Topic;
 use weft_model::{NodeId, Role, View};
 use weft_observe::{Channel, ObserveBackend, Observer, Session};
-use weft_raft::transport::FrameStream;
+use weft_transport::FrameStream;
 
 use super::daemon::Daemon;
 use super::swarm::OPEN_TIMEOUT;

@@ -25,8 +25,8 @@ use weft_node::kernel_state::KernelState;
 use weft_node::names::NamesReport;
 use weft_overlay::fast::FastPath;
 use weft_raft::control::{ControlStatus, Quorum};
-use weft_raft::identity;
 use weft_translate::services::published;
+use weft_transport::identity;
 
 use self::problems::problems;
 use super::wait::AppliedMap;

@@ -12,8 +12,8 @@ use weft_model::command::{Command, NodeChange, ServiceSpec};
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
 use weft_model::{BackendState, Endpoint, EndpointId, NodeId, Role};
-use weft_raft::transport::FrameStream;
 use weft_swarm::{Departure, Frames, SwarmBackend};
+use weft_transport::FrameStream;
 
 use super::daemon::Daemon;
 use super::frames::{received, send_all};

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use weft_model::limits::CONTROL_PORT;
 use weft_model::{NodeId, View};
 use weft_raft::control::ControlPlane;
-use weft_raft::transport::Tunnel;
+use weft_transport::Tunnel;
 
 use super::device::TestDevice;
 

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use weft_model::codec::{self, CodecError};
 use weft_model::{Change, NodeId, Revision, View};
+use weft_transport::{FrameReceiver, StreamError};
 
 use super::WatchTarget;
 use crate::control::running::{ActiveMembership, lock};
-use crate::transport::{FrameReceiver, StreamError};
 use crate::wire::{Failure, Leader, ManagerFrame, Position};
 
 pub(super) const ENDED: &str = "closed by the manager";

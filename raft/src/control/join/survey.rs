@@ -12,13 +12,13 @@ use weft_base::route::source_towards;
 use weft_model::cause::{Advice, Cause, some_of};
 use weft_model::limits::ESP_PORT;
 use weft_model::{LABEL_RELAY, NodeId, NodeSite, codec, is_public};
+use weft_transport::identity::{Identity, NodeKey, PeerIdentity};
+use weft_transport::{FrameStream, Handler, Transport};
 
 use super::ASK_TIMEOUT;
 use crate::control::duplicate::is_own;
 use crate::control::public_address::mirror;
 use crate::control::{JoinError, JoinRequest};
-use crate::identity::{Identity, NodeKey, PeerIdentity};
-use crate::transport::{FrameStream, Handler, Transport};
 use crate::wire::approach::{ApproachStep, INTRODUCTIONS_MAX, Invitation, MemberAddresses};
 use crate::wire::{JoinAsk, Request, Response};
 

@@ -154,7 +154,7 @@ async fn unread_logs_hold_back_only_themselves() {
             .open_stream(all[1].id(), topic, Vec::new(), LONG)
     };
     let mut unread = Vec::new();
-    for _ in 0..crate::transport::TransportLimits::default().max_streams {
+    for _ in 0..weft_transport::TransportLimits::default().max_streams {
         unread.push(open(Topic::TaskLogs).await.unwrap());
     }
     let refusal = open(Topic::TaskLogs).await.unwrap_err();

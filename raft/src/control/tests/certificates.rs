@@ -1,9 +1,10 @@
+use weft_transport::Transport;
+use weft_transport::identity::{Authority, Identity, NodeKey};
+
 use super::cluster::shut;
 use super::rights::raw;
 use super::*;
-use crate::identity::{Authority, Identity, NodeKey};
 use crate::identity_files;
-use crate::transport::Transport;
 use crate::wire::Blob;
 
 impl TestAgent {
@@ -142,7 +143,7 @@ async fn removed_node_gets_no_certificate() {
     // Send the request with its key directly; its agent would leave the cluster.
     let own = identity_files::load(dir.path()).unwrap().unwrap();
     let request = Request::Renew(Blob(own.key().csr().unwrap()));
-    let asker = Transport::bind(LOOPBACK, crate::transport::TransportLimits::default()).unwrap();
+    let asker = Transport::bind(LOOPBACK, weft_transport::TransportLimits::default()).unwrap();
     asker.set_identity(Arc::new(own)).unwrap();
     let request = codec::encode(&request).unwrap();
     let answer = asker

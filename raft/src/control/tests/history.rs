@@ -1,8 +1,8 @@
 use weft_model::WatchItem;
+use weft_transport::{Transport, TransportLimits};
 
 use super::cluster::{shut, voters};
 use super::*;
-use crate::transport::{Transport, TransportLimits};
 use crate::wire::{Blob, JoinAsk};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

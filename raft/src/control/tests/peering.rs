@@ -1,10 +1,10 @@
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+use weft_transport::{CallError, PeerDialError};
 
 use super::cluster::{leading, shut, voters};
 use super::*;
 use crate::peering::{PeerEvent, PeerSession};
-use crate::transport::{CallError, PeerDialError};
 use crate::wire::PeerGreeting;
 
 type Events = mpsc::Receiver<PeerEvent>;

@@ -25,7 +25,7 @@ async fn oversized_command_is_rejected() {
     let second = TestAgent::joined(&first, Role::Manager).await;
     let worker = TestAgent::joined(&first, Role::Worker).await;
     // The command fits in the frame of the request, but not in the one that replicates it.
-    let limits = crate::transport::TransportLimits::default();
+    let limits = weft_transport::TransportLimits::default();
     let empty = codec::encode(&proposal(create_network(""))).unwrap().len();
     let name = "n".repeat(limits.max_frame - empty - 16);
     let leader = if first.leads() { &first } else { &second };
@@ -114,7 +114,7 @@ async fn demoted_manager_cannot_vote() {
     let at = other
         .plane
         .with_view(|view| view.nodes[&former.id()].demoted);
-    let issued = |issued| crate::identity::PeerIdentity::Member {
+    let issued = |issued| weft_transport::identity::PeerIdentity::Member {
         node: former.id(),
         role: Role::Manager,
         cluster: running.cluster,
@@ -141,7 +141,7 @@ async fn new_node_is_referred_to_the_leader() {
     let leading = leading(&managers).await;
     let follower = managers[(leading + 1) % 3].plane.inner.running().unwrap();
     // A node that has just joined and is not in the follower's state yet.
-    let caller = crate::identity::PeerIdentity::Member {
+    let caller = weft_transport::identity::PeerIdentity::Member {
         node: NodeId::new([7; 10]),
         role: Role::Worker,
         cluster: follower.cluster,

@@ -1,7 +1,7 @@
 use weft_model::codec;
+use weft_transport::{PeerClose, PeerDialError};
 
 use super::*;
-use crate::transport::{PeerClose, PeerDialError};
 use crate::wire::PeerGreeting;
 
 fn secret(session: &PeerSession, label: &[u8], context: &[u8]) -> [u8; 32] {

@@ -15,7 +15,7 @@ type Directory = Arc<dyn Fn(NodeId) -> Vec<SocketAddr> + Send + Sync>;
 
 /// The addresses of other nodes. A certificate verifies each, so a wrong one only costs a dial. None of this is
 /// replicated, because paths must heal without a quorum.
-pub(crate) struct Locator {
+pub struct Locator {
     listen: IpAddr,
     directory: Mutex<Directory>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
@@ -68,7 +68,8 @@ impl Locator {
         }
     }
 
-    pub(crate) fn set_directory(
+    /// Sets the source of further addresses at which a node may answer.
+    pub fn set_directory(
         &self,
         directory: impl Fn(NodeId) -> Vec<SocketAddr> + Send + Sync + 'static,
     ) {
@@ -82,7 +83,7 @@ impl Locator {
     }
 
     /// Returns the addresses at which a node may answer, the most likely first.
-    pub(crate) fn addresses(&self, node: NodeId, advertised: SocketAddr) -> Vec<SocketAddr> {
+    pub fn addresses(&self, node: NodeId, advertised: SocketAddr) -> Vec<SocketAddr> {
         let contact = self.update(node, |_| {});
         contact.order(advertised, self.candidates(node), |addr| {
             Rank::of(self.ends(addr))
@@ -90,23 +91,19 @@ impl Locator {
     }
 
     /// Returns the addresses at which this host may reach a node through a private network.
-    pub(crate) fn private_addresses(
-        &self,
-        node: NodeId,
-        advertised: SocketAddr,
-    ) -> Vec<SocketAddr> {
+    pub fn private_addresses(&self, node: NodeId, advertised: SocketAddr) -> Vec<SocketAddr> {
         let all = [advertised].into_iter().chain(self.candidates(node));
         all.filter(|addr| Rank::of(self.ends(*addr)) == Rank::Private)
             .collect()
     }
 
     /// Whether a dial to an address can reach another host.
-    pub(crate) fn is_likely(&self, addr: SocketAddr) -> bool {
+    pub fn is_likely(&self, addr: SocketAddr) -> bool {
         Rank::of(self.ends(addr)) != Rank::Unlikely
     }
 
     /// Returns the addresses of a dial to `remote`; `None` without a route.
-    pub(crate) fn ends(&self, remote: SocketAddr) -> Option<PathEnds> {
+    pub fn ends(&self, remote: SocketAddr) -> Option<PathEnds> {
         let local = if self.listen.is_unspecified() {
             source_towards(remote)?
         } else {
@@ -119,7 +116,7 @@ impl Locator {
     }
 
     /// Returns the address of the last direct connection with a node, in either direction.
-    pub(crate) fn last(&self, node: NodeId) -> Option<SocketAddr> {
+    pub fn last(&self, node: NodeId) -> Option<SocketAddr> {
         lock(&self.contacts).get(&node)?.last
     }
 
@@ -139,20 +136,20 @@ impl Locator {
     }
 
     /// Whether the last connection with a node took a detour.
-    pub(crate) fn is_relayed(&self, node: NodeId) -> bool {
+    pub fn is_relayed(&self, node: NodeId) -> bool {
         lock(&self.contacts)
             .get(&node)
             .is_some_and(|it| it.is_relayed)
     }
 
     /// Returns the address of the last connection with a node, unless that took a detour.
-    pub(crate) fn direct(&self, node: NodeId) -> Option<SocketAddr> {
+    pub fn direct(&self, node: NodeId) -> Option<SocketAddr> {
         let contacts = lock(&self.contacts);
         contacts.get(&node).filter(|it| !it.is_relayed)?.last
     }
 
     /// Records where a node has answered.
-    pub(crate) fn note(&self, node: NodeId, advertised: SocketAddr, at: SocketAddr) {
+    pub fn note(&self, node: NodeId, advertised: SocketAddr, at: SocketAddr) {
         self.update(node, |contact| {
             contact.met(at);
             contact.found = Some(at);
@@ -161,12 +158,12 @@ impl Locator {
     }
 
     /// Adds an address to the next dials.
-    pub(crate) fn suggest(&self, node: NodeId, at: SocketAddr) {
+    pub fn suggest(&self, node: NodeId, at: SocketAddr) {
         self.update(node, |contact| contact.suggested = Some(at));
     }
 
     /// Returns the nodes that were dialled since the last call, and have not answered.
-    pub(crate) fn take_missing(&self) -> Vec<NodeId> {
+    pub fn take_missing(&self) -> Vec<NodeId> {
         let mut missing = Vec::new();
         for (node, contact) in lock(&self.contacts).iter_mut() {
             if std::mem::take(&mut contact.is_missing) {

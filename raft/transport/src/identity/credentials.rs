@@ -32,7 +32,7 @@ pub struct Identity {
 /// Additional trust while a cluster's CA is being replaced, beside the CA that signed the node's own
 /// certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Trust {
+pub struct Trust {
     /// Further root certificates.
     roots: Vec<CertificateDer<'static>>,
     /// CA certificates that another CA has signed; sent to peers that trust only that one.
@@ -41,7 +41,7 @@ pub(crate) struct Trust {
 
 impl Trust {
     /// Sorts CA certificates (DER): self-signed ones are roots, the rest successors.
-    pub(crate) fn of<'a>(certs: impl IntoIterator<Item = &'a [u8]>) -> Result<Self, IdentityError> {
+    pub fn of<'a>(certs: impl IntoIterator<Item = &'a [u8]>) -> Result<Self, IdentityError> {
         let mut trust = Self::default();
         for der in certs {
             CaFacts::read(der)?;
@@ -125,25 +125,26 @@ impl Identity {
     }
 
     /// Sets the CAs that are trusted in addition to the node's own.
-    pub(crate) fn trusting(self, mut trust: Trust) -> Self {
+    pub fn trusting(self, mut trust: Trust) -> Self {
         trust.roots.retain(|root| *root != self.ca);
         trust.roots.dedup();
         Self { trust, ..self }
     }
 
     /// The CAs that are trusted in addition to the node's own.
-    pub(crate) fn trust(&self) -> &Trust {
+    pub fn trust(&self) -> &Trust {
         &self.trust
     }
 
     /// Returns the certificates of all trusted CAs in DER, concatenated, the node's own first.
-    pub(crate) fn ca_bundle(&self) -> Vec<u8> {
+    pub fn ca_bundle(&self) -> Vec<u8> {
         let Trust { roots, successors } = &self.trust;
         let cas = [&self.ca].into_iter().chain(roots).chain(successors);
         cas.flat_map(|ca| ca.iter().copied()).collect()
     }
 
-    pub(crate) fn validity(&self) -> Validity {
+    /// Returns the times of the certificate.
+    pub fn validity(&self) -> Validity {
         Validity {
             not_before: self.not_before,
             issued: (self.not_before + BACKDATED).min(self.not_after),
@@ -173,7 +174,7 @@ impl Identity {
 
     /// Certificate chain for TLS: leaf, then CA, which joining nodes look for. Cross-signed certificates
     /// follow for peers that trust only a former CA.
-    pub(crate) fn chain(&self) -> Vec<CertificateDer<'static>> {
+    pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         let own = [self.cert.clone(), self.ca.clone()];
         own.into_iter()
             .chain(self.trust.successors.iter().cloned())
@@ -181,7 +182,7 @@ impl Identity {
     }
 
     /// Trusted root certificates.
-    pub(crate) fn roots(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+    pub fn roots(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         [&self.ca].into_iter().chain(&self.trust.roots)
     }
 }

@@ -109,7 +109,7 @@ impl Core {
 
 impl Transport {
     /// Returns the first of these addresses at which a node answers in time. Later dials begin there.
-    pub(crate) async fn find(
+    pub async fn find(
         &self,
         node: NodeId,
         advertised: SocketAddr,
@@ -128,7 +128,7 @@ impl Transport {
     }
 
     /// Whether a manager answers a dial from a temporary port. The dial names no node, so the manager does not keep that port.
-    pub(crate) async fn answers_another_port(&self, at: SocketAddr) -> bool {
+    pub async fn answers_another_port(&self, at: SocketAddr) -> bool {
         let any_port = SocketAddr::new(self.local_addr().ip(), 0);
         let (Some(identity), Ok(other)) =
             (self.identity(), Self::bind(any_port, self.limits().clone()))

@@ -9,7 +9,7 @@ mod certificate;
 mod credentials;
 mod key;
 mod pasted;
-pub(crate) mod renewal;
+pub mod renewal;
 mod token;
 mod unlock_key;
 
@@ -18,8 +18,8 @@ use std::time::SystemTime;
 use weft_model::{ClusterId, NodeId, Revision, Role};
 
 pub use authority::Authority;
-pub(crate) use certificate::{CaFacts, NodeFacts, check_signed_by, split};
-pub(crate) use credentials::Trust;
+pub use certificate::{CaFacts, NodeFacts, check_signed_by, split};
+pub use credentials::Trust;
 pub use credentials::{Identity, IdentityError};
 pub use key::NodeKey;
 pub use pasted::pasted;

@@ -20,7 +20,7 @@ use super::{CallError, FrameReceiver, FrameSender, FrameStream, Transport, Tunne
 const IDLE: Duration = Duration::from_secs(10);
 
 /// Finds the members that relay.
-pub(crate) trait Relays: Send + Sync + 'static {
+pub trait Relays: Send + Sync + 'static {
     /// Whether the cluster may have any.
     fn exist(&self) -> bool;
 
@@ -58,16 +58,18 @@ impl Core {
 }
 
 impl Transport {
-    pub(crate) fn set_relays(&self, relays: Arc<dyn Relays>) {
+    /// Sets the source of the relays for nodes that no dial reaches.
+    pub fn set_relays(&self, relays: Arc<dyn Relays>) {
         *lock(&self.core.relays) = Some(relays);
     }
 
-    pub(crate) fn set_tunnel(&self, tunnel: Option<Tunnel>) {
+    /// Sets the encrypted tunnel that can carry connections to such nodes.
+    pub fn set_tunnel(&self, tunnel: Option<Tunnel>) {
         self.core.socket.detours.set_tunnel(tunnel);
     }
 
     /// Opens one leg of a circuit, which never takes a detour itself.
-    pub(crate) async fn open_leg(
+    pub async fn open_leg(
         &self,
         to: SocketAddr,
         node: NodeId,
@@ -78,13 +80,13 @@ impl Transport {
     }
 
     /// Exchanges the packets of a node over a circuit that it has opened.
-    pub(crate) async fn end_circuit(&self, node: NodeId, stream: FrameStream) {
+    pub async fn end_circuit(&self, node: NodeId, stream: FrameStream) {
         let detours = &self.core.socket.detours;
         carry(detours, detours.accept(node), stream).await;
     }
 
     /// Forwards between both legs of a circuit until one ends.
-    pub(crate) async fn join_legs(&self, one: FrameStream, other: FrameStream) {
+    pub async fn join_legs(&self, one: FrameStream, other: FrameStream) {
         let ((to_one, from_one), (to_other, from_other)) = (one.split(), other.split());
         tokio::select! {
             () = self.forward(from_one, to_other) => {}

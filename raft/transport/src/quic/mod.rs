@@ -51,16 +51,16 @@ use shared::Core;
 use socket::CountedSocket;
 use tls::Credentials;
 
-pub(crate) use circuit::Relays;
+pub use circuit::Relays;
 pub use counters::TransportCounters;
 pub use detour::Tunnel;
-pub(crate) use detour::is_placeholder;
+pub use detour::is_placeholder;
 pub use error::{BindError, CallError, StreamError};
 pub use limits::TransportLimits;
-pub(crate) use locator::Locator;
+pub use locator::Locator;
 pub use peer::{ExportError, MAX_PEER_MESSAGE, PeerConnection};
-pub(crate) use peer::{Exporter, PeerClose, PeerDialError};
-pub(crate) use stream::PeerActivity;
+pub use peer::{Exporter, PeerClose, PeerDialError};
+pub use stream::PeerActivity;
 pub use stream::{FrameReceiver, FrameSender, FrameStream};
 
 /// Handles incoming calls and streams, and authorises them.
@@ -171,12 +171,12 @@ impl Transport {
     }
 
     /// Returns the addresses of other nodes. A call to an expected node tries all of them.
-    pub(crate) fn locator(&self) -> &Locator {
+    pub fn locator(&self) -> &Locator {
         &self.core.server.locator
     }
 
     /// Returns the limits passed to `bind`.
-    pub(crate) fn limits(&self) -> &TransportLimits {
+    pub fn limits(&self) -> &TransportLimits {
         &self.core.limits
     }
 
@@ -201,7 +201,7 @@ impl Transport {
     }
 
     /// Serves connections from the managers' addresses before all others.
-    pub(crate) fn set_managers(&self, managers: impl IntoIterator<Item = SocketAddr>) {
+    pub fn set_managers(&self, managers: impl IntoIterator<Item = SocketAddr>) {
         self.core
             .server
             .set_managers(managers.into_iter().collect());
@@ -277,7 +277,7 @@ impl Transport {
     }
 
     /// Like [`Self::call_once`], but only at this address.
-    pub(crate) async fn call_at(
+    pub async fn call_at(
         &self,
         to: SocketAddr,
         expect: NodeId,
@@ -399,7 +399,7 @@ impl Transport {
 
     /// Retires connections on which no stream was opened for `age`, except those to one node. Each
     /// closes when its last stream has ended.
-    pub(crate) fn retire_unused(&self, age: Duration, except: NodeId) {
+    pub fn retire_unused(&self, age: Duration, except: NodeId) {
         self.core.pool.retire_unused(age, except);
     }
 
@@ -412,7 +412,7 @@ impl Transport {
 
     /// Returns why this host's clock seems to be wrong, if the certificate of the last dialled member
     /// is not valid by it.
-    pub(crate) fn clock_doubt(&self) -> Option<String> {
+    pub fn clock_doubt(&self) -> Option<String> {
         let doubt = self.core.clock_doubt.lock();
         doubt.unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -14,17 +14,19 @@ const ATTEMPTS: u32 = 16;
 
 /// Validity of a certificate.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Validity {
-    pub(crate) not_before: SystemTime,
+pub struct Validity {
+    /// Start of the validity.
+    pub not_before: SystemTime,
     /// Time of the signature, which is later than `not_before`.
-    pub(crate) issued: SystemTime,
-    pub(crate) not_after: SystemTime,
+    pub issued: SystemTime,
+    /// End of the validity.
+    pub not_after: SystemTime,
 }
 
 /// Returns the time until a certificate's renewal, which is between 50 and 80 % of its lifetime. Different
 /// seeds spread the renewals of certificates that were issued together. A certificate that is not valid yet
 /// is due now: the clock was set back after it was signed.
-pub(crate) fn wait(validity: Validity, now: SystemTime, seed: u64) -> Duration {
+pub fn wait(validity: Validity, now: SystemTime, seed: u64) -> Duration {
     let Validity {
         not_before,
         issued,
@@ -45,7 +47,7 @@ fn percent(life: Duration, part: u64) -> Duration {
 
 /// Returns the pause after `failures` consecutive failures. `left` is the time until the certificate expires;
 /// zero if it has.
-pub(crate) fn pause(failures: u32, left: Duration) -> Duration {
+pub fn pause(failures: u32, left: Duration) -> Duration {
     PAUSE
         .nth(failures.saturating_sub(1))
         .min((left / ATTEMPTS).max(PAUSE.first))

@@ -15,27 +15,35 @@ use super::key::node_id;
 
 /// Identity that a node certificate binds to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NodeFacts {
-    pub(crate) node: NodeId,
-    pub(crate) role: Role,
-    pub(crate) cluster: ClusterId,
+pub struct NodeFacts {
+    /// Digest of the key.
+    pub node: NodeId,
+    /// Role at the time of the signature.
+    pub role: Role,
+    /// The cluster of the CA.
+    pub cluster: ClusterId,
     /// See [`PeerIdentity::Member`](super::PeerIdentity::Member).
-    pub(crate) issued: Revision,
-    pub(crate) not_before: SystemTime,
-    pub(crate) not_after: SystemTime,
+    pub issued: Revision,
+    /// Start of the validity.
+    pub not_before: SystemTime,
+    /// End of the validity.
+    pub not_after: SystemTime,
 }
 
 /// Contents of a CA certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CaFacts {
-    pub(crate) cluster: ClusterId,
-    pub(crate) not_before: SystemTime,
-    pub(crate) not_after: SystemTime,
+pub struct CaFacts {
+    /// The cluster of the CA.
+    pub cluster: ClusterId,
+    /// Start of the validity.
+    pub not_before: SystemTime,
+    /// End of the validity.
+    pub not_after: SystemTime,
 }
 
 impl NodeFacts {
     /// Parses a node certificate, without checking its signature.
-    pub(crate) fn read(der: &[u8]) -> Result<Self, IdentityError> {
+    pub fn read(der: &[u8]) -> Result<Self, IdentityError> {
         let cert = parse(der)?;
         if cert.is_ca() {
             return Err(refused(
@@ -71,7 +79,7 @@ impl NodeFacts {
 
 impl CaFacts {
     /// Parses a CA certificate.
-    pub(crate) fn read(der: &[u8]) -> Result<Self, IdentityError> {
+    pub fn read(der: &[u8]) -> Result<Self, IdentityError> {
         let cert = parse(der)?;
         if !cert.is_ca() {
             return Err(refused("not a CA certificate"));
@@ -85,7 +93,7 @@ impl CaFacts {
 }
 
 /// Splits concatenated certificates (DER).
-pub(crate) fn split(mut der: &[u8]) -> Result<Vec<&[u8]>, IdentityError> {
+pub fn split(mut der: &[u8]) -> Result<Vec<&[u8]>, IdentityError> {
     if der.is_empty() {
         return Err(refused("it is empty"));
     }
@@ -101,7 +109,7 @@ pub(crate) fn split(mut der: &[u8]) -> Result<Vec<&[u8]>, IdentityError> {
 }
 
 /// Checks that the key of the certificate `ca` made the signature on `cert`; both in DER.
-pub(crate) fn check_signed_by(cert: &[u8], ca: &[u8]) -> Result<(), IdentityError> {
+pub fn check_signed_by(cert: &[u8], ca: &[u8]) -> Result<(), IdentityError> {
     let (cert, ca) = (parse(cert)?, parse(ca)?);
     cert.verify_signature(Some(ca.public_key()))
         .map_err(|_| refused("it is not signed by the CA in the same directory"))

@@ -107,18 +107,18 @@ impl FrameReceiver {
     }
 
     /// See [`PeerActivity`].
-    pub(crate) fn pulse(&self) -> PeerActivity {
+    pub fn pulse(&self) -> PeerActivity {
         PeerActivity(self.input.connection())
     }
 }
 
 /// Detects a live peer by its acknowledgements, without extra messages.
 #[derive(Debug)]
-pub(crate) struct PeerActivity(Connection);
+pub struct PeerActivity(Connection);
 
 impl PeerActivity {
     /// Number of ACK frames received on the connection (RFC 9000 section 19.3).
-    pub(crate) fn acks(&self) -> u64 {
+    pub fn acks(&self) -> u64 {
         self.0.stats().frame_rx.acks
     }
 }

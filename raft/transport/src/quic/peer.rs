@@ -41,11 +41,11 @@ pub struct PeerConnection {
 
 /// Exports keying material of a connection, also after it was closed.
 #[derive(Clone)]
-pub(crate) struct Exporter(Connection);
+pub struct Exporter(Connection);
 
 /// Reason why this side closes a peering connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PeerClose {
+pub enum PeerClose {
     /// The session ended normally.
     Ending,
     /// The peer is not a member, as far as this side knows.
@@ -64,16 +64,22 @@ pub(crate) enum PeerClose {
 
 /// Reason why a peering connection was not established.
 #[derive(Clone, Debug, Error)]
-pub(crate) enum PeerDialError {
+pub enum PeerDialError {
     /// The connection failed, or the peer rejected it for any other reason.
     #[error(transparent)]
     Call(#[from] CallError),
     /// The peer does not request a session.
     #[error("{to} does not need a peer session with this node (yet)")]
-    NotWanted { to: SocketAddr },
+    NotWanted {
+        /// The dialled address.
+        to: SocketAddr,
+    },
     /// Another session takes precedence.
     #[error("{to} already has another session with this node")]
-    Superseded { to: SocketAddr },
+    Superseded {
+        /// The dialled address.
+        to: SocketAddr,
+    },
 }
 
 /// Requested keying material is too long.
@@ -100,17 +106,17 @@ impl PeerClose {
 
 impl PeerConnection {
     /// The peer's node id, from its certificate.
-    pub(crate) fn node(&self) -> NodeId {
+    pub fn node(&self) -> NodeId {
         self.node
     }
 
     /// Whether it takes a detour.
-    pub(crate) fn is_relayed(&self) -> bool {
+    pub fn is_relayed(&self) -> bool {
         super::is_placeholder(self.connection.remote_address())
     }
 
     /// Returns its addresses; `None` on a detour, or if this host has lost the route.
-    pub(crate) fn ends(&self, locator: &Locator) -> Option<PathEnds> {
+    pub fn ends(&self, locator: &Locator) -> Option<PathEnds> {
         if self.is_relayed() {
             return None;
         }
@@ -125,22 +131,24 @@ impl PeerConnection {
         }
     }
 
-    pub(crate) fn exporter(&self) -> Exporter {
+    /// Returns the source of the secrets that both ends share.
+    pub fn exporter(&self) -> Exporter {
         Exporter(self.connection.clone())
     }
 
     /// Returns the message stream; only the first call does.
-    pub(crate) fn take_stream(&mut self) -> Option<FrameStream> {
+    pub fn take_stream(&mut self) -> Option<FrameStream> {
         self.stream.take()
     }
 
-    pub(crate) fn close(&self, why: PeerClose) {
+    /// Closes the connection, and sends the reason to the peer.
+    pub fn close(&self, why: PeerClose) {
         let (code, reason) = why.code();
         self.connection.close(code, reason);
     }
 
     /// Resolves with the reason once either side has closed the connection.
-    pub(crate) fn closed(&self) -> impl Future<Output = String> + Send + 'static {
+    pub fn closed(&self) -> impl Future<Output = String> + Send + 'static {
         let connection = self.connection.clone();
         async move { connection.closed().await.to_string() }
     }
@@ -155,12 +163,7 @@ impl Drop for PeerConnection {
 
 impl Exporter {
     /// See [`Connection::export_keying_material`].
-    pub(crate) fn export(
-        &self,
-        out: &mut [u8],
-        label: &[u8],
-        context: &[u8],
-    ) -> Result<(), ExportError> {
+    pub fn export(&self, out: &mut [u8], label: &[u8], context: &[u8]) -> Result<(), ExportError> {
         let len = out.len();
         if len > MAX_EXPORT {
             return Err(ExportError { len });
@@ -173,7 +176,7 @@ impl Exporter {
 impl Transport {
     /// Dials a member for peering. `offer` is the first frame; the peer's answer is returned with the
     /// connection. Takes at most two handshake timeouts.
-    pub(crate) async fn dial_peer(
+    pub async fn dial_peer(
         &self,
         to: SocketAddr,
         expect: NodeId,

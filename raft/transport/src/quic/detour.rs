@@ -58,7 +58,7 @@ impl Tunnel {
 }
 
 /// Whether an address stands for a node instead of a place.
-pub(crate) fn is_placeholder(addr: SocketAddr) -> bool {
+pub fn is_placeholder(addr: SocketAddr) -> bool {
     matches!(addr.ip().to_canonical(), IpAddr::V4(ip) if ip.octets()[0] == PLACEHOLDERS)
 }
 
