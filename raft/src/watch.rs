@@ -298,7 +298,7 @@ impl Subscription {
     }
 
     /// Waits for a snapshot or a change that `concerns` accepts; `None` if the hub is gone. Cancel-safe.
-    pub(crate) async fn next_that(&mut self, concerns: impl Fn(&Change) -> bool) -> Option<()> {
+    pub async fn next_that(&mut self, concerns: impl Fn(&Change) -> bool) -> Option<()> {
         loop {
             let told = match self.next().await? {
                 WatchItem::Snapshot(_) => true,

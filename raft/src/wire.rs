@@ -2,7 +2,6 @@
 //! version prefix.
 
 pub(crate) mod approach;
-pub(crate) mod earlier;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use weft_model::codec::since;
 use weft_model::command::{Outcome, Proposal, Refusal};
 use weft_model::topic::Topic;
-use weft_model::{Availability, Change, NodeId, NodeSite, NumbersOf, Revision, Role, ServiceId};
+use weft_model::{Availability, Change, NodeId, NodeSite, Revision, Role};
 
 use self::approach::{ApproachStep, Invitation, Meeting};
 use crate::log::RaftId;
@@ -26,7 +25,7 @@ use crate::watch::EndpointFilter;
 /// Request of a call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Asks a manager to admit a new node. Any manager accepts it.
+    /// The join request of releases before 0.5.0, which get the reason for their refusal.
     Join(Box<JoinAsk>),
     /// A join request forwarded by another manager.
     RelayedJoin(Box<JoinAsk>),
@@ -40,7 +39,7 @@ pub(crate) enum Request {
     Snapshot(Box<SnapshotPiece>),
     /// Leadership transfer from the leader.
     TransferLeader(TransferRequest),
-    /// A command for the leader.
+    /// A command for the leader, from a node without an upgraded view.
     Propose(Arc<Proposal>),
     /// Node reports that a manager received, for the leader.
     Reports(Vec<(NodeId, ProgressReport)>),
@@ -52,17 +51,17 @@ pub(crate) enum Request {
     Probe,
     /// Asks the leader whether a membership without this Raft id is committed.
     Removed(RaftId),
-    /// See [`earlier`].
-    OwnNumbers(ServiceId),
-    /// See [`earlier`].
-    ServiceNumbers(ServiceId),
+    /// Keeps the positions of the later variants.
+    Unused13,
+    /// Keeps the positions of the later variants.
+    Unused14,
     /// Asks the leader for a new certificate for the caller's key, with a certificate request (PKCS #10,
     /// DER).
     Renew(Blob),
     /// Asks the leader whether a membership in which this Raft id votes is committed.
     Votes(RaftId),
-    /// See [`earlier`].
-    TestTunnel,
+    /// Keeps the positions of the later variants.
+    Unused17,
     /// Asks a manager whether its history contains the caller's position.
     Verify(#[serde(serialize_with = "since::always::<12, _, _>")] Position),
     /// Like [`Request::Probe`], for the leader, which first confirms with a quorum that its revision is current.
@@ -87,7 +86,7 @@ pub(crate) enum Request {
         #[serde(serialize_with = "since::always::<12, _, _>")] Topic,
         Blob,
     ),
-    /// Like [`Request::Join`], for a host that tests its paths if the manager asks for it.
+    /// Asks any manager to admit a new node, which tests its paths if the manager asks for it.
     Approach(
         #[serde(serialize_with = "since::always::<14, _, _>")] Box<JoinAsk>,
         ApproachStep,
@@ -126,7 +125,7 @@ pub(crate) struct ProposalOrigin {
 /// Answer to a [`Request`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
-    /// To [`Request::Join`].
+    /// To [`Request::Approach`].
     Joined(Box<JoinAnswer>),
     /// To [`Request::Append`].
     Append(AppendResponse),
@@ -150,14 +149,14 @@ pub(crate) enum Response {
     Done,
     /// Failure.
     Failed(Failure),
-    /// See [`earlier`].
-    Numbers(NumbersOf),
+    /// Keeps the positions of the later variants.
+    Unused12,
     /// To [`Request::Renew`].
     Issued(Box<Issued>),
     /// To [`Request::Votes`].
     Votes(bool),
-    /// See [`earlier`].
-    TunnelTested(Option<bool>),
+    /// Keeps the positions of the later variants.
+    Unused15,
     /// To [`Request::Verify`].
     Verified {
         /// Whether the manager's history lacks the position.
@@ -221,7 +220,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// See [`Request::Join`].
+/// See [`Request::Approach`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct JoinAsk {
     /// From the join token.
@@ -305,7 +304,7 @@ pub(crate) struct ProgressReport {
 /// See [`Request::Probe`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ProbeAnswer {
-    /// The leader, while this node is in contact with it. Releases before protocol 12 name the last one.
+    /// The leader, while this node is in contact with it.
     pub(crate) leader: Option<Leader>,
     /// Revision of the local view.
     pub(crate) revision: Revision,
@@ -458,21 +457,15 @@ mod tests {
         assert_eq!(place(&Request::Token(Role::Worker)), 10);
         assert_eq!(place(&Request::Probe), 11);
         assert_eq!(place(&Request::Removed(0)), 12);
-        let service = ServiceId::new([0; 10]);
-        assert_eq!(place(&Request::OwnNumbers(service)), 13);
-        assert_eq!(place(&Request::ServiceNumbers(service)), 14);
         assert_eq!(place(&Request::Renew(Blob(Vec::new()))), 15);
         assert_eq!(place(&Request::Votes(0)), 16);
-        assert_eq!(place(&Request::TestTunnel), 17);
         assert_eq!(place(&Request::Confirm(())), 19);
         assert_eq!(place(&Response::AllRegistered(true)), 17);
-        assert_eq!(place(&Response::TunnelTested(None)), 15);
         assert_eq!(place(&Response::SnapshotTaken(0)), 3);
         assert_eq!(place(&Response::Applied(BTreeMap::new())), 6);
         assert_eq!(place(&Response::Token(secret)), 7);
         assert_eq!(place(&Response::Done), 10);
         assert_eq!(place(&Response::Failed(Failure::WrongSecret)), 11);
-        assert_eq!(place(&Response::Numbers(NumbersOf::new())), 12);
         assert_eq!(place(&Response::Votes(true)), 14);
         assert_eq!(place(&PeerGreeting::Offer), 0);
         assert_eq!(place(&PeerGreeting::Accept), 1);

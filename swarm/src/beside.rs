@@ -10,7 +10,6 @@ use tracing::{debug, warn};
 use weft_engine::EngineError;
 use weft_model::command::NodeChange;
 use weft_model::limits::SWARM_NAMES_BYTES;
-use weft_model::protocol::SWARM_REPORTS;
 use weft_model::{SwarmNames, SwarmService, View};
 use weft_tasks::beside::reporters;
 
@@ -112,12 +111,12 @@ async fn session(shared: &Shared) -> Result<(), EngineError> {
     }
 }
 
-/// Returns whether the cluster has the names, or cannot take them.
+/// Returns whether the cluster has the names.
 async fn publish(shared: &Shared, names: &Arc<SwarmNames>) -> bool {
     let this = shared.backend.local_node().filter(|this| {
-        shared.plugin().with_view(|view| {
-            view.is_at(SWARM_REPORTS) && view.nodes.get(this).is_some_and(|row| row.swarm != *names)
-        })
+        shared
+            .plugin()
+            .with_view(|view| view.nodes.get(this).is_some_and(|row| row.swarm != *names))
     });
     let Some(this) = this else { return true };
     let change = NodeChange {

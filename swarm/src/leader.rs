@@ -7,10 +7,8 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 use weft_api::plugin::is_refusal;
 use weft_api::types::ApiError;
-use weft_model::protocol::{POLICIES, RELEASES};
+use weft_model::ServiceId;
 use weft_model::workload::{UpdatePhase, WorkloadCommand, WorkloadPlan, Workloads};
-use weft_model::{LABEL_DIGEST, LABEL_WORKLOAD, ServiceId};
-use weft_policy::{Policy, labels};
 use weft_tasks::plan::plan;
 use weft_tasks::short_line;
 
@@ -75,48 +73,7 @@ async fn round(shared: &Arc<Shared>) -> Result<Option<Duration>, ApiError> {
             (result, _) => _ = result?,
         }
     }
-    for command in descriptions(shared).into_iter().chain(conversions(shared)) {
-        // A lasting refusal must not make the planner spin.
-        if let Err(error) = shared.backend.submit(command).await {
-            debug!(%error, "cannot complete a service of an earlier release yet");
-        }
-    }
     Ok(decisions.again_in)
-}
-
-/// Returns the commands that record the names of images that 0.4.0 has pinned.
-fn conversions(shared: &Shared) -> Vec<WorkloadCommand> {
-    let all = shared.backend.workloads().unwrap_or_default();
-    if !shared.is_at(RELEASES) || all.definitions.values().all(|it| it.pin.is_none()) {
-        return Vec::new();
-    }
-    weft_tasks::release::conversions(&all, &shared.versions(&all))
-}
-
-/// Returns the commands that let selectors find the workloads of earlier releases.
-fn descriptions(shared: &Shared) -> Vec<WorkloadCommand> {
-    let undescribed = shared.plugin().with_view(|view| {
-        let services = view.services.values().filter(|_| view.is_at(POLICIES));
-        let services = services.filter(|row| {
-            row.labels.contains_key(LABEL_WORKLOAD) && !row.labels.contains_key(LABEL_DIGEST)
-        });
-        Vec::from_iter(services.map(|row| (row.id, row.revision)))
-    });
-    let Some(workloads) = shared
-        .backend
-        .workloads()
-        .filter(|_| !undescribed.is_empty())
-    else {
-        return Vec::new();
-    };
-    let versions = shared.versions(&workloads);
-    let describe = |(id, revision)| {
-        let given = &versions.current(workloads.services.get(&id)?)?.spec.labels;
-        let mut all = labels::descriptions(given);
-        all.extend(Policy::checked_labels(given).unwrap_or_default());
-        Some(WorkloadCommand::Describe(id, revision, all))
-    };
-    undescribed.into_iter().filter_map(describe).collect()
 }
 
 /// Pauses a failed update whose rollback the cluster refuses, for example because its port is taken.

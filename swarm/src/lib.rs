@@ -11,6 +11,7 @@ mod activity;
 mod api;
 mod backend;
 mod beside;
+mod conversions;
 mod deployments;
 mod execs;
 mod executor;
@@ -40,6 +41,7 @@ use weft_api::UpkeepBackend;
 use weft_host::config::Config;
 use weft_model::NodeId;
 use weft_model::topic::Topic;
+use weft_model::workload::WorkloadCommand;
 
 use self::executor::VolumeWorker;
 use self::shared::Shared;
@@ -66,6 +68,11 @@ impl Swarm {
             volumes: Arc::new(VolumeWorker::new(shared.clone())),
             shared,
         }
+    }
+
+    /// Returns the commands that complete the workloads in old data.
+    pub fn conversions(&self) -> Vec<WorkloadCommand> {
+        conversions::due(&self.shared)
     }
 
     /// Returns the operations of the local API that need the planner.

@@ -13,7 +13,7 @@ use weft_api::types::{ApiError, Event, EventAction, EventType};
 use weft_base::mutex::lock;
 use weft_engine::{Engine, EngineError};
 use weft_host::config::Config;
-use weft_model::protocol::{DATA_IDENTITY, SILENT_RELEASES, VOLUME_RECORDS};
+use weft_model::protocol::Feature;
 use weft_model::workload::{Task, Workloads};
 use weft_model::{LABEL_LISTENS, LABEL_TASK, Labels, NodeId, TaskId, View, WatchItem};
 use weft_tasks::image_use::ImageUse;
@@ -112,11 +112,6 @@ impl Shared {
         name.unwrap_or_else(|| node.to_string())
     }
 
-    /// Whether all nodes speak this version of the protocol.
-    pub(crate) fn is_at(&self, protocol: u16) -> bool {
-        self.plugin().with_view(|view| view.is_at(protocol))
-    }
-
     /// Returns an event about an object, whose ID is `id`, at the current revision.
     pub(crate) fn event(&self, object: EventType, id: impl ToString, reason: String) -> Event {
         let revision = self.plugin().with_view(|view| view.revision);
@@ -192,9 +187,10 @@ impl Shared {
         seed: u64,
         read: impl FnOnce(Input<'_>) -> T,
     ) -> T {
-        let (nodes, stores_records) = self
+        let nodes = self.plugin().with_view(|view| view.nodes.clone());
+        let reports_listeners = self
             .plugin()
-            .with_view(|view| (view.nodes.clone(), view.is_at(VOLUME_RECORDS)));
+            .with_view(|view| view.has(Feature::SilentReleases));
         let mut down = lock(&self.down).clone();
         // The measurement may be older than these rows.
         down.retain(|id, _| nodes.get(id).is_some_and(|node| !workloads.is_up(node)));
@@ -203,11 +199,9 @@ impl Shared {
             versions: &self.versions(workloads),
             nodes: &nodes,
             down: &down,
-            listens: &|task| self.is_at(SILENT_RELEASES) && self.listens(task),
+            listens: &|task| reports_listeners && self.listens(task),
             now_ms: now_ms(),
             seed,
-            stores_records,
-            identifies_data: stores_records && self.is_at(DATA_IDENTITY),
         })
     }
 

@@ -1,6 +1,6 @@
 //! Keeps weft's Docker sockets usable in the containers that bind them.
 //!
-//! A socket is created anew if neither the agent nor the data-plane process has kept it, as in an upgrade from 0.3.0.
+//! A socket is created anew if neither the agent nor the data-plane process has kept it.
 //! Running containers then have a dead one. The executor replaces such tasks; other containers get the new socket
 //! mounted, because weft must not restart them.
 

@@ -14,7 +14,6 @@ use weft_api::types::{
 };
 use weft_api::{ApiFuture, Archive, UpkeepBackend, lookup};
 use weft_model::limits::PATH_BYTES;
-use weft_model::protocol::UPKEEP;
 use weft_model::workload::{TransferId, TransferKind, TransferPhase, WorkloadCommand, Workloads};
 use weft_model::{NodeId, ServiceId};
 use weft_tasks::plan::Input;
@@ -239,9 +238,6 @@ impl Operations {
         decide: impl FnOnce(Upkeep<'_>) -> Decided<T> + Clone + Send + 'static,
     ) -> Result<T, ApiError> {
         self.workloads()?;
-        if !self.shared.is_at(UPKEEP) {
-            return Err(ApiError::needs_release("0.5.0"));
-        }
         let deadline = Instant::now() + CONTENTION;
         loop {
             // Without a leader, the proposal fails with the reason.

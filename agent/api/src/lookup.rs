@@ -154,7 +154,7 @@ fn endpoints_of_task<'a>(view: &'a View, wanted: &str) -> Vec<&'a Arc<Endpoint>>
     rows
 }
 
-/// Returns the rows with a name. Without any, returns those to which version 0.2.0 gave it: `shop-db` for `shop_db`.
+/// Returns the rows with a name. Without any, returns those with this converted name: `shop-db` for `shop_db`.
 fn named<'a, T>(
     rows: impl Iterator<Item = &'a Arc<T>> + Clone,
     name_of: fn(&T) -> &String,

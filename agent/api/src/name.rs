@@ -1,9 +1,7 @@
 //! Validates the format of names, independent of the cluster.
 
-use weft_model::View;
 use weft_model::limits::{DNS_LABEL_BYTES, NODE_NAME_BYTES};
 use weft_model::name::{ALIAS_FORM, NAME_FORM, SHORT_ID, is_alias, is_name, is_plain};
-use weft_model::protocol::WRITTEN_NAMES;
 
 /// `IFNAMSIZ` without the terminating zero byte.
 const MAX_IFNAME: usize = 15;
@@ -118,47 +116,11 @@ pub fn with_suffix(name: &str, suffix: &str) -> Option<String> {
     to_name(&format!("{name}-{suffix}"))
 }
 
-/// How a cluster spells the names of containers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spelling {
-    /// As users write them.
-    Original,
-    /// As DNS labels, until all nodes accept the original.
-    Converted,
-}
-
-impl Spelling {
-    /// Returns the nearest name of an endpoint or service.
-    pub fn name(self, text: &str) -> Option<String> {
-        match self {
-            Self::Original => to_name(text),
-            Self::Converted => to_label(text),
-        }
-    }
-
-    /// Returns the nearest alias.
-    pub fn alias(self, text: &str) -> Option<String> {
-        match self {
-            Self::Original => to_alias(text),
-            Self::Converted => to_label(text),
-        }
-    }
-}
-
 fn check(what: &str, name: &str) -> Result<(), String> {
     if is_name(name) {
         return Ok(());
     }
     Err(format!("`{name}` is not {what}; use {NAME_FORM}"))
-}
-
-/// Returns how the cluster spells names.
-pub fn spelling(view: &View) -> Spelling {
-    if view.is_at(WRITTEN_NAMES) {
-        Spelling::Original
-    } else {
-        Spelling::Converted
-    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod stop_signals;
 #[cfg(target_env = "gnu")]
 mod sys;
 mod task_report;
+mod upgrade;
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -204,7 +205,7 @@ async fn assemble(
     let health = Health::start(control.clone(), &config.run_dir);
     let (reasons, probes) = (health.reasons(), health.counters());
     let events = EventBroadcaster::start(reasons.clone(), &config.data_dir);
-    let dataplane = Dataplane::start(config);
+    let dataplane = Dataplane::start(config, control.clone());
     let (docker_sockets, docker_socket) =
         DockerSockets::open(config, &dataplane, purpose == Purpose::Serve).await?;
     let processes = dataplane.reports();
@@ -259,7 +260,7 @@ async fn assemble(
     Ok((reconciler, daemon, docker_socket))
 }
 
-/// Runs tasks, serves Docker's API, and answers other nodes.
+/// Runs tasks, serves Docker's API, answers other nodes, and upgrades old data.
 fn start_swarm(
     tasks: &mut Tasks,
     daemon: &Daemon,
@@ -273,6 +274,11 @@ fn start_swarm(
         daemon: daemon.clone(),
         swarm: swarm.clone(),
     }));
+    let upgrading = upgrade::keep(daemon.control.clone(), swarm.clone());
+    tasks.spawn(
+        "upgrade",
+        stop.clone().run_until_cancelled_owned(upgrading).map(drop),
+    );
     let running = swarm.clone().run(sockets.listeners()?);
     let running = stop.clone().run_until_cancelled_owned(running);
     let upkeep = swarm.upkeep();
@@ -308,10 +314,6 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
     tasks.spawn("missing names", naming);
     let joining = api::pod_networks::keep(daemon.clone(), stop.clone());
     tasks.spawn("networks for pods", joining);
-    tasks.spawn(
-        "former host ports",
-        api::portmap::take_over(daemon.clone(), stop.clone()),
-    );
     tasks.spawn(
         "path MTU",
         pmtu::keep(control.clone(), daemon.tunnels.clone(), stop.clone()),

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::bail;
 use nix::net::if_::if_nameindex;
-use nix::sys::signal::{Signal, kill};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use weft_host::config::Config;
@@ -18,12 +17,6 @@ use weft_runtimes::container;
 
 /// Time limit for the removal. Commands of `weft run` have ten seconds to end, and the grace period of tasks is added.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Signals for the supervisors of remaining containers, and their delays. Those of release 0.1.0 do not notice the
-/// removal. A supervisor passes `SIGTERM` on, and its command ends with it.
-const SIGNALS: [(Duration, Signal); 2] = [
-    (Duration::from_secs(3), Signal::SIGTERM),
-    (Duration::from_secs(15), Signal::SIGKILL),
-];
 /// Interval between reconciliations, after each of which the host is checked.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 /// Prefix of the tables that remain while forwarding is enabled.
@@ -39,7 +32,6 @@ pub(super) async fn finished(
 ) -> Result<(), anyhow::Error> {
     let started = Instant::now();
     let limit = TIMEOUT.saturating_add(weft_docker::longest_grace(config).await);
-    let mut signals = SIGNALS.into_iter().peekable();
     while kernel.changed().await.is_ok() {
         let left = leftovers(config).await?;
         if left.is_empty() {
@@ -47,12 +39,6 @@ pub(super) async fn finished(
                 weft_swarm::remove_images(config).await;
             }
             return Ok(());
-        }
-        if let Some((_, signal)) = signals.next_if(|(delay, _)| started.elapsed() > *delay) {
-            for supervisor in container::supervisors(&config.run_dir)? {
-                // It may have ended in the meantime.
-                let _ = kill(supervisor, signal);
-            }
         }
         if started.elapsed() > limit {
             bail!("cannot remove {}", left.join(", "));

@@ -85,11 +85,6 @@ impl DataplaneClient {
         self.hello.protocol == PROTOCOL
     }
 
-    /// Whether the process runs the same program file as this one.
-    pub fn is_this_program(&self) -> bool {
-        crate::build().is_ok_and(|own| own == self.hello.build)
-    }
-
     /// Sets the tasks of the process and returns its state.
     ///
     /// # Errors
@@ -218,9 +213,6 @@ impl DataplaneClient {
     /// # Errors
     /// If that is unknown. The caller must drop the session then, because two relays would each get a part of it.
     pub async fn relay(&mut self, session: &Session) -> io::Result<bool> {
-        if !self.hello.knows_sessions {
-            return Ok(false);
-        }
         let marker = session.marker.as_ref();
         let request = DataplaneRequest::RelaySession {
             marker: marker.map(|marker| marker.path.clone()),
@@ -252,21 +244,15 @@ impl DataplaneClient {
         if !self.hello.has_task_socket {
             return Ok(Vec::new());
         }
-        let request = if self.hello.knows_sessions {
-            DataplaneRequest::HandOverDockerSockets
-        } else {
-            DataplaneRequest::HandOverTaskSocket
-        };
+        let request = DataplaneRequest::HandOverDockerSockets;
         let count = match call(&mut self.stream, &request).await? {
             DataplaneResponse::DockerSockets(count) => count,
-            DataplaneResponse::TaskSocket(follows) => follows.into(),
             other => return Err(unexpected(&other)),
         };
         timeout(ANSWER, descriptors::receive(&self.stream, count)).await?
     }
 
-    /// Replaces the floating IPs if there is a specification, and returns their state. The process must
-    /// [know them](Hello::knows_floating_ips).
+    /// Replaces the floating IPs if there is a specification, and returns their state.
     ///
     /// # Errors
     /// As [`want`](Self::want).
@@ -282,9 +268,6 @@ impl DataplaneClient {
     /// # Errors
     /// As [`want`](Self::want).
     pub(super) async fn hand_over_floating(&mut self) -> io::Result<FloatingSpec> {
-        if !self.hello.knows_floating_ips {
-            return Ok(FloatingSpec::new());
-        }
         match call(&mut self.stream, &DataplaneRequest::HandOverFloating).await? {
             DataplaneResponse::FloatingSpec(spec) => Ok(spec),
             other => Err(unexpected(&other)),

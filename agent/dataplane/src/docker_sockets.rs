@@ -55,9 +55,10 @@ impl KeptSockets {
             .send_replace(listeners.into_iter().map(Arc::new).collect());
     }
 
-    /// Returns the first `count` listeners, and closes the others.
-    pub(crate) fn hand_over(&self, count: usize) -> Vec<Arc<OwnedFd>> {
-        self.listeners.send_modify(|all| all.truncate(count));
+    /// Returns the listeners.
+    pub(crate) fn hand_over(&self) -> Vec<Arc<OwnedFd>> {
+        // Ends the stand-in, because an agent has returned.
+        self.listeners.send_modify(|_| {});
         self.listeners.borrow().clone()
     }
 
@@ -199,7 +200,7 @@ mod tests {
         };
         // The second round follows the return of an agent.
         for _ in 0..2 {
-            kept.hand_over(1);
+            kept.hand_over();
             sleep(ABSENCE / 4).await;
             let _early = ask().await;
             sleep(ABSENCE / 4).await;

@@ -296,7 +296,6 @@ impl ProcessTasks {
                 DataplaneResponse::Done
             }
             DataplaneRequest::HandOverDockerSockets => return self.hand_over_docker_sockets(),
-            DataplaneRequest::HandOverTaskSocket => return self.hand_over_task_socket(),
             DataplaneRequest::Floating(spec) => self.floating.answer(spec),
             DataplaneRequest::HandOverFloating => {
                 DataplaneResponse::FloatingSpec(self.floating.spec())
@@ -327,19 +326,10 @@ impl ProcessTasks {
     }
 
     fn hand_over_docker_sockets(&self) -> (DataplaneResponse, Vec<Descriptor>) {
-        let sockets = self.docker.hand_over(2).into_iter().map(Descriptor::Docker);
+        let sockets = self.docker.hand_over().into_iter().map(Descriptor::Docker);
         (
             DataplaneResponse::DockerSockets(sockets.len()),
             sockets.collect(),
-        )
-    }
-
-    /// Closes the users' socket. After a rollback, the agent of 0.3.0 would not start while that is open.
-    fn hand_over_task_socket(&self) -> (DataplaneResponse, Vec<Descriptor>) {
-        let socket = self.docker.hand_over(1).pop().map(Descriptor::Docker);
-        (
-            DataplaneResponse::TaskSocket(socket.is_some()),
-            Vec::from_iter(socket),
         )
     }
 

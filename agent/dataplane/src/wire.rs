@@ -86,8 +86,6 @@ pub enum DataplaneRequest {
     ReleaseTaskSocket,
     /// Requests copies of them. Answered by [`DataplaneResponse::DockerSockets`].
     HandOverDockerSockets,
-    /// Requests only the first socket, as 0.3.0 does. Answered by [`DataplaneResponse::TaskSocket`].
-    HandOverTaskSocket,
     /// Runs a session. The descriptors of the client, the engine and the marker follow. Answered by
     /// [`DataplaneResponse::Done`] or [`DataplaneResponse::Refused`].
     RelaySession {
@@ -186,8 +184,6 @@ pub enum DataplaneResponse {
         /// Number of descriptors that follow.
         descriptors: usize,
     },
-    /// Whether the descriptor of the socket of tasks follows.
-    TaskSocket(bool),
     /// Number of descriptors of Docker sockets that follow.
     DockerSockets(usize),
     /// State of the floating IPs, which may precede the last specification.
@@ -207,13 +203,13 @@ pub struct Hello {
     pub version: String,
     /// Process ID.
     pub pid: u32,
-    /// Whether it keeps the socket of tasks. Older processes close the connection after a request about it.
+    /// Whether it keeps the socket of tasks.
     #[serde(default)]
     pub has_task_socket: bool,
-    /// Whether it understands the requests about both Docker sockets and about sessions.
+    /// Always set: an agent of 0.5.0 needs it to take the Docker sockets back.
     #[serde(default)]
     pub knows_sessions: bool,
-    /// Whether it understands the requests about floating IPs.
+    /// Always set: an agent of 0.5.0 needs it to take the floating IPs back.
     #[serde(default)]
     pub knows_floating_ips: bool,
 }

@@ -19,7 +19,6 @@ use weft_base::backoff::Backoff;
 use weft_base::mutex::lock;
 use weft_engine::objects::{Connection, Container, Event};
 use weft_engine::{EngineError, REQUESTS, TIMEOUT, Turns};
-use weft_model::protocol::REPLICAS;
 use weft_model::{Endpoint, Hold, Labels, NetworkId, Revision};
 use weft_tasks::container::is_task;
 
@@ -366,7 +365,6 @@ impl Follower {
             .and_then(|(_, identity)| identity.service.as_ref()?.as_ref().ok());
         let networks = &self.networks();
         self.shared.driver.daemon.with_index(|view, index| {
-            revisions.push(view.is_at(REPLICAS).into());
             if let Some(planner) = wish.map(|wish| Planner {
                 view,
                 index,

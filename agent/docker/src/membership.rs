@@ -6,7 +6,6 @@ use std::sync::Arc;
 use weft_api::plugin::{ContainerService, PluginBackend, is_refusal, new_labels};
 use weft_api::types::{ApiError, ErrorCode};
 use weft_model::command::EndpointChange;
-use weft_model::protocol::REPLICAS;
 use weft_model::{
     Endpoint, EndpointId, Hold, LABEL_PORTS, Labels, NetworkId, PublishedPort, REPLICA_SET, Service,
 };
@@ -147,10 +146,9 @@ impl Applicant<'_> {
             return Ok(());
         }
         let joins = row.service.is_none();
-        let can_hold = self.plan(|planner| planner.view.is_at(REPLICAS));
         let change = EndpointChange {
             service: joins.then_some(Some(service.id)),
-            hold: (joins && can_hold).then_some(self.hold),
+            hold: joins.then_some(self.hold),
             labels_add: self.labels(&row.labels, Some(&service.id.to_string())),
             ..EndpointChange::default()
         };

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_api::name::{Spelling, spelling};
+use weft_api::name::{to_label, to_name};
 use weft_api::plugin::new_labels;
 use weft_api::types::Port;
 use weft_api::{lookup, publish};
@@ -44,19 +44,16 @@ pub(super) enum Choice {
 impl<'a> Planner<'a> {
     /// Selects the service. A Compose service gets the name of its project as a prefix if its short name is taken.
     pub(super) fn choose(&self) -> Choice {
-        let (wish, spelling) = (self.wish, spelling(self.view));
+        let wish = self.wish;
         let find = |name: Option<&String>| {
             let mut services = self.view.services.values();
             services.find(|row| name.is_some_and(|name| row.name.eq_ignore_ascii_case(name)))
         };
-        let short = spelling.name(&wish.name);
-        let long = wish
-            .in_project
-            .as_ref()
-            .and_then(|name| spelling.name(name));
-        // Before protocol 12, the service got a converted name.
+        let short = to_name(&wish.name);
+        let long = wish.in_project.as_ref().and_then(|name| to_name(name));
+        // A service in old data has a converted name.
         let converted = [Some(&wish.name), wish.in_project.as_ref()]
-            .map(|name| name.and_then(|name| Spelling::Converted.name(name)));
+            .map(|name| name.and_then(|name| to_label(name)));
         let names = [&short, &long].into_iter().chain(&converted);
         if let Some(own) =
             { names.filter_map(|name| find(name.as_ref())) }.find(|row| self.is_own(row))
@@ -65,7 +62,7 @@ impl<'a> Planner<'a> {
         }
         if wish.ports.is_empty()
             && let Ok(named) = lookup::service(self.view, &wish.name)
-            && Spelling::Converted.name(&named.name).as_ref() == Some(&wish.name)
+            && to_label(&named.name).as_ref() == Some(&wish.name)
         {
             return Choice::Existing(named.clone());
         }

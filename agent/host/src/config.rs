@@ -16,6 +16,7 @@ use thiserror::Error;
 use weft_base::duration;
 use weft_base::log::LogFormat;
 use weft_model::codec;
+use weft_model::protocol::OLDEST_PEER;
 
 use self::file::File;
 use crate::files::TASKS;
@@ -321,10 +322,10 @@ impl Config {
                 MIN_RESYNC.as_millis()
             ));
         }
-        let known = codec::OLDEST_VERSION..=codec::NEWEST_VERSION;
+        let known = OLDEST_PEER..=codec::NEWEST_VERSION;
         if let Some(wanted) = self.protocol.filter(|wanted| !known.contains(wanted)) {
             return invalid(format!(
-                "protocol {wanted} is not supported; this agent supports {} to {}",
+                "protocol {wanted} is not supported; use {} to {}, or remove the setting",
                 known.start(),
                 known.end()
             ));

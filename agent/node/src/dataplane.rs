@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use weft_dataplane::wire::RelaySnapshot;
 use weft_host::config::Config;
 use weft_lb::relay::RelaySpec;
+use weft_raft::control::ControlPlane;
 
 use self::supervisor::DataplaneSupervisor;
 
@@ -89,10 +90,10 @@ impl ProcessNeed {
 
 impl Dataplane {
     /// Starts the manager task without knowledge of any process. Requires a tokio runtime.
-    pub fn start(config: &Config) -> Self {
+    pub fn start(config: &Config, control: ControlPlane) -> Self {
         let (wanted, follow) = watch::channel(DataplaneConfig::default());
         let (sender, report) = watch::channel(Arc::default());
-        let supervisor = DataplaneSupervisor::new(config, follow, sender);
+        let supervisor = DataplaneSupervisor::new(config, control, follow, sender);
         let task = weft_base::task::spawn_endless("data-plane supervisor", supervisor.run());
         Self {
             wanted,

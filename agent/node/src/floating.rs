@@ -239,7 +239,7 @@ impl ElectionFeed {
     async fn exchange(&mut self, spec: &Arc<FloatingSpec>) -> io::Result<FloatingState> {
         if self.process.is_none() {
             let found = DataplaneClient::connect(&self.handle.paths.current()).await;
-            self.process = found.ok().filter(|it| it.hello().knows_floating_ips);
+            self.process = found.ok();
         }
         let news = (self.sent.as_ref() != Some(spec)).then(|| FloatingSpec::clone(spec));
         let state = match &mut self.process {

@@ -17,8 +17,7 @@ use ipnet::{IpNet, Ipv4Net};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 use weft_model::command::{Command, NodeChange};
-use weft_model::protocol::{ADDRESS_RANGES, FLOATING_IPS, REQUESTS};
-use weft_model::{Node, NodeId, NodeLinks, View, codec};
+use weft_model::{Node, NodeId, NodeLinks, View};
 use weft_overlay::host::{self, HostFacts};
 use weft_raft::control::ControlPlane;
 
@@ -34,7 +33,7 @@ const REREAD: Duration = Duration::from_secs(30);
 /// Interval between checks that the row reflects an update.
 const CONFIRM: Duration = Duration::from_secs(1);
 
-/// Publishes this host's name, underlay MTU, addresses, routes and agent version in its node's row.
+/// Publishes this host's name, underlay MTU, addresses and routes in its node's row.
 pub(super) struct FactsKeeper {
     control: ControlPlane,
     /// `--node-name`.
@@ -172,34 +171,20 @@ fn difference(
     if addresses != row.addresses {
         change.addresses = Some(addresses);
     }
-    let cluster = view.cluster.as_ref();
-    let are_known = cluster.is_some_and(|cluster| cluster.protocol >= ADDRESS_RANGES);
-    if are_known && surroundings != row.surroundings {
+    if surroundings != row.surroundings {
         change.surroundings = Some(surroundings);
     }
     let interfaces = moved::interfaces(row, facts, own);
-    if are_known && interfaces != row.interfaces {
+    if interfaces != row.interfaces {
         change.interfaces = Some(interfaces);
     }
-    let mut links = links::of(
+    let links = links::of(
         facts,
         own,
         change.addresses.as_ref().unwrap_or(&row.addresses),
     );
-    if !view.is_at(REQUESTS) {
-        links.routed.clear();
-        links.of_containers.clear();
-    }
-    if view.is_at(FLOATING_IPS) && links != *row.links {
+    if links != *row.links {
         change.links = Some(Arc::new(links));
-    }
-    let version = env!("CARGO_PKG_VERSION");
-    if row.version != version {
-        change.version = Some(version.to_owned());
-    }
-    let protocol = codec::newest_version();
-    if row.protocol != protocol {
-        change.protocol = Some(protocol);
     }
     (change != NodeChange::default()).then_some(change)
 }

@@ -325,9 +325,7 @@ impl DnsConfigTask {
         self.numbers += 1;
         let (mut link, update) = match self.last_update.take() {
             Some((link, number, before)) => {
-                // The process of an earlier release would ignore changes of single records.
-                let before = link.is_this_program().then_some((number, &*before));
-                (link, spec.since(before, self.numbers))
+                (link, spec.since(Some((number, &*before)), self.numbers))
             }
             None => {
                 let link = DataplaneClient::connect(&self.place.current()).await;

@@ -1,4 +1,4 @@
-//! Reports when this node is ready to encrypt the ports that an earlier release has published in clear.
+//! Reports when this node is ready to encrypt the ports that old data has in clear.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -17,7 +17,6 @@ use tracing::{debug, info};
 use weft_api::lookup;
 use weft_api::types::{Advice, Port, Protocol};
 use weft_model::command::Command;
-use weft_model::protocol::CAUSES;
 use weft_model::{Change, Node, NodeId, Notice, PublishMode, Service, View, WatchItem, limits};
 use weft_raft::control::ControlPlane;
 
@@ -196,9 +195,6 @@ impl PortObstacleTask {
             let mut notices = notices(view, row, (&ports, &self.left), &self.firewall);
             let room = limits::NODE_NOTICES - notices.len();
             notices.extend(self.backends.notices(&row.notices).take(room));
-            if !view.is_at(CAUSES) {
-                notices.iter_mut().for_each(|it| it.explanation = None);
-            }
             (notices != row.notices).then_some(notices)
         });
         if let Some(notices) = told {

@@ -177,7 +177,7 @@ impl Reconciler {
             }
             WatchItem::Changes { revision, changes } => {
                 let local = self.control.membership().map(|member| member.node);
-                // A later protocol has further facts.
+                // The facts depend on the cluster's settings.
                 if changes.iter().any(|it| matches!(it, Change::Cluster(_))) {
                     self.facts.host_changed();
                 }
@@ -223,7 +223,8 @@ impl Reconciler {
                 return;
             }
         };
-        if check == ViewCheck::Pending || !self.is_view_current() {
+        let is_pending = check == ViewCheck::Pending || self.desired.view.awaits_upgrade();
+        if is_pending || !self.is_view_current() {
             self.schedule.postpone(now);
             return;
         }

@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use weft_api::lookup;
 use weft_api::types::{ApiError, Denial, FlowReport, FlowsRequest, Warning};
-use weft_model::protocol::BRIDGE_POLICIES;
 use weft_model::{NetworkId, NodeId, View};
 use weft_policy::survey::NO_NETWORK;
 
@@ -41,7 +40,7 @@ const FLOWS_MAX: usize = 5000;
 pub(crate) struct FlowQuery {
     pub(crate) network: Option<NetworkId>,
     request: FlowsRequest,
-    /// That field of the request, which release 0.4.0 would refuse there.
+    /// That field of the request, at the place where nodes of 0.5.0 read it.
     #[serde(default)]
     by_selector: bool,
 }
@@ -211,22 +210,10 @@ impl Gathering {
                 row.driver.name()
             )
         });
-        let older = scope
-            .view
-            .nodes
-            .values()
-            .filter(|row| self.query.by_selector && row.protocol < BRIDGE_POLICIES);
-        let older = older.map(|row| {
-            format!(
-                "{} misses idle connections and short jobs; upgrade it",
-                row.name
-            )
-        });
         let all = is_partial
             .then(|| scope.restriction())
             .into_iter()
-            .chain(segments)
-            .chain(older);
+            .chain(segments);
         all.map(|message| Warning::new(None, message)).collect()
     }
 }

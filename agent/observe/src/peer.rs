@@ -7,7 +7,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use weft_api::types::Warning;
-use weft_model::protocol::TOPICS;
 use weft_model::{NodeId, NodeStatus};
 
 use crate::{Channel, Observer, Scope};
@@ -83,12 +82,7 @@ impl Peer {
                 ensure!(self.is_local || !is_down, "the node is down");
                 let opened = self.observer.backend.connect(self.node).await;
                 self.is_silent = opened.is_ok();
-                opened.map_err(|error| match row.filter(|row| row.protocol < TOPICS) {
-                    Some(row) => {
-                        anyhow!("weft {} there cannot be observed; upgrade it", row.version)
-                    }
-                    None => error,
-                })?
+                opened?
             }
         };
         let response = self

@@ -104,8 +104,7 @@ impl<'a> Checker<'a> {
         } else {
             Directory::beyond_host(self.view)
         };
-        let interface = link.and_then(Interface::of).unwrap_or(Interface::Leg);
-        let [client, mut server] = container.ends(interface, Direction::To, directory.peer(target));
+        let [client, mut server] = container.ends(Direction::To, directory.peer(target));
         let bridge = link
             .filter(|it| it.reaches(target) && !is_own_host)
             .and_then(ContainerLink::bridge);
@@ -151,10 +150,7 @@ impl<'a> Checker<'a> {
         let gap = container
             .exemption()
             .or(is_relayed.then_some(Unfiltered::LikeProxy));
-        self.add(
-            &inbound(&container, interface, Peer { party, address }, port),
-            gap,
-        );
+        self.add(&inbound(&container, Peer { party, address }, port), gap);
     }
 
     /// Adds the way from the client of a published port to a port of a container.
@@ -243,7 +239,7 @@ impl<'a> Checker<'a> {
         } else {
             Interface::Leg
         };
-        let judge = |party| inbound(&container, interface, Peer { party, address }, port);
+        let judge = |party| inbound(&container, Peer { party, address }, port);
         let gap = container.exemption().or(gap);
         if is_docker_port || !container.masked_ports(interface).contains(&port) {
             return self.add(&judge(&party), gap);
@@ -312,13 +308,8 @@ impl<'a> Checker<'a> {
     }
 }
 
-fn inbound<'a>(
-    container: &'a GuardedContainer,
-    interface: Interface,
-    peer: Peer<'a>,
-    port: Port,
-) -> Verdict<'a> {
-    let [client, server] = container.ends(interface, Direction::From, peer);
+fn inbound<'a>(container: &'a GuardedContainer, peer: Peer<'a>, port: Port) -> Verdict<'a> {
+    let [client, server] = container.ends(Direction::From, peer);
     verdict(client, server, port)
 }
 

@@ -178,10 +178,6 @@ pub fn of_links<'a>(
             let Some(bridge) = link.bridge() else {
                 continue;
             };
-            let earlier = guard
-                .policies()
-                .filter(|it| !it.covers_bridges && !it.rules.audit);
-            gaps.extend(earlier.map(|policy| Gap::new(container, policy, audits_on_bridges())));
             // A list such as `deny-to metadata` loses nothing there.
             let mut others = members[&Some(bridge)]
                 .iter()
@@ -201,13 +197,6 @@ pub fn of_links<'a>(
         }
     }
     gaps
-}
-
-fn audits_on_bridges() -> Advice {
-    advice(
-        "a policy from before the upgrade to 0.5.0 only audits on Docker's bridges",
-        "read 'weft flows', then run 'weft policy update NAME --audit=false' or change its labels",
-    )
 }
 
 fn of_endpoint(view: &View, policy: &Policy, identity: &Identity) -> Vec<Advice> {

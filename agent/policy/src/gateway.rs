@@ -31,7 +31,6 @@ pub struct GuardedContainer {
     pub guard: Guard,
     /// Docker's description, once its node has one.
     pub docker: Option<Arc<DockerContainer>>,
-    bridge_guard: Guard,
     pub(crate) party: Party,
 }
 
@@ -54,10 +53,6 @@ impl GuardedContainer {
             guard.resolvers = resolvers.to_vec();
         }
         Some(Self {
-            bridge_guard: Guard {
-                is_on_bridge: true,
-                ..guard.clone()
-            },
             guard,
             docker: None,
             party: Party::Container(named.clone()),
@@ -97,24 +92,10 @@ impl GuardedContainer {
         self.party.shown(None, true).name
     }
 
-    /// Returns the policies of one of its interfaces.
-    pub fn guard_of(&self, interface: Interface) -> &Guard {
-        if interface == Interface::DockerBridge {
-            &self.bridge_guard
-        } else {
-            &self.guard
-        }
-    }
-
     /// Returns client and server of a connection with a peer beyond one of its interfaces.
-    pub fn ends<'a>(
-        &'a self,
-        interface: Interface,
-        direction: Direction,
-        peer: Peer<'a>,
-    ) -> [End<'a>; 2] {
+    pub fn ends<'a>(&'a self, direction: Direction, peer: Peer<'a>) -> [End<'a>; 2] {
         let own = End {
-            guard: Some(self.guard_of(interface)),
+            guard: Some(&self.guard),
             peer: Peer {
                 party: &self.party,
                 address: None,

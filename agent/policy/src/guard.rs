@@ -18,8 +18,6 @@ pub struct Guard {
     pub(crate) stack: Stack,
     /// The node of a pod. As in Kubernetes, its probes need no entry.
     pub(crate) prober: Option<String>,
-    /// Whether the interface is on one of Docker's bridges, other than its gateway.
-    pub(crate) is_on_bridge: bool,
 }
 
 impl PolicySet {
@@ -73,18 +71,13 @@ impl Guard {
 
     /// Whether one of its policies only records.
     pub fn audits(&self) -> bool {
-        self.policies().any(|policy| !self.enforces(policy))
+        self.policies().any(|policy| policy.rules.audit)
     }
 
     /// Whether it may deny a connection of this direction.
     pub fn filters(&self, direction: Direction) -> bool {
         self.policies()
-            .any(|policy| self.enforces(policy) && policy.entries(direction).next().is_some())
-    }
-
-    /// Whether a policy denies connections here. Otherwise it only records them.
-    pub(crate) fn enforces(&self, policy: &Policy) -> bool {
-        !policy.rules.audit && (policy.covers_bridges || !self.is_on_bridge)
+            .any(|policy| !policy.rules.audit && policy.entries(direction).next().is_some())
     }
 
     /// Returns a value that is equal for guards of one [`PolicySet`] and node with equal verdicts.
@@ -92,7 +85,7 @@ impl Guard {
         let mut key = Vec::new();
         for (policy, found) in &self.policies {
             key.extend(policy.id.bytes());
-            key.extend([*found as u8, self.enforces(policy).into()]);
+            key.extend([*found as u8, policy.rules.audit.into()]);
         }
         key.extend(
             [

@@ -211,7 +211,7 @@ impl Identity {
     }
 
     fn is_in_stack(&self, name: &str) -> bool {
-        // The digests of release 0.4.0 have only the labels.
+        // The digests in old data have only the labels.
         let has = |key| self.has_label(key, Some(name), &label_hash(key, Some(name)));
         self.stack() == Stack::Known(stack_word(name)) || STACK_LABELS.into_iter().any(has)
     }

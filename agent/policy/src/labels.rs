@@ -5,10 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use weft_model::protocol::BRIDGE_POLICIES;
 use weft_model::{
     COMPOSE_PROJECT, LABEL_COVERS_BRIDGES, LABEL_DIGEST, LABEL_STACK, Labels, POLICY_LABELS,
-    PolicyRules, Protocol, View,
+    PolicyRules, Protocol,
 };
 use weft_netns::fnv1a_64;
 
@@ -97,14 +96,10 @@ pub(crate) fn stack_word(name: &str) -> String {
     )
 }
 
-/// Returns [`LABEL_COVERS_BRIDGES`] if a service must have it with these labels. `old` are its present ones.
-pub fn coverage(view: &View, old: &Labels, new: &Labels) -> Option<(String, String)> {
-    let is_changed = POLICY_LABELS
-        .iter()
-        .any(|key| old.get(*key) != new.get(*key));
-    let covers =
-        view.is_at(BRIDGE_POLICIES) && (is_changed || old.contains_key(LABEL_COVERS_BRIDGES));
-    covers.then(|| (LABEL_COVERS_BRIDGES.to_owned(), true.to_string()))
+/// Returns [`LABEL_COVERS_BRIDGES`] if a service with these labels has a policy.
+pub fn coverage(labels: &Labels) -> Option<(String, String)> {
+    let has_policy = POLICY_LABELS.iter().any(|key| labels.contains_key(*key));
+    has_policy.then(|| (LABEL_COVERS_BRIDGES.to_owned(), true.to_string()))
 }
 
 /// Marks a digest as that of a container whose aliases are not known yet.

@@ -56,7 +56,7 @@ impl Guard {
             guard: self,
             direction,
             assumption,
-            isolating: certain.min_by_key(|policy| !self.enforces(policy)),
+            isolating: certain.min_by_key(|policy| policy.rules.audit),
             uncertain: uncertain
                 .into_iter()
                 .map(|(policy, _)| policy.as_ref())
@@ -145,12 +145,10 @@ impl<'a> Lists<'a> {
             .flat_map(|it| self.containing(it))
             .map(|it| (it, Match::Yes));
         let by_owner = self.others.iter().map(|it| {
-            let pattern = &it.entry.pattern;
-            // In release 0.4.0, no client of a published port was among `hosts`.
-            let is_new_meaning =
-                *pattern == PeerPattern::Hosts && matches!(party, Party::NodeClient { .. });
-            let found = pattern.matches(party, subnet, &self.guard.stack);
-            (it, found.when(it.policy.covers_bridges || !is_new_meaning))
+            (
+                it,
+                it.entry.pattern.matches(party, subnet, &self.guard.stack),
+            )
         });
         let counting = by_owner.chain(by_address).filter(|(it, found)| {
             if it.is_deny {
@@ -204,7 +202,7 @@ impl<'a> PeerRules<'_, 'a> {
 
     fn decide_among(&self, port: Port, with_audited: bool) -> Verdict<'a> {
         let lists = self.lists;
-        let restricts = |policy: &Policy| with_audited || lists.guard.enforces(policy);
+        let restricts = |policy: &Policy| with_audited || !policy.rules.audit;
         let by = |outcome, policy, entry| Verdict {
             outcome,
             policy: Some((policy, lists.direction)),

@@ -82,14 +82,8 @@ impl<'a> Reviewer<'a> {
         let Some(container) = container.filter(GuardedContainer::is_restricted) else {
             return Vec::new();
         };
-        let interface = if service.networks.is_empty() {
-            Interface::DockerBridge
-        } else {
-            Interface::DockerGateway
-        };
         let mut found = Vec::from_iter(closed_ports(
             &container,
-            interface,
             template.docker_ports.iter().copied(),
         ));
         for policy in container.guard.policies() {
@@ -140,11 +134,7 @@ impl<'a> Reviewer<'a> {
             if let Some(container) = GuardedContainer::new(&self.policies, group, &[])
                 .filter(GuardedContainer::is_restricted)
             {
-                closed.extend(closed_ports(
-                    &container,
-                    Interface::of_docker_ports(surveys.links(&row)),
-                    ports,
-                ));
+                closed.extend(closed_ports(&container, ports));
             }
         }
         closed
@@ -288,10 +278,8 @@ fn wide_subnets(policy: &Policy, identities: &[Identity]) -> Vec<Advice> {
     found
 }
 
-/// `docker_ports` arrive through `interface`.
 fn closed_ports(
     container: &GuardedContainer,
-    interface: Interface,
     docker_ports: impl Iterator<Item = Port>,
 ) -> Option<Advice> {
     let masked = container.masked_ports(Interface::Leg);
@@ -301,8 +289,7 @@ fn closed_ports(
         .flat_map(Identity::ports)
         .map(|it| Port::new(it.protocol, it.target));
     let own = own.filter(|port| is_closed(&container.guard, *port, masked.contains(port)));
-    let of_docker =
-        docker_ports.filter(|port| is_closed(container.guard_of(interface), *port, false));
+    let of_docker = docker_ports.filter(|port| is_closed(&container.guard, *port, false));
     describe_closed(
         &container.party.shown(None, false).name,
         own.chain(of_docker),

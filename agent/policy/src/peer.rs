@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_api::types::{FlowPeer, PeerKind};
-use weft_model::protocol::BRIDGE_POLICIES;
 use weft_model::{Network, Node, NodeId, View};
 
 use crate::Identity;
@@ -91,9 +90,7 @@ impl Party {
 pub(crate) fn lasting_addresses(view: &View, node: &Node) -> impl Iterator<Item = IpAddr> {
     let links = &node.links;
     let further = node.addresses.iter().copied().filter(|address| {
-        view.is_at(BRIDGE_POLICIES)
-            && !links.of_containers.contains(address)
-            && !view.floating_ips.contains_key(address)
+        !links.of_containers.contains(address) && !view.floating_ips.contains_key(address)
     });
     let of_links = links.addresses.iter().map(IpNet::addr);
     [node.addr.ip(), node.data_path_addr]

@@ -5,11 +5,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use weft_model::limits::POLICY_ENTRIES;
-use weft_model::protocol::POLICIES;
-use weft_model::{
-    Id, LABEL_COVERS_BRIDGES, LABEL_STACK, Labels, POLICY_LABELS, PolicyRules, Revision, Service,
-    View,
-};
+use weft_model::{Id, LABEL_STACK, Labels, POLICY_LABELS, PolicyRules, Revision, Service, View};
 
 use crate::identity::{Match, Stack};
 use crate::syntax::{PeerPattern, Term};
@@ -28,8 +24,6 @@ pub struct Policy {
     pub rules: PolicyRules,
     /// Last change.
     pub revision: Revision,
-    /// See [`weft_model::Policy::covers_bridges`].
-    pub covers_bridges: bool,
     /// Why this version cannot parse it. It then closes the endpoints that it may select.
     pub error: Option<String>,
     pub(crate) parsed: ParsedRules,
@@ -154,7 +148,6 @@ impl Policy {
     /// Parses a stored policy.
     pub fn of_row(row: &weft_model::Policy) -> Self {
         Self {
-            covers_bridges: row.covers_bridges,
             ..Self::new(row.id.0, row.name.clone(), row.rules.clone(), row.revision)
         }
     }
@@ -166,7 +159,6 @@ impl Policy {
             name: format!("service/{}", service.name),
             owner: Some(service.clone()),
             revision: service.revision,
-            covers_bridges: service.labels.contains_key(LABEL_COVERS_BRIDGES),
             ..Self::of_labels(service.given_name(), &service.labels)?
         })
     }
@@ -188,7 +180,6 @@ impl Policy {
             id,
             name,
             owner: None,
-            covers_bridges: true,
             revision,
             error: parsed.as_ref().err().cloned(),
             parsed: parsed.unwrap_or_else(|_| ParsedRules::closed(&rules)),
@@ -240,7 +231,7 @@ impl PolicySet {
     /// Parses the policies of a view.
     pub fn of(view: &View) -> Self {
         let stored = view.policies.values().map(|row| Policy::of_row(row));
-        let services = view.services.values().filter(|_| view.is_at(POLICIES));
+        let services = view.services.values();
         let mut labelled = Vec::from_iter(services.filter_map(Policy::of_service));
         if !labelled.is_empty() {
             let services = view.services.values().map(|row| row.given_name());

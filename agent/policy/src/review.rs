@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use weft_api::types::{self, Advice, ApiError, Cause, ErrorCode, Warning};
 use weft_model::name::{NAME_FORM, is_name};
-use weft_model::protocol::{BRIDGE_POLICIES, POLICIES};
 use weft_model::{Change, Id, Labels, NodeId, PublishedPort, View};
 
 use crate::gaps::{Unfiltered, advice, hidden_clients};
@@ -142,24 +141,12 @@ pub fn admit_labels(
     }
 }
 
-/// Returns why a policy cannot be enforced by these nodes, on these networks, or for these published ports.
+/// Returns why a policy cannot be enforced on these networks, or for these published ports.
 fn refusal<'a>(
     view: &View,
     policy: &Policy,
     mut ports: impl Iterator<Item = &'a PublishedPort>,
 ) -> Option<Advice> {
-    const UPGRADE: &str = "upgrade them first; 'weft node ls' shows their versions";
-    if !view.is_at(POLICIES) {
-        return Some(advice("policies need weft 0.4.0 on all nodes", UPGRADE));
-    }
-    if !view.is_at(BRIDGE_POLICIES)
-        && let Some(entry) = policy.parsed.entries().find(|it| !it.has_original_syntax())
-    {
-        return Some(advice(
-            format!("peer `{}` needs weft 0.5.0 on all nodes", entry.text),
-            UPGRADE,
-        ));
-    }
     let mut terms = policy.all_selectors().flat_map(|selector| &selector.terms);
     let shared = terms.find_map(|term| {
         let mut networks = view.networks.values().filter(|row| row.driver.is_shared());
@@ -170,7 +157,7 @@ fn refusal<'a>(
     shared.or_else(|| ports.find_map(|port| hidden_clients(view, policy, port)))
 }
 
-/// Describes a selector that can never match. The parser accepts it, because earlier releases have stored such.
+/// Describes a selector that can never match. The parser accepts it, because old data may have such.
 fn contradiction(policy: &Policy) -> Option<Advice> {
     let (key, text) = policy
         .all_selectors()

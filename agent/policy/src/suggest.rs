@@ -175,7 +175,7 @@ fn address(peer: &FlowPeer) -> Option<IpAddr> {
 fn selector(peer: &FlowPeer) -> Option<String> {
     let text = match peer.kind {
         PeerKind::Service | PeerKind::Container if peer.name.contains('=') => peer.name.clone(),
-        // Nodes of release 0.4.0 send names.
+        // A node sends the name if it could not make a selector.
         PeerKind::Service => format!("service={}", peer.name),
         PeerKind::Container => format!("name={}", peer.name),
         _ => return None,

@@ -178,15 +178,6 @@ impl Selector {
 }
 
 impl PeerEntry {
-    /// Whether release 0.4.0 can parse it.
-    pub(crate) fn has_original_syntax(&self) -> bool {
-        let names_icmp = self
-            .ports
-            .iter()
-            .any(|(protocol, _)| ICMP.contains(protocol));
-        !names_icmp && !self.names_own_stack() && self.pattern != PeerPattern::Internet
-    }
-
     pub(crate) fn names_own_stack(&self) -> bool {
         self.selector()
             .is_some_and(|it| it.terms.contains(&Term::OwnStack))

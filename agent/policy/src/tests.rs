@@ -9,7 +9,6 @@ mod verdict;
 
 use std::sync::Arc;
 
-use weft_model::protocol::BRIDGE_POLICIES;
 use weft_model::{
     Change, Endpoint, EndpointId, Labels, PolicyId, PolicyRules, Service, View, samples,
 };
@@ -47,7 +46,8 @@ fn row(number: u8, text: &str) -> weft_model::Policy {
         name: format!("p{number}"),
         rules: rules(text),
         revision: 1,
-        covers_bridges: true,
+        // As in old data, which no rule may tell apart.
+        covers_bridges: false,
     }
 }
 
@@ -66,7 +66,6 @@ fn put_service(view: &mut View, row: Service) {
 /// The policies are called `p0`, `p1`, ..
 fn view(policies: &[&str]) -> View {
     let mut view = samples::view();
-    view.cluster.as_mut().unwrap().protocol = BRIDGE_POLICIES;
     put_service(&mut view, samples::service(1, &[1]));
     put_endpoint(&mut view, samples::member(2, 1, 1, 1));
     let labels = labels(&[("tier", "a")]);

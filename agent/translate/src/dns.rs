@@ -215,7 +215,7 @@ fn is_substitute(row: &Endpoint, name: &str) -> bool {
     row.name.eq_ignore_ascii_case(name) && row.aliases.iter().any(leads_to_it)
 }
 
-/// Adds or removes the spelling that release 0.2.0 gave to a name, so that clients that use it keep working.
+/// Adds or removes the converted form of a name, for clients that accept only DNS labels.
 fn set_converted(name: &str, exists: bool, zone: &mut Zone) {
     let Some(label) = to_label(name).filter(|label| label != name) else {
         return;

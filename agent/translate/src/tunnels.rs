@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use weft_model::protocol::FINDINGS;
 use weft_model::{Node, NodeId, View};
 
 use super::encryption::{has_encrypted_tunnels, other_nodes};
@@ -10,7 +9,7 @@ use super::services::published::Mesh;
 use super::{EndpointIndex, network_mtu, tunnel_mtu};
 use crate::MIN_MTU;
 
-/// Returns the nodes that share a plain or an encrypted network with `local` and take part in continuous tests, each
+/// Returns the nodes that share a plain or an encrypted network with `local`, each
 /// with the size of the longest packet that these networks send without fragmentation.
 pub fn tested_peers<'a>(
     view: &'a View,
@@ -21,10 +20,7 @@ pub fn tested_peers<'a>(
     let Some(here) = view.nodes.get(&local) else {
         return Vec::new();
     };
-    let is_tested = |node: &&Node| {
-        node.protocol.min(here.protocol) >= FINDINGS
-            && node.test_addr().is_ipv4() == here.test_addr().is_ipv4()
-    };
+    let is_tested = |node: &&Node| node.test_addr().is_ipv4() == here.test_addr().is_ipv4();
     let own = index
         .networks_of(local)
         .filter_map(|id| view.networks.get(&id));

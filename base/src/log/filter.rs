@@ -13,24 +13,8 @@ const RAFT_TASKS: [&str; 4] = [
     "openraft::replication::stream_state",
 ];
 
-/// Targets of earlier releases, each with the next target of its code, oldest first. Filters accept all of them.
-const MOVED: [(&str, &str); 18] = [
-    ("weft_agent", "weft_base"),
-    ("weft_agent::api", "weft_api"),
-    ("weft_agent::cli", "weft_cli"),
-    ("weft_agent::config", "weft_host"),
-    ("weft_agent::container", "weft_runtimes::container"),
-    ("weft_agent::daemon", "weft_daemon"),
-    ("weft_agent::dataplane", "weft_dataplane"),
-    ("weft_agent::docker", "weft_docker"),
-    ("weft_agent::docker::engine", "weft_engine"),
-    ("weft_agent::health", "weft_daemon::health"),
-    ("weft_agent::lab", "weft_lab"),
-    ("weft_agent::metrics", "weft_daemon::metrics"),
-    ("weft_agent::translate", "weft_daemon::translate"),
-    ("weft_daemon::health", "weft_node::health"),
-    ("weft_daemon::node", "weft_node"),
-    ("weft_daemon::node::health", "weft_node::backend_health"),
+/// Targets of the previous release, each with the present target of its code. Filters accept both.
+const MOVED: [(&str, &str); 2] = [
     ("weft_raft::identity", "weft_transport::identity"),
     ("weft_raft::transport", "weft_transport::quic"),
 ];
@@ -180,17 +164,21 @@ mod tests {
 
     #[test]
     fn targets_of_releases_still_select() {
-        let targets = ["weft_node::names", "weft_daemon::api", "weft_docker::sync"];
+        let targets = [
+            "weft_transport::quic::dial",
+            "weft_transport::identity",
+            "weft_raft::store",
+        ];
         for (text, shown) in [
-            ("info,weft_agent=debug", [true, true, true]),
-            ("info,weft_daemon=debug", [true, true, false]),
-            ("info,weft_daemon::node::names=debug", [true, false, false]),
-            ("info,weft_agent::daemon::node=debug", [true, false, false]),
+            ("info,weft_raft=debug", [true, true, true]),
             (
-                "weft_agent::daemon=warn,weft_agent=debug",
-                [false, false, true],
+                "info,weft_raft::transport::dial=debug",
+                [true, false, false],
             ),
-            ("weft_docker=warn,weft_agent=debug", [true, true, false]),
+            (
+                "weft_raft::identity=warn,weft_raft=debug",
+                [true, false, true],
+            ),
         ] {
             let filter = parse(text).unwrap();
             assert_eq!(

@@ -83,8 +83,7 @@ pub const RULES_REVERSE: u32 = RULES_GATE - 1;
 /// Rules at the same position in the tree share a priority: a `goto` continues with the first rule of a
 /// priority, even when individual rules are added or removed.
 pub const RULES_GATE: u32 = 199;
-/// Priority of the rule for all other packets. Earlier versions used the numbers in between; their
-/// rules stay until no packet has their marks.
+/// Priority of the rule for all other packets.
 pub const RULES_SKIP: u32 = 500;
 /// Priority of the rules for the first digit, one rule per digit.
 pub const RULES_DIGIT1: u32 = RULES_SKIP + 1;

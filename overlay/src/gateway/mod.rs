@@ -146,18 +146,6 @@ impl Gateway {
         self.run(spec.cloned(), Scope::All, usize::MAX).await.0
     }
 
-    /// Adds the host's missing routes and rules from `spec` and removes nothing. Call it before setting
-    /// marks that the rules of an earlier version do not know.
-    ///
-    /// # Errors
-    /// When the gateway cannot be read, or a change fails.
-    pub async fn prepare(&self, spec: &GatewaySpec) -> Result<(), ApplyError> {
-        let (report, _) = self
-            .run(Some(spec.clone()), Scope::Preparation, usize::MAX)
-            .await;
-        report.error.map_or(Ok(()), Err)
-    }
-
     /// Returns the host's routing rules for its own addresses, which replies of published ports need.
     ///
     /// # Errors
@@ -200,10 +188,10 @@ impl Gateway {
     ) -> (GatewayReport, bool) {
         let (host, hub) = (self.host.clone(), self.hub.clone());
         let (filters_sources, admission) = (self.filters_sources, self.admission.clone());
-        let fast_path = { self.fast_path.clone() }.filter(|_| !matches!(scope, Scope::Preparation));
+        let fast_path = self.fast_path.clone();
         let keys = match &scope {
             Scope::Legs { keys, .. } => Some(keys.clone()),
-            Scope::All | Scope::Preparation => None,
+            Scope::All => None,
         };
         let work = move || {
             let hub = Hub {

@@ -12,7 +12,6 @@ mod injector;
 mod monitor;
 mod next_hop;
 mod pick;
-pub mod portmap;
 mod read;
 mod route;
 mod routes;

@@ -121,7 +121,7 @@ pub enum Cause {
     EngineDiskFull,
     /// A manager cannot use its copy of the cluster's state, and does not vote.
     Store,
-    /// The agent is too old for the cluster's state.
+    /// The agent is too old for the cluster's state, or the cluster for the agent.
     Version,
     /// A tunnel passes ICMP but no TCP, as with a faulty checksum offload.
     Offload,

@@ -25,13 +25,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-/// Oldest version that this agent reads and writes.
+/// Oldest version that this agent reads and writes. Stored data has it, and so has every message without later fields.
 pub const OLDEST_VERSION: u16 = 7;
-/// Newest version that this agent reads and writes. 8: managers that are locked at start. 9: the
-/// permissions of workers, and host ports that services may not take. 10: networks that are not attachable.
-/// 11: changes of endpoints other than their weight, and endpoints of Docker. 12: names with `_`, dots and upper
-/// case, replicas on workers, and positions that identify their history. 13: records of volumes, and the names in a
-/// Swarm on the same hosts. 14: encrypted published ports, and the identity of data.
+/// Newest version that this agent reads and writes.
 pub const NEWEST_VERSION: u16 = 15;
 
 /// Version limit set by [`speak_at_most`].

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::network::{HostSpec, NetworkChange, NetworkSpec, SubnetSpec};
 pub use self::outcome::{CommandResult, Object, Outcome, Refusal, RefusalKind};
 use crate::codec::{self, OLDEST_VERSION, since};
-use crate::protocol::{
+use crate::replay::{
     ADDRESS_RANGES, ENCRYPTED_PORTS, FLOATING_IPS, GROWING_NETWORKS, HISTORIES, HOST_PORTS,
     POD_NETWORKS, POLICIES, REPLICAS, REQUESTS, SITES, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
 };

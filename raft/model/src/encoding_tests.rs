@@ -502,7 +502,7 @@ fn oldest_sufficient_version_is_used() {
             id,
             change: Box::new(NodeChange {
                 // The next one would encrypt a port of this state.
-                protocol: Some(crate::protocol::ENCRYPTED_PORTS - 1),
+                protocol: Some(crate::replay::ENCRYPTED_PORTS - 1),
                 ..NodeChange::default()
             }),
         };

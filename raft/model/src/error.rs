@@ -158,14 +158,6 @@ impl ApiError {
             "this node is not a manager; run the command on a manager",
         )
     }
-
-    /// Refuses a request while some nodes run an earlier release.
-    pub fn needs_release(release: &str) -> Self {
-        Self::new(
-            ErrorCode::Conflict,
-            format!("this needs weft {release} on all nodes; upgrade them first"),
-        )
-    }
 }
 
 impl From<Refusal> for ApiError {

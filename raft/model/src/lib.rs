@@ -18,6 +18,7 @@ pub mod error;
 pub mod fault;
 pub mod limits;
 pub mod protocol;
+mod replay;
 mod rows;
 #[doc(hidden)]
 pub mod samples;

@@ -1,103 +1,111 @@
-//! Protocol versions from which a cluster has each feature.
+//! Protocol versions of running agents. The cluster uses the newest one that all its nodes support.
 
-/// Protocol version from which nodes report the ports used by their programs, and such ports are not
-/// published.
-pub const HOST_PORTS: u16 = 9;
+use std::collections::BTreeSet;
 
-/// Protocol version from which nodes report their surroundings and interfaces, and `--allow-overlap`
-/// accepts a subnet within a host's route.
-pub const ADDRESS_RANGES: u16 = 9;
+use crate::cause::{Advice, Cause, some_of};
+use crate::rows::{Node, View};
 
-/// Protocol version from which names may have `_` and upper case, and aliases also dots.
-pub const WRITTEN_NAMES: u16 = 12;
+/// Protocol of the oldest release whose agents work together with this one. Older data is upgraded first.
+pub const OLDEST_PEER: u16 = 14;
+/// The release with protocol [`OLDEST_PEER`].
+pub const OLDEST_PEER_RELEASE: &str = "0.5.0";
+/// How to upgrade a cluster whose agents are older than [`OLDEST_PEER`].
+pub const UPGRADE_STEP: &str = "upgrade all hosts to weft 0.5.0 first, or stop the agents on all hosts, install \
+                                this release on them, and reboot each host";
 
-/// Protocol version from which replicas on workers share names and services, containers can be held back from their
-/// service, and services outlast the restart of their containers.
-pub const REPLICAS: u16 = 12;
+/// A behaviour that agents of [`OLDEST_PEER`] lack, so that it must wait until all nodes are upgraded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// An update fails if a new task does not listen although its predecessor did.
+    SilentReleases,
+    /// A service can publish more than 1,024 ports.
+    PortRanges,
+}
 
-/// Protocol version from which nodes verify their position in the cluster's history, restore services with their
-/// addresses, and use the longer default timing.
-pub const HISTORIES: u16 = 12;
+impl Feature {
+    /// Returns the protocol version that has introduced it.
+    pub fn protocol(self) -> u16 {
+        match self {
+            Self::SilentReleases | Self::PortRanges => 15,
+        }
+    }
+}
 
-/// Protocol version from which managers check the host ports of endpoints.
-pub const ENDPOINT_PORTS: u16 = 12;
+impl View {
+    /// Whether all nodes support a feature.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.is_at(feature.protocol())
+    }
 
-/// Protocol version from which agents call each other by topic.
-pub const TOPICS: u16 = 12;
+    /// Whether the cluster is older than [`OLDEST_PEER`]. An agent must not act on such a view.
+    pub fn awaits_upgrade(&self) -> bool {
+        self.cluster.is_some() && !self.is_at(OLDEST_PEER)
+    }
 
-/// Protocol version from which the cluster runs tasks, and nodes can be paused.
-pub const TASKS: u16 = 12;
+    /// Returns the nodes that keep the cluster below [`OLDEST_PEER`].
+    pub fn outdated_nodes(&self) -> impl Iterator<Item = &Node> + Clone {
+        let nodes = self.nodes.values().map(AsRef::as_ref);
+        nodes.filter(|node| node.protocol < OLDEST_PEER)
+    }
 
-/// Protocol version from which the cluster stores where volumes were used.
-pub const VOLUME_RECORDS: u16 = 13;
+    /// Explains why agents wait; `None` unless the cluster [awaits its upgrade](Self::awaits_upgrade).
+    pub fn upgrade_delay(&self) -> Option<Advice> {
+        if !self.awaits_upgrade() {
+            return None;
+        }
+        // Nodes that are down delay the upgrade only if the managers lack a quorum without them.
+        let are_all_down = self.outdated_nodes().all(|node| self.is_down(node.id));
+        let awaited: BTreeSet<&String> = self
+            .outdated_nodes()
+            .filter(|node| are_all_down || !self.is_down(node.id))
+            .map(|node| &node.name)
+            .collect();
+        let reason = format!(
+            "the cluster is older than weft {OLDEST_PEER_RELEASE}, so this agent changes nothing and waits for the \
+             upgrade of {}",
+            some_of(&awaited)
+        );
+        Some(Advice::new(Cause::Version, reason, UPGRADE_STEP))
+    }
 
-/// Protocol version from which nodes report the names in a Swarm that they manage, and the containers of its tasks.
-pub const SWARM_REPORTS: u16 = 13;
+    pub(crate) fn is_at(&self, protocol: u16) -> bool {
+        let cluster = self.cluster.as_ref();
+        cluster.is_some_and(|cluster| cluster.protocol >= protocol)
+    }
+}
 
-/// Protocol version from which changed files wait for their deployment, and removed services and networks stay until
-/// their tasks have stopped.
-pub const DEPLOYMENTS: u16 = 13;
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
 
-/// Protocol version from which nodes report a Docker that hangs.
-pub const ENGINE_PROBES: u16 = 13;
+    use super::*;
+    use crate::rows::NodeStatus::{Down, Ready};
+    use crate::samples;
 
-/// Protocol version from which a worker cannot undo a manager's pause or drain.
-pub const MANAGED_AVAILABILITY: u16 = 13;
-
-/// Protocol version from which nodes and networks have dates.
-pub const DATES: u16 = 13;
-
-/// Protocol version from which refusals and notices have a cause and a separate remedy.
-pub const CAUSES: u16 = 13;
-
-/// Protocol version from which nodes test their tunnels continuously, and report their problems to the managers.
-pub const FINDINGS: u16 = 13;
-
-/// Protocol version from which the cluster has network policies.
-pub const POLICIES: u16 = 13;
-
-/// Protocol version from which the cluster has floating IPs, and services with one port number have distinct mesh ports.
-pub const FLOATING_IPS: u16 = 13;
-
-/// Protocol version from which networks get further subnets from the pools.
-pub const GROWING_NETWORKS: u16 = 13;
-
-/// Protocol version from which networks can leave the fast path to each host, and nodes answer its probes.
-pub const AUTO_FAST_PATH: u16 = 13;
-
-/// Protocol version from which managers reach the containers of tasks on other nodes.
-pub const REMOTE_CONTAINERS: u16 = 13;
-
-/// Protocol version from which deployments pin images, and nodes get images from each other.
-pub const PEER_IMAGES: u16 = 13;
-
-/// Protocol version from which the published ports of services on encrypted networks are encrypted between nodes.
-pub const ENCRYPTED_PORTS: u16 = 14;
-
-/// Protocol version from which records identify data, and cover bound paths and shared storage.
-pub const DATA_IDENTITY: u16 = 14;
-
-/// The cluster remembers the releases of pinned names, and transfers omit the layers that their receiver has.
-pub const RELEASES: u16 = 14;
-
-/// Nodes test requests, report their routers, and compare their fitness for floating IPs.
-pub const REQUESTS: u16 = 14;
-
-/// Networks grow in a rarely used part of their pool.
-pub const REMOTE_GROWTH: u16 = 14;
-
-/// Policies filter on Docker's bridges, recognise nodes at published ports, and have the peers `internet` and `own-stack`.
-pub const BRIDGE_POLICIES: u16 = 14;
-
-/// The cluster encrypts between sites, and a joining host tests its paths first.
-pub const SITES: u16 = 14;
-
-/// Volumes move, services are rebalanced, and nodes announce their shutdown.
-pub const UPKEEP: u16 = 14;
-
-/// Overlay networks can be the pod network of Kubernetes.
-pub const POD_NETWORKS: u16 = 14;
-/// An update fails if a new task does not listen although its predecessor did.
-pub const SILENT_RELEASES: u16 = 15;
-/// A service can publish more than 1,024 ports.
-pub const PORT_RANGES: u16 = 15;
+    #[test]
+    fn running_old_nodes_are_named() {
+        let awaited = |nodes: [(u16, _); 3]| {
+            let mut view = samples::view();
+            view.nodes.clear();
+            for (number, (protocol, status)) in (1..).zip(nodes) {
+                let node = Node {
+                    name: format!("h{number}"),
+                    protocol,
+                    status,
+                    ..samples::node(number, 1500)
+                };
+                view.nodes.insert(node.id, Arc::new(node));
+            }
+            view.cluster.as_mut().unwrap().protocol = nodes.iter().map(|it| it.0).min().unwrap();
+            let reason = view.upgrade_delay()?.reason;
+            Some(reason.split_once("upgrade of ").unwrap().1.to_owned())
+        };
+        assert_eq!(awaited([(15, Ready), (14, Ready), (14, Down)]), None);
+        assert_eq!(
+            awaited([(15, Ready), (13, Ready), (8, Down)]).unwrap(),
+            "h2"
+        );
+        assert_eq!(awaited([(15, Ready), (14, Down), (8, Down)]).unwrap(), "h3");
+        assert_eq!(View::default().upgrade_delay(), None);
+    }
+}

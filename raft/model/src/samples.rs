@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use crate::codec::NEWEST_VERSION;
 use crate::rows::*;
 
 pub fn node(number: u8, mtu: u32) -> Node {
@@ -28,7 +29,7 @@ pub fn node(number: u8, mtu: u32) -> Node {
         notices: Vec::new(),
         paths: BTreeMap::new(),
         certificate: None,
-        protocol: 0,
+        protocol: NEWEST_VERSION,
         listeners: Vec::new(),
         demoted: 0,
         created_ms: 0,
@@ -106,7 +107,7 @@ pub fn view() -> View {
         ca_cert: Vec::new(),
         created_ms: 0,
         former_ca: None,
-        protocol: 0,
+        protocol: NEWEST_VERSION,
         autolock: None,
         encryption: Default::default(),
     };

@@ -4,9 +4,6 @@ use std::time::Duration;
 
 /// Default of [`Timing::election_min`], for which the fixed limits of the control plane are written.
 const ELECTION_MIN: Duration = Duration::from_millis(800);
-/// Longest heartbeat and report intervals that nodes of protocol 11 tolerate at their default timing.
-const EARLIER_HEARTBEAT: Duration = Duration::from_millis(50);
-const EARLIER_REPORT: Duration = Duration::from_millis(200);
 
 /// Heartbeat, election and failure detection timing. Must be identical on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,23 +56,9 @@ impl Timing {
         self.detection * 2
     }
 
-    /// Returns the interval of heartbeats. `upgraded`: no node is older than [`crate::protocol::HISTORIES`].
-    pub fn heartbeat_interval(&self, upgraded: bool) -> Duration {
-        if upgraded {
-            self.heartbeat
-        } else {
-            self.heartbeat.min(EARLIER_HEARTBEAT)
-        }
-    }
-
     /// Returns the interval of a node's reports, so that it is marked down only after four lost ones.
-    pub fn report_interval(&self, upgraded: bool) -> Duration {
-        let interval = self.detection / 5;
-        if upgraded {
-            interval
-        } else {
-            interval.min(EARLIER_REPORT)
-        }
+    pub fn report_interval(&self) -> Duration {
+        self.detection / 5
     }
 }
 
@@ -96,15 +79,5 @@ mod tests {
         assert!(Timing::default().acknowledgement() > MS * (150 + 2 * 100) * 3 / 2);
         let advised = with(Timing::election_min_for(MS * 700));
         assert_eq!(advised.acknowledgement(), MS * 1400);
-    }
-
-    #[test]
-    fn earlier_releases_get_their_intervals() {
-        let timing = Timing::default();
-        let intervals = |upgraded| {
-            [Timing::heartbeat_interval, Timing::report_interval].map(|of| of(&timing, upgraded))
-        };
-        assert_eq!(intervals(false), [MS * 50, MS * 200]);
-        assert_eq!(intervals(true), [MS * 250, MS * 400]);
     }
 }

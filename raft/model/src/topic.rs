@@ -11,8 +11,8 @@ pub enum Topic {
     OwnNumbers,
     /// Statistics of a service's backends on all nodes except the caller, from a manager.
     ServiceNumbers,
-    /// Test packets through the receiver's tunnel to the caller, and whether the caller's arrive.
-    TestTunnel,
+    /// Keeps the positions of the later variants.
+    Unused,
     /// Stream of the caller's tasks, from a manager.
     Assignments,
     /// Spec, credentials or a file of one of the caller's tasks, from a manager.
@@ -23,36 +23,36 @@ pub enum Topic {
     Observe,
     /// Reasons of recent events of the receiving node's endpoints.
     EventReasons,
-    /// Containers of the tasks on the receiving node, including Swarm's. It needs protocol 13.
+    /// Containers of the tasks on the receiving node, including Swarm's.
     TaskContainers,
-    /// The caller's problems, for a manager. It needs protocol 13.
+    /// The caller's problems, for a manager.
     ReportFindings,
-    /// The problems of the receiving node. It needs protocol 13.
+    /// The problems of the receiving node.
     OwnFindings,
-    /// Like [`Self::TestTunnel`] for the plain or the encrypted tunnel, with the age of the receiver's device.
-    /// It needs protocol 13.
+    /// Test packets through the receiver's plain or encrypted tunnel to the caller, whether the caller's arrive, and
+    /// the age of the receiver's device.
     TestPath,
-    /// Asks the receiver's segment for an address that is to become a floating IP. It needs protocol 13.
+    /// Asks the receiver's segment for an address that is to become a floating IP.
     ProbeAddress,
-    /// One request of Docker's API about a task's container on the receiving node. It needs protocol 13.
+    /// One request of Docker's API about a task's container on the receiving node.
     Container,
-    /// Stream of an image that the receiving node has. It needs protocol 13.
+    /// Stream of an image that the receiving node has.
     Image,
-    /// Which nodes need, may get or may have an image, from a manager. It needs protocol 13.
+    /// Which nodes need, may get or may have an image, from a manager.
     ImageUse,
-    /// The recorded volumes and paths of the caller, from a manager. It needs protocol 14.
+    /// The recorded volumes and paths of the caller, from a manager.
     Volumes,
-    /// Sizes of volumes and paths on the receiving node. It needs protocol 14.
+    /// Sizes of volumes and paths on the receiving node.
     VolumeSizes,
-    /// How well the receiver serves the ports of a floating IP, for its holder. It needs protocol 14.
+    /// How well the receiver serves the ports of a floating IP, for its holder.
     Fitness,
-    /// The verdict of the policies on a connection, from a manager. It needs protocol 14.
+    /// The verdict of the policies on a connection, from a manager.
     PolicyCheck,
-    /// The paths from the receiving node to the others. It needs protocol 14.
+    /// The paths from the receiving node to the others.
     Paths,
-    /// Stream of a volume that moves to the caller. It needs protocol 14.
+    /// Stream of a volume that moves to the caller.
     VolumeCopy,
-    /// Stream of the archive of an export or import on the receiving node. It needs protocol 14.
+    /// Stream of the archive of an export or import on the receiving node.
     VolumeArchive,
 }
 
@@ -76,7 +76,6 @@ impl Topic {
             self,
             Self::ReportFindings
                 | Self::OwnFindings
-                | Self::TestTunnel
                 | Self::TestPath
                 | Self::ProbeAddress
                 | Self::VolumeSizes
@@ -112,7 +111,8 @@ impl Topic {
             // The answers concern only the caller.
             Self::Assignments | Self::TaskDetails | Self::ReportFindings | Self::Volumes => true,
             // A manager limits its gatherings, and a test costs only a few packets to the caller.
-            Self::ServiceNumbers | Self::TestTunnel | Self::TestPath => true,
+            Self::ServiceNumbers | Self::TestPath => true,
+            Self::Unused => false,
         }
     }
 }

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Config, Instant as _, SnapshotPolicy};
-use weft_model::protocol::HISTORIES;
 use weft_model::timing::Timing;
 
 use super::{Compaction, RaftGroup};
@@ -103,8 +102,7 @@ impl RaftGroup {
         if self.is_leader() {
             self.replica().note_contact();
         }
-        let upgraded = self.replica().with(|state| state.view().is_at(HISTORIES));
-        self.timing().heartbeat_interval(upgraded)
+        self.timing().heartbeat
     }
 }
 

@@ -3,7 +3,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use weft_model::NodeId;
-use weft_model::protocol::SITES;
 
 use super::running::ActiveMembership;
 
@@ -33,14 +32,13 @@ impl ActiveMembership {
     /// Returns the further addresses of a node that the next agent needs.
     pub(super) fn lasting_addresses(&self, node: NodeId) -> Vec<SocketAddr> {
         self.hub.with_view(|view| match view.nodes.get(&node) {
-            Some(row) if view.is_at(SITES) && node != self.node => {
+            Some(row) if node != self.node => {
                 let mut addresses = view.candidates(row);
                 if view.spans_sites() {
                     addresses.extend(self.transport.locator().last(node));
                 }
                 addresses
             }
-            // An earlier release could not read the file.
             _ => Vec::new(),
         })
     }

@@ -3,8 +3,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 use weft_model::command::{Command, NodeSpec, Object, Proposal, Secrets};
-use weft_model::protocol::SITES;
-use weft_model::{NodeId, NodeSite, Revision, Role};
+use weft_model::{NodeId, Revision, Role, View};
 use weft_transport::identity::{Authority, IdentityError};
 
 use super::counters::count;
@@ -72,7 +71,7 @@ impl ActiveMembership {
     pub(super) fn requested_node(
         &self,
         secrets: &Secrets,
-        mut ask: JoinAsk,
+        ask: JoinAsk,
     ) -> Result<NodeSpec, Failure> {
         let Some(role) = granted(secrets, ask.secret) else {
             count(&self.counters.bad_tokens);
@@ -80,9 +79,8 @@ impl ActiveMembership {
         };
         let id =
             Authority::requester(&ask.csr.0).map_err(|error| Failure::Other(error.to_string()))?;
-        // Managers of an earlier release could not decode the command.
-        if !self.hub.with_view(|view| view.is_at(SITES)) {
-            ask.site = NodeSite::default();
+        if let Some(advice) = self.hub.with_view(View::upgrade_delay) {
+            return Err(Failure::Refused(advice.into()));
         }
         Ok(node_spec(id, role, ask))
     }

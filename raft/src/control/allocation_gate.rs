@@ -61,19 +61,6 @@ fn allocates(command: &Command) -> bool {
     ) || matches!(command, Command::Workload(it) if matches!(**it, WorkloadCommand::Put { .. }))
 }
 
-/// Whether a command leaves no address to the cluster. Before protocol 12, claims have no other mark.
-pub(super) fn resembles_claim(command: &Command) -> bool {
-    match command {
-        Command::CreateEndpoint(spec) => {
-            spec.mac.is_some() && (spec.ipv4.is_some() || spec.ipv6.is_some())
-        }
-        Command::CreateNetwork(spec) => {
-            !spec.subnets.is_empty() && spec.vni.is_some() == spec.driver.has_tunnels()
-        }
-        _ => only_encrypts(command),
-    }
-}
-
 fn only_encrypts(command: &Command) -> bool {
     matches!(command, Command::UpdateNetwork { change, .. } if **change == encryption())
 }
@@ -94,6 +81,10 @@ impl ActiveMembership {
     pub(super) fn may_allocate(&self) -> bool {
         if self.gate.is_open.load(Ordering::Relaxed) {
             return true;
+        }
+        // Nodes register nothing until old data is upgraded, so their time begins afterwards.
+        if !self.is_upgraded() {
+            return false;
         }
         let mut waiting = lock(&self.gate.waiting);
         if waiting.since.is_none() {

@@ -9,9 +9,6 @@ use weft_transport::identity::PeerIdentity;
 
 use crate::wire::Request;
 
-/// Protocol version that added the requesting worker to proposals.
-const PERMISSIONS: u16 = 9;
-
 const LAPSED: &str = "the certificate has expired or is not valid yet; renew it first";
 
 /// Reason for rejecting a request.
@@ -190,7 +187,7 @@ pub(super) fn signed(caller: &PeerIdentity, mut request: Request, view: &View) -
     {
         let known = view.nodes.get(node).map(|row| row.role);
         let is_worker = known.unwrap_or(*role) == Role::Worker;
-        Arc::make_mut(proposal).by = (is_worker && view.is_at(PERMISSIONS)).then_some(*node);
+        Arc::make_mut(proposal).by = is_worker.then_some(*node);
     }
     request
 }

@@ -110,6 +110,14 @@ impl Backup {
     }
 }
 
+/// Returns the state in a backup file.
+///
+/// # Errors
+/// If the file is no backup, is damaged, or is of a later version.
+pub fn state_of_backup(file: &[u8]) -> Result<State, BackupError> {
+    Backup::read(file).map(|backup| backup.state)
+}
+
 impl fmt::Debug for Backup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Backup(revision {}, ..)", self.last.index)

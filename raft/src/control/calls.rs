@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use weft_base::mutex::lock;
-use weft_model::protocol::TOPICS;
 use weft_model::timing::Timing;
 use weft_model::topic::Topic;
 use weft_model::{Node, NodeId, Role, codec};
@@ -17,7 +16,7 @@ use weft_transport::{CallError, FrameStream};
 
 use super::ControlPlane;
 use super::running::ActiveMembership;
-use crate::wire::{Blob, Failure, Opening, Request, Response, earlier};
+use crate::wire::{Blob, Failure, Opening, Request, Response};
 
 /// Answers other nodes. The caller is a member that may use the topic.
 pub trait NodeHandler: Send + Sync + 'static {
@@ -123,9 +122,7 @@ impl ControlPlane {
     ) -> BoxFuture<'_, Result<Vec<u8>, NodeCallError>> {
         Box::pin(async move {
             let (running, node) = self.other_node(node)?;
-            let is_mixed = !self.with_view(|view| view.is_at(TOPICS));
-            let request = is_mixed.then(|| earlier::request(topic, &body)).flatten();
-            let request = request.unwrap_or(Request::Agent(topic, Blob(body)));
+            let request = Request::Agent(topic, Blob(body));
             let response = if node.role == Role::Manager && !topic.is_rare() {
                 running.ask(node.addr, node.id, &request, limit).await?
             } else {
@@ -133,7 +130,7 @@ impl ControlPlane {
             };
             match response {
                 Response::Agent(body) => Ok(body.0),
-                other => earlier::body(&other).ok_or_else(|| NodeCallError::of(other)),
+                other => Err(NodeCallError::of(other)),
             }
         })
     }
@@ -185,23 +182,19 @@ impl ControlPlane {
 }
 
 impl ActiveMembership {
-    /// Answers an authorised call, in the form in which it came.
+    /// Answers an authorised call.
     pub(super) async fn answer_call(
         &self,
         caller: PeerIdentity,
         topic: Topic,
         body: Blob,
-        is_earlier: bool,
     ) -> Response {
         let answer = async {
             let (handler, node) = self.handler.for_caller(&caller)?;
             handler.call(node, topic, body.0).await
         };
         match answer.await {
-            Ok(body) => {
-                let earlier = is_earlier.then(|| earlier::response(topic, &body));
-                earlier.flatten().unwrap_or(Response::Agent(Blob(body)))
-            }
+            Ok(body) => Response::Agent(Blob(body)),
             Err(why) => Response::Failed(Failure::Other(why)),
         }
     }

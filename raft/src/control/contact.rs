@@ -3,7 +3,6 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use weft_model::protocol::HISTORIES;
 use weft_model::{NodeId, Revision};
 
 use super::running::{ActiveMembership, hastens_return, lock};
@@ -139,14 +138,15 @@ impl ActiveMembership {
             .is_ok()
     }
 
-    /// Whether all nodes of the cluster support [`HISTORIES`].
+    /// Whether this node has a view on which it may act.
     pub(super) fn is_upgraded(&self) -> bool {
-        self.hub.with_view(|view| view.is_at(HISTORIES))
+        self.hub
+            .with_view(|view| view.cluster.is_some() && !view.awaits_upgrade())
     }
 
     /// Returns the interval of this node's reports. A shorter one hastens its return.
     pub(super) fn report_interval(&self) -> Duration {
-        let interval = self.timing.report_interval(self.is_upgraded());
+        let interval = self.timing.report_interval();
         if self.hub.with_view(|view| hastens_return(view, self.node)) {
             interval.min(self.timing.detection / 10)
         } else {

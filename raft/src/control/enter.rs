@@ -9,7 +9,6 @@ use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 use weft_model::cause::{Advice, Cause};
 use weft_model::command::{Command, InitCluster, NodeSpec, Proposal, Secrets, UnlockSecret};
-use weft_model::protocol::ADDRESS_RANGES;
 use weft_model::state::State;
 use weft_model::{
     Cluster, ClusterEncryption, ClusterId, EncryptionMode, NetworkId, NodeSite, Role, View, codec,
@@ -290,8 +289,8 @@ impl Inner {
                 protocol: codec::newest_version(),
                 autolock: None,
                 encryption: ClusterEncryption {
-                    mode: request.encryption,
-                    is_wanted: request.encryption == Some(EncryptionMode::Always),
+                    mode: Some(request.encryption),
+                    is_wanted: request.encryption == EncryptionMode::Always,
                     ..ClusterEncryption::default()
                 },
             },
@@ -316,10 +315,7 @@ impl Inner {
                 site: NodeSite::default(),
                 version: self.config.version.clone(),
                 protocol: codec::newest_version(),
-                surroundings: match codec::newest_version() >= ADDRESS_RANGES {
-                    true => facts.surroundings,
-                    false => Vec::new(),
-                },
+                surroundings: facts.surroundings,
             },
             ingress: NetworkId::new(self.random()?),
         }));

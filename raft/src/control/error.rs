@@ -6,6 +6,7 @@ use std::time::Duration;
 use weft_base::lock::LockError;
 use weft_model::cause::{Advice, Cause};
 use weft_model::command::Refusal;
+use weft_model::protocol::{OLDEST_PEER_RELEASE, UPGRADE_STEP};
 use weft_model::{ClusterId, NodeId, Revision, Role};
 use weft_transport::identity::IdentityError;
 use weft_transport::{BindError, CallError};
@@ -137,6 +138,12 @@ pub enum JoinError {
         remote: SocketAddr,
         /// Reason given by the manager.
         reason: String,
+    },
+    /// The manager is too old to admit this node.
+    #[error("the manager at {remote} is older than weft {OLDEST_PEER_RELEASE}; {UPGRADE_STEP}")]
+    OldCluster {
+        /// Address of the manager.
+        remote: SocketAddr,
     },
     /// The cluster refused this node.
     #[error(transparent)]

@@ -2,7 +2,6 @@
 
 mod updates;
 
-use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -116,11 +115,11 @@ impl ActiveMembership {
             own: false,
             part: true,
         };
-        let (timeout, mut older) = (self.timing.scaled(LONGEST_OPEN_TIMEOUT), BTreeSet::new());
+        let timeout = self.timing.scaled(LONGEST_OPEN_TIMEOUT);
         tokio::select! {
             biased;
             () = hub.wait_revision(revision.max(1)) => {}
-            ended = self.follow(target, manager, timeout, &mut older) => {
+            ended = self.follow(target, manager, timeout) => {
                 return Err(ended.unwrap_or_else(|reason| reason));
             }
             () = tokio::time::sleep(FETCH_TIMEOUT) => return Err("the manager sent no view".to_owned()),
@@ -133,8 +132,6 @@ impl ActiveMembership {
     async fn keep_following(&self, target: WatchTarget<'_>) {
         let mut turn: usize = 0;
         let (mut pause, mut timeout) = (PAUSE.first, OPEN_TIMEOUT);
-        // Managers of an older version, which only support watching the complete state.
-        let mut older = BTreeSet::new();
         loop {
             let managers = self.managers_by_choice();
             let place = self.next_choice(&managers, turn, pause == PAUSE.longest);
@@ -148,7 +145,7 @@ impl ActiveMembership {
             let ended = match self.align(target, (node, addr), limit).await {
                 Err(reason) => Err(reason),
                 Ok(()) => tokio::select! {
-                    ended = self.follow(target, (node, addr), limit, &mut older) => ended,
+                    ended = self.follow(target, (node, addr), limit) => ended,
                     () = self.one_is_back(better) => {
                         tracing::debug!("a preferred manager is reachable again");
                         turn = 0;
@@ -256,10 +253,8 @@ impl ActiveMembership {
         target: WatchTarget<'_>,
         (node, addr): (NodeId, SocketAddr),
         timeout: Duration,
-        older: &mut BTreeSet<NodeId>,
     ) -> Result<String, String> {
-        // Forget the result: the manager may have been upgraded by the next attempt.
-        let course = self.course(target, older.remove(&node));
+        let course = self.course(target);
         let part = course.part;
         let opening = codec::encode(&course.opening).map_err(|error| error.to_string())?;
         let opened = self
@@ -284,18 +279,15 @@ impl ActiveMembership {
             ended = session.take_in(receiver) => ended,
             ended = self.report(target, sender, pulse) => ended,
         };
-        if part && !session.heard && ended == ENDED {
-            older.insert(node);
-        }
         match session.heard {
             true => Ok(ended),
             false => Err(ended),
         }
     }
 
-    fn course(&self, target: WatchTarget<'_>, older: bool) -> SessionStart {
+    fn course(&self, target: WatchTarget<'_>) -> SessionStart {
         let hub = target.hub;
-        let part = target.part && !older && self.group().is_none();
+        let part = target.part && self.group().is_none();
         let opening = if part {
             let from = hub.part().map(Box::new);
             Opening::WatchPart { from }

@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use weft_model::cause::Advice;
 use weft_model::command::{Command, EncryptionChange, Refusal, Secrets};
 use weft_model::limits::NODE_CANDIDATES;
-use weft_model::protocol::SITES;
 use weft_model::{Node, NodeId, Role, View, is_public};
 use weft_transport::identity::{Authority, IdentityError};
 
@@ -42,7 +41,7 @@ impl ActiveMembership {
         if self.hub.revision() == 0 {
             return self.not_leader();
         }
-        if is_neighbour || !self.hub.with_view(|view| view.is_at(SITES)) {
+        if is_neighbour {
             return self.take_join(ask).await;
         }
         let Some(group) = self.group() else {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use weft_model::codec::{self, CodecError};
 use weft_model::command::Refusal;
-use weft_model::protocol::SITES;
 use weft_model::{NodeSite, Role};
 use weft_transport::identity::{Identity, NodeKey};
 use weft_transport::{CallError, Transport};
@@ -233,7 +232,7 @@ impl JoinSearch {
         }
     }
 
-    /// Asks a manager for admission, in the form that its release understands.
+    /// Asks a manager for admission.
     async fn approach(
         &self,
         transport: &Transport,
@@ -242,31 +241,20 @@ impl JoinSearch {
         entry: SocketAddr,
         limit: Duration,
     ) -> Result<bytes::Bytes, CallError> {
-        let send = async |message: Request| {
-            let body = codec::encode(&message).map_err(|error| CallError::Unreachable {
-                to: entry,
-                reason: error.to_string(),
-            })?;
-            transport
-                .call_pinned(entry, &request.token.digest, body, limit)
-                .await
+        let source = transport.locator().ends(entry).map(|ends| ends.local);
+        let step = if self.is_surveyed {
+            ApproachStep::Finish
+        } else {
+            ApproachStep::Begin { source, entry }
         };
-        if ask.protocol >= SITES {
-            let source = transport.locator().ends(entry).map(|ends| ends.local);
-            let step = if self.is_surveyed {
-                ApproachStep::Finish
-            } else {
-                ApproachStep::Begin { source, entry }
-            };
-            let answer = send(Request::Approach(Box::new(ask.clone()), step)).await?;
-            if !matches!(
-                codec::decode(&answer),
-                Ok(Response::Failed(Failure::Undecodable(_)))
-            ) {
-                return Ok(answer);
-            }
-        }
-        send(Request::Join(Box::new(ask.clone()))).await
+        let message = Request::Approach(Box::new(ask.clone()), step);
+        let body = codec::encode(&message).map_err(|error| CallError::Unreachable {
+            to: entry,
+            reason: error.to_string(),
+        })?;
+        transport
+            .call_pinned(entry, &request.token.digest, body, limit)
+            .await
     }
 
     /// Evaluates a response: returns an admission, a final refusal, or neither.
@@ -297,8 +285,8 @@ impl JoinSearch {
             Ok(Response::Preparing(refusal)) => self.preparing = Some(refusal),
             Ok(Response::Failed(Failure::WrongSecret)) => return Err(JoinError::WrongSecret),
             Ok(Response::Failed(Failure::Refused(refusal))) => return Err(refusal.into()),
-            Ok(Response::Failed(Failure::Undecodable(reason))) => {
-                return Err(JoinError::Version { remote, reason });
+            Ok(Response::Failed(Failure::Undecodable(_))) => {
+                return Err(JoinError::OldCluster { remote });
             }
             Ok(Response::Failed(Failure::NotLeader(_, quorum))) => {
                 // The relayed request may still be committed.

@@ -9,8 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-use weft_model::protocol::HISTORIES;
-use weft_model::{NodeId, View, codec};
+use weft_model::{NodeId, View};
 
 use super::running::{ActiveMembership, lock};
 use super::saved_view::SavedView;
@@ -191,20 +190,11 @@ impl ActiveMembership {
         position: Option<Position>,
         timeout: Duration,
     ) -> Result<Option<ProbeAnswer>, String> {
-        let ask = |request: Request| async move {
-            let answer = self.ask(addr, node, &request, timeout).await;
-            answer.map_err(|error| error.to_string())
-        };
-        // An agent limited to an earlier protocol cannot send a saved position. The watch reports its version.
-        let position = position.filter(|_| codec::newest_version() >= HISTORIES);
-        let (diverged, state) = match ask(position.map_or(Request::Probe, Request::Verify)).await? {
+        let request = position.map_or(Request::Probe, Request::Verify);
+        let answer = self.ask(addr, node, &request, timeout).await;
+        let (diverged, state) = match answer.map_err(|error| error.to_string())? {
             Response::Verified { diverged, state } => (diverged, state),
             Response::Probe(state) => (false, state),
-            // Only upgraded clusters have positions, so this manager was reverted to an earlier release.
-            Response::Failed(Failure::Undecodable(_)) => match ask(Request::Probe).await? {
-                Response::Probe(state) => (true, state),
-                other => return Err(format!("refused: {other:?}")),
-            },
             other => return Err(format!("refused: {other:?}")),
         };
         Ok((diverged || self.is_other_history(&state)).then_some(state))

@@ -63,7 +63,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use weft_base::lock::DirLock;
 use weft_base::mutex;
-use weft_model::command::{Command, CommandResult, JoinSecret, Proposal};
+use weft_model::command::{Command, CommandResult, JoinSecret, NodeChange, Proposal};
 use weft_model::workload::{WorkloadCommand, Workloads};
 use weft_model::{
     BackupFile, CaDigest, ClusterId, Endpoint, EndpointIndex, NodeId, Revision, Role, View, codec,
@@ -81,7 +81,7 @@ use weft_transport::identity::{JoinToken, UnlockKey};
 pub use crate::consensus::{Compaction, StoreStatus};
 pub use crate::store::StoreError;
 pub use crate::wire::Quorum;
-pub use backup::BackupError;
+pub use backup::{BackupError, state_of_backup};
 pub use calls::{NodeCallError, NodeHandler, StreamTask};
 pub use enter::DEFAULT_POOL;
 pub use error::{InitError, JoinError, LeaveError, OpenError, ProposeError, RenewError, TimedOut};
@@ -457,6 +457,13 @@ impl ControlPlane {
         running.is_some_and(|running| !running.lineage.is_verified())
     }
 
+    /// Whether this member has no view yet, or one that [awaits its upgrade](View::awaits_upgrade).
+    pub fn lacks_usable_view(&self) -> bool {
+        self.inner
+            .running()
+            .is_some_and(|running| !running.is_upgraded())
+    }
+
     /// Returns the local endpoints that a restored cluster has not accepted again. First gives up those for which
     /// `runs` is false.
     pub fn unregistered(&self, runs: impl Fn(&Endpoint) -> bool) -> Vec<Unregistered> {
@@ -585,12 +592,17 @@ impl ActiveMembership {
         command: Command,
         timeout: Duration,
     ) -> Result<CommandResult, ProposeError> {
+        if let Some(advice) = self.hub.with_view(View::upgrade_delay)
+            && !hastens_upgrade(&command)
+        {
+            return Err(ProposeError::Refused(advice.into()));
+        }
         self.await_returning_managers(&command).await;
         let origin = self.is_upgraded().then(|| self.origin());
         self.propose_from(origin, command, timeout).await
     }
 
-    /// Proposes a command. Without `origin`, which needs an upgraded cluster, a leader of any history accepts it.
+    /// Proposes a command. Without `origin`, a leader of any history accepts it.
     async fn propose_from(
         &self,
         origin: Option<ProposalOrigin>,
@@ -686,6 +698,22 @@ impl ActiveMembership {
             Response::Failed(Failure::LeftBehind) => ProposeError::LeftBehind,
             _ => ProposeError::Failed("unexpected response".to_owned()),
         }
+    }
+}
+
+/// Whether a command only reports a node's version, or removes a node.
+fn hastens_upgrade(command: &Command) -> bool {
+    match command {
+        Command::UpdateNode { change, .. } => {
+            let report = NodeChange {
+                version: change.version.clone(),
+                protocol: change.protocol,
+                ..NodeChange::default()
+            };
+            **change == report
+        }
+        Command::RemoveNode { .. } | Command::DismissNode { .. } => true,
+        _ => false,
     }
 }
 

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use weft_model::NodeId;
 use weft_model::cause::Cause;
 use weft_model::fault::{Fault, SYNCHRONISE, Subject};
 use weft_model::timing::Timing;
+use weft_model::{NodeId, View};
 
 use super::running::{ActiveMembership, lock};
 use crate::store::{FLUSHES_PER_WRITE, FlushTimes};
@@ -104,6 +104,8 @@ impl ActiveMembership {
                 crate::store::SAME_VERSION,
             )
         });
+        let upgrade = self.hub.with_view(View::upgrade_delay);
+        let upgrade = upgrade.map(|advice| Subject::Version.with(advice));
         let certificate = lock(&self.renewal_error).as_ref().map(|why| {
             Subject::Certificate.fault(
                 Cause::Certificate,
@@ -117,7 +119,7 @@ impl ActiveMembership {
             .transport
             .clock_doubt()
             .map(|why| Subject::Clock.fault(Cause::Clock, why, SYNCHRONISE));
-        [store, version, certificate, identity, clock]
+        [store, version, upgrade, certificate, identity, clock]
             .into_iter()
             .flatten()
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use weft_base::tick;
 use weft_model::command::{Command, NodeChange};
-use weft_model::protocol::SITES;
 use weft_model::{NodeId, View, codec, is_public};
 use weft_transport::Transport;
 
@@ -40,9 +39,6 @@ impl ActiveMembership {
         loop {
             tick::sleep(INTERVAL + PER_NODE * self.hub.with_view(|view| view.nodes.len() as u32))
                 .await;
-            if self.hub.with_view(|view| self.lacks_number(view)) {
-                self.update_own_row(NodeChange::default()).await;
-            }
             let mirrors = self.mirrors();
             if self.hub.with_view(View::has_relays) {
                 self.remember_managers();
@@ -98,12 +94,6 @@ impl ActiveMembership {
             ..NodeChange::default()
         })
         .await;
-    }
-
-    /// A node from before 0.5.0 gets its number with any update.
-    fn lacks_number(&self, view: &View) -> bool {
-        let own = view.nodes.get(&self.node);
-        view.is_at(SITES) && own.is_some_and(|row| row.site.number.is_none())
     }
 
     async fn update_own_row(&self, change: NodeChange) {

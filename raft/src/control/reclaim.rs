@@ -10,7 +10,6 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use weft_model::error::ApiError;
-use weft_model::protocol::HISTORIES;
 use weft_model::{Endpoint, EndpointKind, Id, NodeId, Revision, View, WatchItem};
 
 use self::plan::{Claim, ClaimPlan};
@@ -145,19 +144,26 @@ impl OpenClaims {
     }
 }
 
-/// Marks the claims for the history of a view, if its leader can decode that.
-fn origin_in(view: &View) -> Option<ProposalOrigin> {
-    view.is_at(HISTORIES).then(|| ProposalOrigin {
+/// Marks the claims for the history of a view.
+fn origin_in(view: &View) -> ProposalOrigin {
+    ProposalOrigin {
         history: history::number(view.revision),
         position: None,
         is_claim: true,
-    })
+    }
 }
 
 impl ActiveMembership {
     /// Replaces this node's endpoints in `now` by those in `lost`, and waits for the other nodes to do so.
     /// Returns a revision that includes the result.
     pub(super) async fn register(&self, lost: &View, now: &View) -> Result<Revision, ProposeError> {
+        if let Some(advice) = now.upgrade_delay() {
+            // The rules of old data would give this node other addresses. The caller tries again.
+            if let Some(claim) = plan::upgrade(lost, now, self.node) {
+                self.claim(origin_in(now), &claim).await?;
+            }
+            return Err(ProposeError::Failed(advice.reason));
+        }
         tracing::warn!(
             from = lost.revision,
             to = now.revision,
@@ -192,7 +198,7 @@ impl ActiveMembership {
     /// Proposes the commands of a plan, and leaves the refused ones in it. Returns the reasons.
     async fn submit(
         &self,
-        origin: Option<ProposalOrigin>,
+        origin: ProposalOrigin,
         plan: &mut ClaimPlan,
     ) -> Result<BTreeMap<Id, String>, ProposeError> {
         let mut refusals = BTreeMap::new();
@@ -213,13 +219,13 @@ impl ActiveMembership {
     /// Proposes a claim; returns the reason if it is refused.
     async fn claim(
         &self,
-        origin: Option<ProposalOrigin>,
+        origin: ProposalOrigin,
         claim: &Claim,
     ) -> Result<Option<String>, ProposeError> {
         let mut refusal = None;
         for command in [&claim.command].into_iter().chain(&claim.fallback) {
             match self
-                .propose_from(origin, command.clone(), self.timing.scaled(TIMEOUT))
+                .propose_from(Some(origin), command.clone(), self.timing.scaled(TIMEOUT))
                 .await
             {
                 Ok(_) => {

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use weft_model::protocol::HISTORIES;
 use weft_model::{NodeId, Role, codec};
 use weft_transport::identity::PeerIdentity;
 
@@ -22,10 +21,8 @@ impl ActiveMembership {
     /// Returns the manager that has recently left this worker without an answer, if another one can relay the request.
     pub(super) fn bypassed(&self, request: &Request) -> Option<NodeId> {
         let unreached = self.sightings.unreached.recent(&self.timing)?;
-        let can_relay = is_relayable(request)
-            && self.role() == Role::Worker
-            && self.managers().len() > 1
-            && self.hub.with_view(|view| view.is_at(HISTORIES));
+        let can_relay =
+            is_relayable(request) && self.role() == Role::Worker && self.managers().len() > 1;
         can_relay.then_some(unreached)
     }
 

@@ -203,7 +203,6 @@ impl ActiveMembership {
             {
                 RoleStep::Await
             }
-            // An earlier release also reports a manager as released that it has yet to add.
             (_, StorageFailureCause::Disk | StorageFailureCause::Released(_)) => RoleStep::Resume,
             (_, StorageFailureCause::Damage | StorageFailureCause::Version) => RoleStep::Nothing,
         }

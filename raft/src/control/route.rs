@@ -150,14 +150,6 @@ impl ActiveMembership {
             // The leader changed: stop waiting for this one.
             () = self.led_by_other_than(target.node), if is_to_leader => return Err(AttemptFailure::Nobody),
         };
-        // A manager that was downgraded to an earlier release will not stay the leader.
-        let answer = match (answer, request) {
-            (
-                Ok(Response::Failed(Failure::Undecodable(_))),
-                Request::ProposeIn(..) | Request::Relay(..),
-            ) => Ok(Response::Failed(Failure::LeftBehind)),
-            (answer, _) => answer,
-        };
         let response = self.weigh(target, answer, search)?;
         if relayed.is_none() && !matches!(response, Response::Failed(_)) {
             self.set_leader_hint(Some(target));

@@ -8,13 +8,12 @@ use weft_model::{NodeId, Role, View, codec};
 use weft_transport::identity::PeerIdentity;
 use weft_transport::{FrameStream, Handler, PeerClose, PeerConnection, is_placeholder};
 
-use super::allocation_gate::resembles_claim;
 use super::authorise::{self, AuthorisationError};
 use super::counters::count;
 use super::running::ActiveMembership;
 use super::size_limit;
 use crate::consensus::{RaftGroup, WriteError};
-use crate::wire::{Failure, Leader, Opening, ProgressReport, Request, Response, Secret, earlier};
+use crate::wire::{Failure, Leader, Opening, ProgressReport, Request, Response, Secret};
 
 /// Maximum size of a request in bytes, excluding its command.
 const REQUEST_OVERHEAD: usize = 48;
@@ -114,7 +113,7 @@ impl ActiveMembership {
         from: SocketAddr,
         body: &[u8],
     ) -> Response {
-        let mut request = match codec::decode::<Request>(body) {
+        let request = match codec::decode::<Request>(body) {
             Ok(request) => request,
             Err(error) => {
                 count(&self.counters.undecodable);
@@ -131,7 +130,6 @@ impl ActiveMembership {
                 format!("command of {len} bytes refused: at most {limit} bytes are accepted");
             return Response::Failed(Failure::Other(reason));
         }
-        let is_earlier = earlier::upgrade(&mut request);
         if let Err(refusal) = self.admit_request(&caller, from, &request) {
             return refusal;
         }
@@ -149,7 +147,7 @@ impl ActiveMembership {
             )),
             Request::Probe => Response::Probe(self.probe_answer()),
             Request::Verify(position) => self.verify(position).await,
-            Request::Agent(topic, body) => self.answer_call(caller, topic, body, is_earlier).await,
+            Request::Agent(topic, body) => self.answer_call(caller, topic, body).await,
             Request::Reports(heard) => self.take_reports(&caller, heard),
             Request::Relay(worker, body) => self.relay(caller, from, worker, body).await,
             request => self.lead(request).await,
@@ -249,10 +247,7 @@ impl ActiveMembership {
                 }
             }
             Request::ProposeIn(..) => self.not_leader(),
-            Request::Propose(proposal) => {
-                let is_claim = resembles_claim(&proposal.command);
-                self.write(&group, proposal, is_claim).await
-            }
+            Request::Propose(proposal) => self.write(&group, proposal, false).await,
             Request::Confirm(()) if group.confirm_leadership().await => {
                 Response::Probe(self.probe_answer())
             }

@@ -166,7 +166,7 @@ impl ActiveMembership {
         }
     }
 
-    /// Returns the position of a subscription, if all nodes can decode it.
+    /// Returns the position of a subscription, unless outdated nodes run: they must keep their watch to be named.
     fn position_frame(&self, items: &Subscription) -> Option<ManagerFrame> {
         let group = self.group().filter(|_| self.is_upgraded())?;
         let position = group.replica().position(items.position()?);

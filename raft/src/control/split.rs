@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use weft_model::protocol::HISTORIES;
 use weft_model::{Node, NodeId, NodeStatus, Revision, Role, View, codec};
 use weft_transport::Transport;
 
@@ -50,11 +49,9 @@ impl RecoverySurvey {
 
     /// Returns a node that is in contact with a leader.
     pub(super) fn led_node(&self) -> Option<&Arc<Node>> {
-        self.0.iter().find_map(|(node, state)| {
-            let leader = state.as_ref()?.leader?;
-            // Earlier releases keep naming a lost leader.
-            (node.protocol >= HISTORIES || leader.node == node.id).then_some(node)
-        })
+        self.0
+            .iter()
+            .find_map(|(node, state)| state.as_ref()?.leader.and(Some(node)))
     }
 
     /// Returns the responding nodes with a role.

@@ -98,8 +98,8 @@ pub struct InitRequest {
     pub availability: Availability,
     /// Whether managers must be unlocked with a key after a restart.
     pub autolock: bool,
-    /// When all networks are encrypted; `None` under the protocol of an earlier release.
-    pub encryption: Option<EncryptionMode>,
+    /// When all networks are encrypted.
+    pub encryption: EncryptionMode,
 }
 
 /// Parameters for joining a cluster.

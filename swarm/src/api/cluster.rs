@@ -165,7 +165,7 @@ fn find<T>(
         .ok_or_else(|| Failure::not_found(kind, wanted))
 }
 
-/// Returns the version and dates of a node or network. Those from before 0.4.0 have none, and get the cluster's.
+/// Returns the version and dates of a node or network. Those in old data have none, and get the cluster's.
 pub(super) fn stamp(view: &View, version: u64, created_ms: u64, updated_ms: u64) -> Stamp {
     let of_cluster = view.cluster.as_ref().map_or(0, |it| it.created_ms);
     let created_ms = if created_ms == 0 {

@@ -56,16 +56,13 @@ pub(super) async fn define(
         spec.networks.clone_from(&spec.task_template.networks);
     }
     let files = resolve_files(cluster, &mut spec)?;
-    let is_safe_by_default = data::is_safe_by_default(cluster, id, &spec)?;
     check_counts(cluster, &spec, &service)?;
     check_host_ports(cluster, &spec, id)?;
     warnings.extend(policy::add_labels(&cluster.view, &spec, &mut service)?);
     warnings.extend(Version::ignored_preferences(&spec).chain(unknown_labels(&spec)));
     warnings.extend(unknown_homes(&cluster.view, &spec));
     warnings.extend(volumes::start_first_warning(&spec));
-    if is_safe_by_default {
-        warnings.extend(data::failover_warning(cluster, &spec));
-    }
+    warnings.extend(data::failover_warning(cluster, &spec));
     if service.networks.is_empty() && !service.ports.is_empty() {
         service.networks.push(task_network(shared).await?);
     }
@@ -75,7 +72,7 @@ pub(super) async fn define(
         service,
         files,
         pin: None,
-        is_safe_by_default,
+        is_safe_by_default: true,
         release: None,
     });
     warnings.extend(pinning.apply(spec, &mut definition).await?);

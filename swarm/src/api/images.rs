@@ -9,7 +9,6 @@ use hyper::StatusCode;
 use serde_json::json;
 use tokio::time::timeout;
 use weft_engine::EngineError;
-use weft_model::protocol::{PEER_IMAGES, RELEASES};
 use weft_model::workload::{Definition, Hidden, Release};
 use weft_tasks::image::{Reference, canonical_name, fits};
 use weft_tasks::release::{self, Candidates, Intent};
@@ -43,7 +42,7 @@ pub(super) struct Pinning<'a> {
 /// an image that will be pinned, that would be another image of the same name. Clients ignore an empty digest.
 pub(super) async fn resolve(call: &Call, name: &str) -> Answer {
     let shared = &call.shared;
-    let may_be_pinned = Reference::parse(name).digest.is_none() && shared.is_at(PEER_IMAGES);
+    let may_be_pinned = Reference::parse(name).digest.is_none();
     if !may_be_pinned || shared.backend.workloads().is_none() {
         return proxy::pass(call, Bytes::new()).await;
     }
@@ -106,21 +105,12 @@ impl<'a> Pinning<'a> {
         mut spec: Spec,
         definition: &mut Definition,
     ) -> Answer<Vec<String>> {
-        if !self.shared.is_at(PEER_IMAGES) {
-            return Ok(Vec::new());
-        }
         let release = self.choose(&spec, definition).await?;
         let image = &mut spec.task_template.container_spec.image;
         self.adjust_digest(image, &release, &definition.registry_auth.0)
             .await;
         definition.spec = Hidden(spec.to_json().into());
-        if self.shared.is_at(RELEASES) {
-            definition.release = Some(release);
-        } else {
-            let mut pins = release.images();
-            let native = pins.find(|pin| fits(&pin.architecture, std::env::consts::ARCH));
-            definition.pin = native.or(release.images().next()).cloned();
-        }
+        definition.release = Some(release);
         Ok(self.warnings.iter().map(|text| short_line(text)).collect())
     }
 

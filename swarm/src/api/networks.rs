@@ -5,17 +5,15 @@ use std::time::Duration;
 
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use hyper::StatusCode;
 use ipnet::IpNet;
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 use weft_api::types::ErrorCode;
 use weft_engine::TIMEOUT;
-use weft_model::protocol::DEPLOYMENTS;
 use weft_model::state::overlap;
 use weft_model::workload::{Stamp, WorkloadCommand};
-use weft_model::{EndpointId, EndpointKind, IpFamily, Labels, Network, NetworkId, View};
+use weft_model::{IpFamily, Labels, Network, NetworkId, View};
 use weft_tasks::container::TASK_NETWORK;
 
 use super::call::{Answer, Call, Failure, created, list_of, object, ok, time, without_nulls};
@@ -180,66 +178,14 @@ pub(super) async fn remove(call: &Call, wanted: &str) -> Answer {
         )
         .into());
     }
-    if cluster.view.is_at(DEPLOYMENTS) {
-        match shared.backend.network_remove(id).await {
-            Err(error) if error.code == ErrorCode::InUse => {
-                let command = WorkloadCommand::RetireNetwork(row.id);
-                shared.backend.submit(command).await?;
-            }
-            removed => drop(removed?),
+    match shared.backend.network_remove(id).await {
+        Err(error) if error.code == ErrorCode::InUse => {
+            let command = WorkloadCommand::RetireNetwork(row.id);
+            shared.backend.submit(command).await?;
         }
-    } else {
-        remove_during_upgrade(shared, row.id).await?;
+        removed => drop(removed?),
     }
     Ok(StatusCode::NO_CONTENT.into_response())
-}
-
-/// Managers of 0.3.0 cannot retire a network, so its stopping tasks are disconnected after a moment.
-async fn remove_during_upgrade(shared: &Shared, network: NetworkId) -> Answer<()> {
-    const STOPPING: Duration = Duration::from_secs(2);
-    let _ = timeout(
-        STOPPING,
-        shared.until(|| leaving(shared, network).is_empty()),
-    )
-    .await;
-    loop {
-        // The removal reports whatever remains.
-        let detached = join_all(
-            leaving(shared, network)
-                .iter()
-                .map(|id| shared.backend.detach(id.to_string(), true)),
-        )
-        .await;
-        let may_succeed_now = || {
-            if detached.is_empty() {
-                !leaving(shared, network).is_empty()
-            } else {
-                detached.iter().any(Result::is_ok)
-            }
-        };
-        match shared.backend.network_remove(network.to_string()).await {
-            Ok(_) => return Ok(()),
-            // A task was just starting.
-            Err(error)
-                if error.code == ErrorCode::InUse
-                    && shared.backend.catch_up().await
-                    && may_succeed_now() => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-/// Returns the endpoints of a network if all belong to tasks of removed services, and otherwise none.
-fn leaving(shared: &Shared, network: NetworkId) -> Vec<EndpointId> {
-    shared.plugin().with_index(|_, index| {
-        let rows = index
-            .endpoints(network)
-            .filter(|row| row.kind != EndpointKind::Host);
-        let ids: Option<_> = rows
-            .map(|row| (row.is_of_task() && row.service.is_none()).then_some(row.id))
-            .collect();
-        ids.unwrap_or_default()
-    })
 }
 
 fn dates(view: &View, row: &Network) -> Stamp {

@@ -6,7 +6,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use weft_api::types::NodeUpdateRequest;
 use weft_migrate::TaskContainers;
-use weft_model::protocol::SWARM_REPORTS;
 use weft_model::topic::Topic;
 use weft_model::{Availability, Labels, Node, NodeId, NodeStatus, Role};
 use weft_tasks::decode::decode;
@@ -64,11 +63,6 @@ pub(super) async fn task_containers(call: &Call, cluster: &Cluster, id: &str) ->
     let found: TaskContainers = if shared.backend.local_node() == Some(node.id) {
         let found = weft_migrate::task_containers(&shared.engine).await;
         found.map_err(|error| unavailable(error.to_string()))?
-    } else if node.protocol < SWARM_REPORTS {
-        return Err(unavailable(format!(
-            "node {} runs an earlier weft; upgrade it",
-            node.name
-        )));
     } else {
         let answer = shared
             .backend

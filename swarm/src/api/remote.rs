@@ -10,7 +10,6 @@ use weft_base::files;
 use weft_base::mutex::lock;
 use weft_base::session::{Marker, hung_up};
 use weft_model::NodeId;
-use weft_model::protocol::REMOTE_CONTAINERS;
 use weft_model::topic::Topic;
 use weft_tasks::plan::LOST_AFTER;
 
@@ -31,11 +30,6 @@ pub(super) async fn connect(
     remote: &Remote,
     mark: impl FnOnce() -> Answer<Option<Marker>>,
 ) -> Answer<UnixStream> {
-    if !shared.is_at(REMOTE_CONTAINERS) {
-        let why =
-            "that needs weft 0.4.0 on all nodes; upgrade them, or run the command on that host";
-        return Err(unreachable(shared, remote, why));
-    }
     let place = shared.remote_requests.clone().try_acquire_owned().map_err(|_| {
         let message = format!("this manager has {REMOTE_REQUESTS} of {REMOTE_REQUESTS} open requests to other nodes; end some, or use another manager");
         Failure::new(StatusCode::TOO_MANY_REQUESTS, message)

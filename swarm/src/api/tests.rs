@@ -6,7 +6,6 @@ use axum::response::IntoResponse;
 use serde_json::{Value, json};
 use weft_api::types::{ApiError, ErrorCode};
 use weft_model::command::{Command, NodeSpec, ServiceSpec};
-use weft_model::protocol::VOLUME_RECORDS;
 use weft_model::state::State;
 use weft_model::state::testing::{
     init_cluster, network_spec, node_id, node_spec, port, proposal, service_id, service_spec,
@@ -26,12 +25,8 @@ pub(super) struct World(State);
 impl World {
     pub(super) fn new() -> Self {
         let mut world = Self(State::new());
-        let mut init = init_cluster();
-        (init.cluster.protocol, init.node.protocol) = (VOLUME_RECORDS, VOLUME_RECORDS);
-        let worker = NodeSpec {
-            protocol: VOLUME_RECORDS,
-            ..node_spec(2, Role::Worker)
-        };
+        let init = init_cluster();
+        let worker = node_spec(2, Role::Worker);
         for command in [
             Command::Init(Box::new(init)),
             Command::AddNode(Box::new(worker)),
@@ -199,7 +194,6 @@ fn objects_are_found_by_id_then_name_then_prefix() {
         let node = NodeSpec {
             id,
             name: name.to_owned(),
-            protocol: VOLUME_RECORDS,
             ..node_spec(number, Role::Worker)
         };
         world.apply(Command::AddNode(Box::new(node))).unwrap();

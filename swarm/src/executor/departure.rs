@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
-use weft_model::protocol::UPKEEP;
 use weft_model::workload::Desired;
 
 use super::Executor;
@@ -73,7 +72,7 @@ impl Executor {
 
     /// Waits until the stateless tasks serve elsewhere. They may need this node's databases, images and vote to start.
     async fn evacuate(&self) {
-        if !self.can_stop_tasks() || !self.shared.is_at(UPKEEP) {
+        if !self.can_stop_tasks() {
             return;
         }
         info!("the host is shutting down; moving its stateless tasks");

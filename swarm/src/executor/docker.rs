@@ -416,7 +416,7 @@ impl Runtime for Docker {
     }
 
     fn anonymous_volumes(&self, container: &Container) -> Vec<String> {
-        volumes::anonymous(&self.shared, container)
+        volumes::anonymous(container)
     }
 
     fn has_restarted_since(&self, container: &Container) -> bool {

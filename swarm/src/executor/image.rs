@@ -4,7 +4,6 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use weft_engine::objects::Image;
 use weft_engine::{Engine, EngineError, messages};
-use weft_model::protocol::PEER_IMAGES;
 use weft_tasks::image::{ImageKey, Reference};
 use weft_tasks::version::Version;
 
@@ -54,9 +53,7 @@ impl Pull {
         if version.release.is_pinned() {
             return pinned(shared, version, progress).await.map(Provided::from);
         }
-        if let Some(key) = ImageKey::of_registry(name)
-            && shared.is_at(PEER_IMAGES)
-        {
+        if let Some(key) = ImageKey::of_registry(name) {
             let name = self.by_digest(shared, &key, credentials, progress).await?;
             return Ok(Provided {
                 name,
@@ -134,7 +131,6 @@ impl Pull {
 async fn pinned(shared: &Shared, version: &Version, progress: &Progress) -> Step<Found> {
     let name = &version.spec.container().image;
     let host = images::architecture(shared).await.map_err(transient)?;
-    // A leader of 0.4.0 places such tasks.
     let pin = version.pin_for(&host).ok_or_else(|| {
         Fault::Final(format!(
             "image {name} was not built for this node's architecture {host}"

@@ -7,7 +7,6 @@ use futures_util::StreamExt;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 use weft_base::backoff::Backoff;
-use weft_model::protocol::{DATA_IDENTITY, ENGINE_PROBES, TASKS, VOLUME_RECORDS};
 use weft_model::topic::Topic;
 use weft_model::workload::{Desired, EngineInfo, TaskState, TaskStatus, WorkloadCommand};
 use weft_model::{NodeId, TaskId};
@@ -66,9 +65,11 @@ impl Executor {
         }
     }
 
-    /// Whether all nodes speak a protocol version with tasks.
+    /// Whether this node has a view on which it may act.
     fn cluster_runs_tasks(&self) -> bool {
-        self.shared.is_at(TASKS)
+        self.shared
+            .plugin()
+            .with_view(|view| view.cluster.is_some() && !view.awaits_upgrade())
     }
 
     /// Whether the cluster knows that this node takes no tasks, and has none for it.
@@ -182,20 +183,16 @@ impl Executor {
             // A stopped Docker keeps its description.
             now = EngineInfo {
                 is_up: false,
-                is_hung: is_hung && self.shared.is_at(ENGINE_PROBES),
+                is_hung,
                 ..known?.clone()
             };
         } else if known.is_some_and(|known| !known.is_up) && !self.has_inspected(assignment) {
             return None;
-        } else if self.shared.is_at(DATA_IDENTITY) || !assignment.watched.is_empty() {
-            // The assignment may be ahead of the view.
+        } else {
             now.storage = self.storage_report(assignment, &now.id);
             now.forgotten = self.forgotten_report(assignment)?;
             now.is_shutting_down =
                 *self.shared.backend.departure().borrow() == Departure::Evacuating;
-        }
-        if !self.shared.is_at(VOLUME_RECORDS) {
-            (now.id, now.remote_volumes, now.omits_volumes) = Default::default();
         }
         (Some(&now) != known).then_some(now)
     }

@@ -7,7 +7,6 @@ use tokio::time::sleep;
 use tracing::debug;
 use weft_engine::objects::Container;
 use weft_model::command::NodeChange;
-use weft_model::protocol::REQUESTS;
 use weft_model::workload::TaskState;
 use weft_model::{Protocol, TaskPort, TaskPortState, TaskPorts, limits};
 
@@ -45,11 +44,9 @@ impl Executor {
             sleep(PAUSE).await;
             if let (Some(this), Some(ports)) = (self.shared.backend.local_node(), self.task_ports())
                 && self.shared.plugin().with_view(|view| {
-                    view.is_at(REQUESTS)
-                        && view
-                            .nodes
-                            .get(&this)
-                            .is_some_and(|row| *row.task_ports != ports)
+                    view.nodes
+                        .get(&this)
+                        .is_some_and(|row| *row.task_ports != ports)
                 })
             {
                 let change = NodeChange {

@@ -5,11 +5,8 @@ use std::time::Duration;
 use weft_engine::Engine;
 use weft_engine::objects::{Container, Volume};
 use weft_model::limits::TASK_TEXT_BYTES;
-use weft_model::protocol::DATA_IDENTITY;
 use weft_tasks::spec::{ContainerSpec, Mount, MountKind};
 use weft_tasks::volumes::is_anonymous;
-
-use crate::shared::Shared;
 
 /// Time for a volume's driver to answer. Without an answer, the task starts without the comparison.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,11 +23,8 @@ pub(super) async fn warning(engine: &Engine, spec: &ContainerSpec) -> Option<Str
 }
 
 /// Returns as many paths of a container's anonymous volumes as a warning can name.
-pub(super) fn anonymous(shared: &Shared, container: &Container) -> Vec<String> {
-    let mounts = container
-        .mounts
-        .iter()
-        .filter(|it| is_anonymous(&it.name) && shared.is_at(DATA_IDENTITY));
+pub(super) fn anonymous(container: &Container) -> Vec<String> {
+    let mounts = container.mounts.iter().filter(|it| is_anonymous(&it.name));
     let (mut paths, mut bytes) = (Vec::from_iter(mounts.map(|it| it.destination.clone())), 0);
     // Docker's order changes.
     paths.sort();

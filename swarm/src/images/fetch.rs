@@ -10,7 +10,6 @@ use tracing::{info, warn};
 use weft_api::types::{Event, EventType};
 use weft_base::backoff::Backoff;
 use weft_engine::{EngineError, STALLED};
-use weft_model::protocol::RELEASES;
 use weft_model::topic::Topic;
 use weft_model::workload::{ImagePin, Layer};
 use weft_model::{NodeId, Role, View};
@@ -180,11 +179,7 @@ impl<'a> Fetch<'a> {
         growth: u64,
     ) -> Result<Parts<'_>, Failure> {
         let room = disk.room() / growth;
-        let content = if self.shared.is_at(RELEASES) {
-            Content::Files(Order { files, room })
-        } else {
-            Content::Archive
-        };
+        let content = Content::Files(Order { files, room });
         match self.open(source, content).await {
             Ok((pipe, size)) if size <= room => Ok(self.receive(pipe, source, size)),
             Ok((_, size)) | Err(Failure::Refusal(Refusal::TooLarge(size))) => {

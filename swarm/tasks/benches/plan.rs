@@ -26,8 +26,6 @@ fn decide(workloads: &Workloads, versions: &Versions, nodes: &Nodes) -> Decision
         listens: &|_| false,
         now_ms: 1,
         seed: fastrand::u64(..),
-        stores_records: true,
-        identifies_data: true,
     })
 }
 

@@ -41,8 +41,6 @@ pub enum Reschedule {
     /// Those without data on their node. With shared storage, only after their task has stopped.
     #[default]
     Safe,
-    /// Those that own no local volume. It is the default of services from before 0.5.0, and has no label.
-    Legacy,
     /// All, even without their data.
     Always,
     /// None.

@@ -140,10 +140,6 @@ pub struct Input<'a> {
     pub now_ms: u64,
     /// Source of the IDs of new tasks.
     pub seed: u64,
-    /// Whether all nodes can store records of volumes. Until then, each plan derives them from the tasks.
-    pub stores_records: bool,
-    /// Whether all nodes examine their storage. Until then, records cover only local volumes, by their names.
-    pub identifies_data: bool,
 }
 
 /// The planner's result.

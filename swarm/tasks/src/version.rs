@@ -13,7 +13,7 @@ use weft_model::{Node, PublishMode, Revision, ServiceId};
 use crate::constraint::{Constraint, Property, architecture};
 use crate::decode::decode;
 use crate::image::{ImageKey, canonical_name, fits};
-use crate::options::{RESCHEDULE, Reschedule, TaskOptions, home_index, home_of};
+use crate::options::{TaskOptions, home_index, home_of};
 use crate::spec::{Placement, Platform, STOP_GRACE, Spec};
 
 /// One version of a workload.
@@ -80,9 +80,6 @@ impl Version {
     /// Decodes a stored definition.
     pub fn of(definition: &Definition) -> Result<Self, String> {
         let mut version = Self::new(decode(&definition.spec.0)?.0)?;
-        if !definition.is_safe_by_default && !version.spec.labels.contains_key(RESCHEDULE) {
-            version.options.reschedule = Reschedule::Legacy;
-        }
         let mut task = version.spec.task_template.clone();
         // Only the planner reads these.
         (task.placement, task.restart_policy) = (Placement::default(), None);
@@ -228,7 +225,7 @@ impl Versions {
                 && (old.restart_policy != new.restart_policy || has_new_credentials);
             own.fingerprint == current.fingerprint
                 && (old.placement == new.placement || host_fits())
-                // With 0.4.0, such a task runs another image.
+                // In old data, such a task runs another image.
                 && !host.is_some_and(|(_, engine)| current.lacks_build_for(engine))
                 && !may_resume
         };

@@ -1,7 +1,6 @@
 //! Describes published ports that should be encrypted between hosts, and are not yet.
 
 use weft_model::limits::ESP_PORT;
-use weft_model::protocol::ENCRYPTED_PORTS;
 use weft_model::{EncryptionStage, Node, Service, View};
 
 use super::{Advice, Cause};
@@ -10,30 +9,15 @@ use super::{Advice, Cause};
 const NAMES_MAX: usize = 5;
 
 pub(super) fn advice(service: &Service, view: &View) -> Option<Advice> {
-    let remedy = if view.is_at(ENCRYPTED_PORTS) {
-        let stage = *service.encrypted_ports.values().min()?;
-        if stage == EncryptionStage::Complete || view.encryption().is_complete() {
-            return None;
-        }
-        format!(
-            "weft encrypts them once all nodes are up and ESP passes between them, and waits for {}: allow \
-             {ESP_PORT}/udp, mend the firewall findings of 'weft doctor', and remove nodes that no longer exist",
-            names(view, |node| node.port_encryption <= stage)
-        )
-    } else {
-        service.ingress_ports().next()?;
-        let is_encrypted = service
-            .networks
-            .iter()
-            .any(|on| view.is_encrypted(on.network));
-        if !is_encrypted || view.ingress()?.settings.encrypted {
-            return None;
-        }
-        format!(
-            "upgrade {} to weft 0.5.0",
-            names(view, |node| node.protocol < ENCRYPTED_PORTS)
-        )
-    };
+    let stage = *service.encrypted_ports.values().min()?;
+    if stage == EncryptionStage::Complete || view.encryption().is_complete() {
+        return None;
+    }
+    let remedy = format!(
+        "weft encrypts them once all nodes are up and ESP passes between them, and waits for {}: allow \
+         {ESP_PORT}/udp, mend the firewall findings of 'weft doctor', and remove nodes that no longer exist",
+        names(view, |node| node.port_encryption <= stage)
+    );
     let reason = format!(
         "service {} is on an encrypted network, but published ports from before the upgrade still cross the hosts in clear",
         service.given_name()

@@ -5,7 +5,6 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use weft_model::NetworkSettings;
-use weft_model::protocol::GROWING_NETWORKS;
 use weft_model::state::AddressUsage;
 
 /// An isolated layer-2 segment.
@@ -129,8 +128,7 @@ impl Network {
             ingress: row.ingress,
             encrypted_by_cluster: row.driver.has_tunnels() && view.encryption().is_complete(),
             allow_overlap: row.allow_overlap,
-            grows: view.is_at(GROWING_NETWORKS)
-                && view.cluster.as_ref().is_some_and(|it| row.may_grow(it)),
+            grows: view.cluster.as_ref().is_some_and(|it| row.may_grow(it)),
             labels: row.labels.clone(),
             error: None,
             warnings: Vec::new(),

@@ -20,7 +20,7 @@ pub fn a_node() -> Node {
         underlay_mtu: 1500,
         narrow_paths: [("9f2c".to_owned(), 1400)].into(),
         version: "0.1.0".into(),
-        protocol: 9,
+        protocol: 15,
         labels: [("rack".to_owned(), "1".to_owned())].into(),
         revision: 7,
         addresses: vec!["192.0.2.1".parse().unwrap()],

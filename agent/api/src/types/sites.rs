@@ -1,21 +1,17 @@
 //! The encryption of the whole cluster, and the paths between its hosts.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use weft_model::cause::some_of;
-use weft_model::limits::ESP_PORT;
-use weft_model::protocol::SITES;
 use weft_model::{EncryptionMode, View};
 
-use super::{Advice, Cause, Warning};
+use super::Warning;
 
 /// The encryption of all overlay networks and published ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterEncryption {
-    /// The setting; `null` in a cluster of an earlier release, until an operator chooses.
+    /// The setting; `null` in old data, until the leader has upgraded it.
     pub mode: Option<EncryptionMode>,
     /// Whether no host sends or accepts plain VXLAN.
     pub encrypted: bool,
@@ -23,7 +19,7 @@ pub struct ClusterEncryption {
     pub changing: bool,
     /// Whether the encryption connects hosts that share no private network.
     pub connects_sites: bool,
-    /// What holds the change up, or why the cluster needs a setting.
+    /// What holds the change up.
     pub warning: Option<Warning>,
 }
 
@@ -88,7 +84,7 @@ impl ClusterEncryption {
                     .insert_str(0, "the change of the cluster's encryption waits: ");
                 Some(advice)
             }
-            _ => clear_text(view),
+            _ => None,
         };
         Self {
             mode: now.mode,
@@ -98,30 +94,4 @@ impl ClusterEncryption {
             warning: advice.map(|it| Warning::advised(None, &it)),
         }
     }
-}
-
-fn clear_text(view: &View) -> Option<Advice> {
-    if view.encryption().mode.is_some() || !view.spans_sites() {
-        return None;
-    }
-    let names = BTreeSet::from_iter(
-        view.nodes
-            .values()
-            .filter(|row| row.is_remote())
-            .map(|row| &row.name),
-    );
-    let reason = format!(
-        "networks without --encrypted can be read and forged on the way to {}, which is no private network",
-        some_of(&names)
-    );
-    let first = if view.is_at(SITES) {
-        ""
-    } else {
-        "upgrade all nodes to weft 0.5.0, "
-    };
-    let remedy = format!(
-        "{first}allow {ESP_PORT}/udp between the hosts, and run 'weft encryption always' on a manager; on a LAN that \
-         you trust, run 'weft encryption never'"
-    );
-    Some(Advice::new(Cause::ClearText, reason, remedy))
 }

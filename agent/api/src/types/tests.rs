@@ -23,7 +23,7 @@ fn node_has_documented_fields() {
             "addr": "192.0.2.1:2377", "data_path_addr": "192.0.2.1", "tunnel_alias": null, "underlay_mtu": 1500,
             "narrow_paths": {"9f2c": 1400},
             "certificate_not_after": 1_800_000_000,
-            "version": "0.1.0", "protocol": 9, "labels": {"rack": "1"}, "revision": 7,
+            "version": "0.1.0", "protocol": 15, "labels": {"rack": "1"}, "revision": 7,
             "addresses": ["192.0.2.1"], "warnings": ["a firewall"], "obstacles": [],
             "listeners": [{"port": 22, "protocol": "tcp", "ip": null, "program": "sshd"}],
         }),

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use futures_util::future::join_all;
 use weft_api::types::{ClusterEncryption, EncryptionMode, Finding, NodePath};
 use weft_model::limits::{CONTROL_PORT, ESP_PORT};
-use weft_model::protocol::SITES;
 
 use super::enrol::Task;
 use super::host::Host;
@@ -130,7 +129,7 @@ fn encryption(hosts: &[Candidate<'_>], spans_sites: bool, request: &Request) -> 
     let mut state = ClusterEncryption::default();
     if let Some(status) = plan::informant(hosts).and_then(|it| it.report.status.as_ref()) {
         state = status.cluster_encryption.clone();
-    } else if hosts.iter().all(|host| host.report.protocol >= SITES) {
+    } else {
         state.mode = Some(request.args.encryption.unwrap_or_default());
     }
     state.encrypted |= state.mode == Some(EncryptionMode::Always)

@@ -65,12 +65,11 @@ pub(super) async fn attach(
         &spec.attachment.boot_id,
     )
     .await?;
-    let turn = host_ports::prepare(&daemon, &spec, are_reserved).await?;
+    host_ports::prepare(&daemon, &spec, are_reserved).await?;
     let row = match &names {
         Some(names) => daemon.create_named(spec, names).await?,
         None => create(&daemon, spec).await?,
     };
-    drop(turn);
     match complete(&daemon, row.clone(), names).await {
         Ok(row) => {
             let row = taking_traffic(&daemon, row).await;

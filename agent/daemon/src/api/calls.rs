@@ -82,7 +82,8 @@ impl Callees {
             Topic::Volumes => daemon.volumes_of(caller)?,
             Topic::VolumeSizes => encode(&daemon.storage.sizes(decode(&body)?).await)?,
             Topic::EventReasons => encode(&reasons(&daemon.events.history, decode(&body)?).await?)?,
-            Topic::Assignments
+            Topic::Unused
+            | Topic::Assignments
             | Topic::TaskLogs
             | Topic::Observe
             | Topic::Container
@@ -91,7 +92,6 @@ impl Callees {
             | Topic::VolumeArchive => {
                 anyhow::bail!("topic {topic:?} has no call; open a stream")
             }
-            Topic::TestTunnel => encode(&test(false).map(|(arrives, _)| arrives))?,
             Topic::TestPath => encode(&test(decode(&body)?))?,
             Topic::Fitness => encode(&daemon.answer_fitness(caller, decode(&body)?).await?)?,
             Topic::PolicyCheck => serde_json::to_vec(

@@ -1,7 +1,6 @@
 //! Reports where the fast path is active, and its faults.
 
 use weft_api::types::{Advice, Cause, FastPathStatus};
-use weft_model::protocol::AUTO_FAST_PATH;
 use weft_model::{FastPathMode, Network, Node, View};
 use weft_node::tunnels::MonitorReports;
 use weft_overlay::fast::{self, FastPath, FastPathFaults};
@@ -48,11 +47,10 @@ pub(super) fn fault(
         let remedy = "remove that cause; the agent keeps trying";
         return Some(Advice::new(Cause::FastPath, reason, remedy));
     }
-    // Earlier versions do not answer these probes, and a lossy tunnel has its own finding.
+    // A lossy tunnel has its own finding.
     let fails = |node: &&Node| {
         faults.failing.contains(&node.data_path_addr)
             && tunnels.get(&node.id).is_some_and(|it| it.fault.is_none())
-            && view.is_at(AUTO_FAST_PATH)
     };
     let nodes = view.nodes.values().map(|node| &**node).filter(fails);
     let mut names: Vec<_> = nodes.map(|node| node.name.clone()).collect();

@@ -17,7 +17,6 @@ use weft_api::types::{Cause, Finding, Status, Unexamined, port_warnings};
 use weft_base::mutex::lock;
 use weft_base::tick;
 use weft_host::checks::{self, AddressRange, Facts, FileFacts};
-use weft_model::protocol::FINDINGS;
 use weft_model::topic::Topic;
 use weft_model::{NodeId, Role, View};
 use weft_overlay::host;
@@ -307,15 +306,13 @@ fn encoded(own: &Examination) -> Vec<u8> {
     serde_json::to_vec(&bounded(own.findings.clone())).unwrap_or_default()
 }
 
-/// Returns the other managers that are up and take reports.
+/// Returns the other managers that are up.
 fn recipients(view: &View, this: NodeId) -> Vec<NodeId> {
-    let own = view.nodes.get(&this).map_or(0, |row| row.protocol);
     let others = view
         .nodes
         .values()
         .filter(|row| row.id != this && !view.is_down(row.id));
-    let managers =
-        others.filter(|row| row.role == Role::Manager && row.protocol.min(own) >= FINDINGS);
+    let managers = others.filter(|row| row.role == Role::Manager);
     managers.map(|row| row.id).collect()
 }
 

@@ -14,7 +14,6 @@ use weft_api::types::{
     ApiError, Cause, ErrorCode, FloatingIp, FloatingIpCreateRequest, NodeSelection, Warning,
 };
 use weft_model::command::Command;
-use weft_model::protocol::FLOATING_IPS;
 use weft_model::state::{address_owner, check_floating_ip};
 use weft_model::topic::Topic;
 use weft_model::{FloatingIp as Row, MacAddr, Node, NodeId, Revision, Role, View};
@@ -119,10 +118,6 @@ impl Daemon {
                     "a worker may not change floating IPs; {}",
                     view.ask_a_manager()
                 )));
-            }
-            if !view.is_at(FLOATING_IPS) {
-                let message = "floating IPs need weft 0.4.0 on all nodes; upgrade them first";
-                return Err(ApiError::new(ErrorCode::Conflict, message));
             }
             let nodes = selection
                 .nodes

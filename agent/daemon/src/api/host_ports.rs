@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, MutexGuard};
 use weft_api::types::{Advice, ApiError, ErrorCode, Port};
 use weft_model::command::EndpointSpec;
-use weft_model::protocol::ENDPOINT_PORTS;
-use weft_model::state::check_host_ports;
 use weft_model::{Endpoint, HostPort};
 use weft_node::host_ports::HostPorts;
 use weft_node::this_host::own_addresses;
@@ -26,19 +23,16 @@ const RUNTIMES: [&str; 7] = [
     "sleep",
 ];
 
-/// Orders the requests of this node while the managers do not check host ports.
-static TURN: Mutex<()> = Mutex::const_new(());
-
-/// Frees the ports of ended containers, and checks the requested ones. Keep the result until the endpoint exists.
+/// Frees the ports of ended containers, and checks the requested ones.
 pub(super) async fn prepare(
     daemon: &Daemon,
     spec: &EndpointSpec,
     are_reserved: bool,
-) -> Result<Option<MutexGuard<'static, ()>>, ApiError> {
+) -> Result<(), ApiError> {
     let ports = HostPort::parse(&spec.labels).map_err(ApiError::invalid)?;
     remove_ended(daemon, spec, &ports).await?;
     if ports.is_empty() {
-        return Ok(None);
+        return Ok(());
     }
     let each: Vec<Port> = ports
         .iter()
@@ -48,16 +42,7 @@ pub(super) async fn prepare(
     let checked = ports.clone();
     let checked = tokio::task::spawn_blocking(move || check_host(&checked, are_reserved)).await;
     checked.map_err(|error| ApiError::failed(error.to_string()))??;
-    idle_services::make_room(daemon, None, &each, None).await?;
-    if daemon.control.with_view(|view| view.is_at(ENDPOINT_PORTS)) {
-        return Ok(None);
-    }
-    let turn = TURN.lock().await;
-    daemon.control.with_index(|view, index| {
-        let local = index.endpoints_on(spec.node).map(AsRef::as_ref);
-        check_host_ports(view, local, &spec.attachment, &ports)
-    })?;
-    Ok(Some(turn))
+    idle_services::make_room(daemon, None, &each, None).await
 }
 
 /// Removes ended containers that have one of the ports, or whose namespace number the kernel has reused: their

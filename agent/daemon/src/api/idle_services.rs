@@ -12,7 +12,6 @@ use tracing::debug;
 use weft_api::types::{ApiError, Port};
 use weft_base::ages::Ages;
 use weft_model::command::Command;
-use weft_model::protocol::REPLICAS;
 use weft_model::{LABEL_PORTS, Network, Service, ServiceId, View};
 
 use super::daemon::Daemon;
@@ -85,7 +84,7 @@ fn idle(view: &View, is_wanted: impl Fn(&Service) -> bool) -> BTreeSet<ServiceId
         .values()
         .filter(|row| is_wanted(row) && waits(row));
     let mut idle: BTreeSet<ServiceId> = services.map(|row| row.id).collect();
-    if idle.is_empty() || !view.is_at(REPLICAS) {
+    if idle.is_empty() {
         return BTreeSet::new();
     }
     for service in view.endpoints.values().filter_map(|row| row.service) {

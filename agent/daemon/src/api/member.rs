@@ -4,11 +4,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_api::types::{ApiError, Availability, InitRequest, JoinRequest, Joined, RestoreQuery};
+use weft_api::types::{
+    ApiError, Availability, ErrorCode, InitRequest, JoinRequest, Joined, RestoreQuery,
+};
 use weft_base::route::source_towards;
 use weft_host::ports::{CONTROL_PORT, DATA_PATH_PORT};
-use weft_model::protocol::SITES;
-use weft_model::{EncryptionMode, PathEnds, codec};
+use weft_model::PathEnds;
+use weft_model::View;
 use weft_node::host_info::{other_overlay, surroundings};
 use weft_node::this_host::host_name;
 use weft_overlay::host::{self, HostFacts};
@@ -40,7 +42,6 @@ pub(super) async fn init(daemon: Daemon, request: InitRequest) -> Result<Joined,
         address(&facts, request.data_path_addr).await?.as_deref(),
         None,
     )?;
-    let encryption = first_encryption(request.encryption)?;
     let data_path_port = request.data_path_port.unwrap_or(DATA_PATH_PORT);
     if !(1024..=49151).contains(&data_path_port) {
         return Err(ApiError::invalid(format!(
@@ -71,7 +72,7 @@ pub(super) async fn init(daemon: Daemon, request: InitRequest) -> Result<Joined,
             cert_expiry,
             availability,
             autolock: request.autolock,
-            encryption,
+            encryption: request.encryption.unwrap_or_default(),
         })
         .await?;
     joined(&daemon, member, place.advertise).await
@@ -127,10 +128,12 @@ async fn recovered(
     result: Recovered,
     addr: SocketAddr,
 ) -> Result<Joined, ApiError> {
+    let joined = joined(daemon, result.member, addr).await?;
+    crate::upgrade::finished(&daemon.control).await;
     Ok(Joined {
         discarded_managers: result.discarded_managers,
         discarded_revisions: Some(result.discarded_revisions),
-        ..joined(daemon, result.member, addr).await?
+        ..joined
     })
 }
 
@@ -154,20 +157,7 @@ async fn node_addresses(
     })
 }
 
-/// Refuses a setting that the agent's protocol cannot store.
-fn first_encryption(requested: Option<EncryptionMode>) -> Result<Option<EncryptionMode>, ApiError> {
-    if codec::newest_version() >= SITES {
-        return Ok(Some(requested.unwrap_or_default()));
-    }
-    match requested {
-        None => Ok(None),
-        Some(mode) => Err(ApiError::invalid(format!(
-            "--encryption {mode} needs protocol {SITES}; start the agent without --protocol"
-        ))),
-    }
-}
-
-/// Refuses `pause`, which the cluster's protocol may lack.
+/// Refuses `pause`, which only a change of a node can set.
 fn first_availability(requested: Option<Availability>) -> Result<Availability, ApiError> {
     match requested.unwrap_or_default() {
         Availability::Pause => Err(ApiError::invalid(
@@ -222,6 +212,11 @@ pub(super) async fn join(daemon: Daemon, request: JoinRequest) -> Result<Joined,
             Err(error) => return Err(error.into()),
             Ok(member) => {
                 let mut joined = joined(&daemon, member, place.advertise).await?;
+                // A manager of 0.5.0 admits hosts while older nodes remain.
+                if let Some(advice) = daemon.control.with_view(View::upgrade_delay) {
+                    daemon.control.leave(true).await?;
+                    return Err(ApiError::advised(ErrorCode::Conflict, advice));
+                }
                 other_overlay::leave_on_port_conflict(&daemon.control, taken).await?;
                 joined
                     .warnings

@@ -32,7 +32,6 @@ mod paths;
 mod plugin;
 pub(crate) mod pod_networks;
 mod policies;
-pub(super) mod portmap;
 mod reserve;
 pub(super) mod runtime_containers;
 mod service_spec;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_api::name::{self, Spelling, similar_names, spelling, with_suffix};
+use weft_api::name::{self, similar_names, with_suffix};
 use weft_api::plugin::{ContainerNames, RefusedName, is_refusal, new_labels};
 use weft_api::types::{ApiError, ErrorCode};
 use weft_lb::dns::pod_name;
@@ -171,12 +171,11 @@ impl WantedNames {
         subject: &Subject<'_>,
         names: &ContainerNames,
     ) -> Self {
-        let spelling = spelling(view);
         let node = view.nodes.get(&subject.node);
-        let own = spelling.alias(&names.name).unwrap_or_default();
+        let own = name::to_alias(&names.name).unwrap_or_default();
         let texts = [&names.name].into_iter().chain(&names.aliases);
-        let mut all: Vec<String> = texts.filter_map(|text| spelling.alias(text)).collect();
-        let mut base = spelling.name(&names.name);
+        let mut all: Vec<String> = texts.filter_map(|text| name::to_alias(text)).collect();
+        let mut base = name::to_name(&names.name);
         let mut yielded = Vec::new();
         if let Some(namespace) = subject.labels.get(POD_NAMESPACE) {
             let rows = index.endpoints(subject.network);
@@ -195,9 +194,7 @@ impl WantedNames {
                 base = base.and_then(|name| with_suffix(&name, &name::to_label(namespace)?));
             }
             let qualified = pod_name(&own, namespace);
-            all.extend(
-                (spelling == Spelling::Original && is_alias(&qualified)).then_some(qualified),
-            );
+            all.extend(is_alias(&qualified).then_some(qualified));
         }
         // A worker may not give its container the name of a shared service, which leads to the container anyway.
         let is_worker = node.is_some_and(|node| node.role == Role::Worker);
@@ -219,7 +216,7 @@ impl WantedNames {
         Self {
             candidates: candidates
                 .iter()
-                .filter_map(|name| spelling.name(name))
+                .filter_map(|text| name::to_name(text))
                 .collect(),
             own,
             all,
@@ -274,9 +271,8 @@ mod tests {
 
     use super::*;
 
-    fn change(protocol: u16, row: &Endpoint, name: &str, aliases: &[&str]) -> EndpointChange {
-        let mut view = view();
-        view.cluster.as_mut().unwrap().protocol = protocol;
+    fn change(row: &Endpoint, name: &str, aliases: &[&str]) -> EndpointChange {
+        let view = view();
         let names = ContainerNames {
             name: name.to_owned(),
             aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
@@ -303,12 +299,7 @@ mod tests {
     #[test]
     fn converted_names_yield_to_the_originals() {
         let old = row("shop-db", &["db-shop-example", "mine"], None);
-        let before_upgrade = change(11, &old, "shop_db", &["db.shop.example"]);
-        assert_eq!(
-            (before_upgrade.name, before_upgrade.aliases_add),
-            (None, vec![])
-        );
-        let after = change(12, &old, "shop_db", &["db.shop.example"]);
+        let after = change(&old, "shop_db", &["db.shop.example"]);
         assert_eq!(after.name.as_deref(), Some("shop_db"));
         assert_eq!(after.aliases_add, ["db.shop.example"]);
         assert_eq!(after.aliases_remove, ["db-shop-example"]);
@@ -318,10 +309,10 @@ mod tests {
     fn endpoint_is_renamed_only_with_its_container() {
         let chosen = row("chosen", &["cache"], Some("cache"));
         assert_eq!(
-            change(12, &chosen, "cache", &["Cache"]),
+            change(&chosen, "cache", &["Cache"]),
             EndpointChange::default()
         );
-        let renamed = change(12, &chosen, "queue", &[]);
+        let renamed = change(&chosen, "queue", &[]);
         assert_eq!(renamed.name.as_deref(), Some("queue"));
         assert_eq!(renamed.aliases_remove, ["cache"]);
     }

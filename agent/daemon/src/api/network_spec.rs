@@ -8,12 +8,8 @@ use weft_api::types::{ApiError, NetworkCreateRequest, NetworkUpdateRequest};
 use weft_model::command::{NetworkChange, NetworkSpec, SubnetSpec};
 use weft_model::{Driver, FastPathMode, NetworkId, Vni};
 
-/// Converts a request to create a network. `has_auto`: the cluster knows [`FastPathMode::Auto`].
-pub(super) fn spec(
-    id: NetworkId,
-    request: NetworkCreateRequest,
-    has_auto: bool,
-) -> Result<NetworkSpec, ApiError> {
+/// Converts a request to create a network.
+pub(super) fn spec(id: NetworkId, request: NetworkCreateRequest) -> Result<NetworkSpec, ApiError> {
     let name = request.driver.as_deref().unwrap_or("overlay");
     Driver::check_name(name).map_err(|why| {
         let name = name.escape_debug();
@@ -30,7 +26,7 @@ pub(super) fn spec(
         })?),
     };
     let mode = FastPathMode::of_fields(request.fast_path, request.settings.fast_path_mode);
-    let usual = (has_auto && driver.has_tunnels()).then_some(FastPathMode::Auto);
+    let usual = driver.has_tunnels().then_some(FastPathMode::Auto);
     let mode = mode.map_err(ApiError::invalid)?.or(usual);
     Ok(NetworkSpec {
         id,

@@ -6,7 +6,6 @@ use std::time::Duration;
 use weft_api::lookup;
 use weft_api::types::{ApiError, Network, NetworkCreateRequest, NetworkUpdateRequest};
 use weft_model::command::{Command, Object};
-use weft_model::protocol::{AUTO_FAST_PATH, GROWING_NETWORKS};
 use weft_model::{Driver, NetworkId, NodeId, Revision, View};
 use weft_node::encryption::Protection;
 use weft_overlay::segment;
@@ -25,11 +24,7 @@ impl Daemon {
     ) -> Result<Network, ApiError> {
         self.this()?;
         let id = NetworkId(self.random_id()?);
-        let has_auto = self.control.with_view(|view| view.is_at(AUTO_FAST_PATH));
-        let mut spec = network_spec::spec(id, request, has_auto)?;
-        // Such a network later follows the rule for networks of earlier releases.
-        spec.grows
-            .take_if(|_| !self.control.with_view(|view| view.is_at(GROWING_NETWORKS)));
+        let spec = network_spec::spec(id, request)?;
         if spec.settings.encrypted {
             self.control.with_view(own_ports::check_encryption)?;
         }

@@ -1,36 +1,14 @@
-//! UDP ports that carry the cluster's own traffic and therefore cannot be published.
+//! Keeps encryption off UDP ports that a service publishes.
 
-use std::net::IpAddr;
-
-use weft_api::types::{ApiError, ErrorCode, Port, Protocol};
-use weft_encrypt::datapath::ESP_PORT;
-use weft_model::state::reserved_port;
-use weft_model::{PublishedPort, View};
-
-/// Rejects publishing a port that the cluster needs. From protocol 9 on, the managers check this themselves.
-pub(super) fn check_published(view: &View, port: &Port) -> Result<(), ApiError> {
-    let udp = Some(port.published).filter(|_| port.protocol == Protocol::Udp);
-    match udp.and_then(|number| Some((number, reserved_port(view, number)?))) {
-        None => Ok(()),
-        Some((number, used_for)) => Err(ApiError::new(
-            ErrorCode::Conflict,
-            format!("port {number}/udp is used by weft's own {used_for}; publish another port"),
-        )),
-    }
-}
+use weft_api::types::{ApiError, ErrorCode};
+use weft_model::View;
 
 /// Rejects encrypting a network while a port that encryption needs is published.
 pub(super) fn check_encryption(view: &View) -> Result<(), ApiError> {
-    let ports = encryption_ports(view);
-    let is_in_the_way = |port: &&PublishedPort| {
-        port.protocol == Protocol::Udp && ports.contains(&port.published) && is_vtep(view, port.ip)
-    };
-    let found = { view.services.values() }
-        .find_map(|service| Some((service, service.ports.iter().find(is_in_the_way)?)));
-    let Some((service, port)) = found else {
+    let Some((service, number)) = view.encryption_port_holder() else {
         return Ok(());
     };
-    let (number, name) = (port.published, &service.name);
+    let name = &service.name;
     Err(ApiError::new(
         ErrorCode::Conflict,
         format!(
@@ -40,23 +18,12 @@ pub(super) fn check_encryption(view: &View) -> Result<(), ApiError> {
     ))
 }
 
-/// Returns the ports of ESP and of the tunnels inside it.
-fn encryption_ports(view: &View) -> Vec<u16> {
-    let inner = view.cluster.as_ref().map(weft_model::Cluster::inner_port);
-    inner.into_iter().chain([ESP_PORT]).collect()
-}
-
-/// Whether a port published on `ip`, or on all addresses, includes a VTEP.
-fn is_vtep(view: &View, ip: Option<IpAddr>) -> bool {
-    ip.is_none_or(|ip| { view.nodes.values() }.any(|node| node.data_path_addr == ip))
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use weft_model::samples::{service, view};
-    use weft_model::{Change, PublishMode, Service, SourceMode};
+    use weft_model::{Change, Protocol, PublishMode, PublishedPort, Service, SourceMode};
 
     use super::*;
 
@@ -71,23 +38,6 @@ mod tests {
             allow_from: Vec::new(),
             force: false,
         }
-    }
-
-    fn refusal(view: &View, published: &PublishedPort) -> Option<String> {
-        let refused = check_published(view, &Port::from(published));
-        refused.err().map(|error| error.message)
-    }
-
-    #[test]
-    fn cluster_ports_cannot_be_published() {
-        let said = |number, ip| refusal(&view(), &port(number, ip)).unwrap_or_default();
-        assert!(said(4789, None).contains("tunnels"));
-        assert!(said(2377, None).contains("control plane"));
-        for number in [4500, 4790] {
-            assert!(said(number, None).contains("encrypted tunnels"));
-            assert!(said(number, Some("192.0.2.1")).contains("encrypted tunnels"));
-        }
-        assert_eq!(said(4501, None), "");
     }
 
     #[test]

@@ -11,7 +11,6 @@ use weft_api::types::{NodePath, PathFault, PathRelay};
 use weft_base::route::source_towards;
 use weft_encrypt::steering::SteeredState;
 use weft_model::limits::{ESP_PORT, NODES};
-use weft_model::protocol::SITES;
 use weft_model::topic::Topic;
 use weft_model::{Cluster, Node, NodeId, NodeStatus, PathEnds, Role, is_public};
 
@@ -169,7 +168,7 @@ impl Daemon {
                 .nodes
                 .get(&this)
                 .is_some_and(|row| row.role == Role::Manager);
-            if !(is_manager && view.is_at(SITES) && (view.spans_sites() || view.has_relays())) {
+            if !(is_manager && (view.spans_sites() || view.has_relays())) {
                 return Ok(Vec::new());
             }
             Ok(view

@@ -10,7 +10,6 @@ use weft_api::types::{
 };
 use weft_api::{WaitFor, lookup};
 use weft_model::command::Command;
-use weft_model::protocol::BRIDGE_POLICIES;
 use weft_model::topic::Topic;
 use weft_model::{Change, Id, PolicyId, Role, View};
 use weft_observe::PolicyQuery;
@@ -55,7 +54,7 @@ pub(super) async fn create(
         name: request.name,
         rules: request.rules,
         revision: 0,
-        covers_bridges: view.is_at(BRIDGE_POLICIES),
+        covers_bridges: true,
     };
     put(daemon, view, row, request.dry_run).await
 }
@@ -69,7 +68,7 @@ pub(super) async fn update(
     let (view, dry_run) = (manager_view(daemon).await?, request.dry_run);
     let mut row = stored(&view, wanted)?;
     row.rules = request.applied_to(row.rules);
-    row.covers_bridges = view.is_at(BRIDGE_POLICIES);
+    row.covers_bridges = true;
     put(daemon, view, row, dry_run).await
 }
 
@@ -100,7 +99,6 @@ pub(super) async fn check(
         .membership()
         .is_some_and(|it| it.role == Role::Worker);
     if is_worker
-        && daemon.control.with_view(|view| view.is_at(BRIDGE_POLICIES))
         && let Some(leader) = daemon.control.leader()
         && let Ok(body) = serde_json::to_vec(&request)
         && let Ok(answer) = daemon

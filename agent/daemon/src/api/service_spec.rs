@@ -12,7 +12,6 @@ use weft_policy::labels::{coverage, is_policy_key};
 use weft_policy::review;
 
 use super::daemon::Daemon;
-use super::own_ports;
 
 /// Maximum number of addresses listed in an error message.
 const EXAMPLES: usize = 4;
@@ -73,11 +72,7 @@ pub(super) fn change(
             &labels,
             ports.as_ref().unwrap_or(&row.ports),
         )?;
-        request.labels_add.extend(
-            daemon
-                .control
-                .with_view(|view| coverage(view, &row.labels, &labels)),
-        );
+        request.labels_add.extend(coverage(&labels));
     }
     Ok(ServiceChange {
         // Ports and health check are replaced as a whole, computed from this revision.
@@ -141,13 +136,12 @@ fn ports(
     Ok(ports)
 }
 
-/// Rejects ports that are unreachable or that would cut the cluster's own connections.
+/// Rejects ports that are unreachable.
 pub(crate) fn check_ports(daemon: &Daemon, ports: &[Port]) -> Result<(), ApiError> {
     let here = own_addresses();
     daemon.control.with_view(|view| {
         for port in ports {
             check_address(view, &here, port)?;
-            own_ports::check_published(view, port)?;
         }
         Ok(())
     })

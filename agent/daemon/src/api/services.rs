@@ -94,11 +94,7 @@ pub(super) async fn create(
     };
     weft_model::check_preference(&spec.labels).map_err(ApiError::invalid)?;
     check_policy(&daemon, &spec.name, &spec.labels, &spec.ports)?;
-    spec.labels.extend(
-        daemon
-            .control
-            .with_view(|view| coverage(view, &Default::default(), &spec.labels)),
-    );
+    spec.labels.extend(coverage(&spec.labels));
     let before = PriorState::new(&daemon, &spec.ports).await;
     let created = daemon
         .propose(Command::CreateService(Box::new(spec)))

@@ -11,7 +11,6 @@ use weft_api::types::{
     ApiError, Cause, ErrorCode, Volume, VolumeAcceptRequest, VolumeState, VolumesQuery,
 };
 use weft_model::codec::{decode, encode};
-use weft_model::protocol::DATA_IDENTITY;
 use weft_model::topic::Topic;
 use weft_model::{NodeId, Role};
 use weft_swarm::SwarmBackend;
@@ -58,7 +57,6 @@ impl Daemon {
                 .map(|name| lookup::node(view, Some(this), name));
             Ok(named.transpose()?.map(|node| node.id))
         })?;
-        self.check_identities()?;
         let accepted = self.commit_acceptance(&request.name, node).await?;
         let deadline = Instant::now() + EXAMINING;
         loop {
@@ -109,13 +107,6 @@ impl Daemon {
             .inventory(&self.control, |all| all.entries())
     }
 
-    fn check_identities(&self) -> Result<(), ApiError> {
-        if self.control.with_view(|view| view.is_at(DATA_IDENTITY)) {
-            return Ok(());
-        }
-        Err(ApiError::needs_release("0.5.0"))
-    }
-
     async fn own_volumes(&self) -> Result<Vec<Volume>, ApiError> {
         let mut managers = self.member_view(|view, _| {
             let managers = view
@@ -124,7 +115,6 @@ impl Daemon {
                 .filter(|it| it.role == Role::Manager && !view.is_down(it.id));
             Ok(Vec::from_iter(managers.map(|it| it.id)))
         })?;
-        self.check_identities()?;
         managers.sort_by_key(|id| Some(*id) != self.control.leader());
         for manager in managers {
             let answer = self
@@ -169,7 +159,6 @@ impl Daemon {
         if node == self.this()? {
             return Ok(self.storage.sizes(names).await);
         }
-        self.check_identities()?;
         let answer = self
             .control
             .call(node, Topic::VolumeSizes, encode(&names)?, MEASURING);

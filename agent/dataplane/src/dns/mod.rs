@@ -69,8 +69,7 @@ pub struct DnsState {
 pub struct DnsHandedOver {
     number: u64,
     spec: DnsSpec,
-    /// Containers of the sockets that follow: for each one UDP, then TCP. Each is `KEY@ADDRESS`. Releases before
-    /// 0.5.0 begin with `KEY` alone, and skip containers without it: they could not steer queries to these sockets.
+    /// Containers of the sockets that follow: for each one UDP, then TCP. Each is `KEY@ADDRESS`.
     sockets: Vec<String>,
 }
 

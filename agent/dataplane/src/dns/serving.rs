@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::task::AbortHandle;
 use weft_base::task::spawn;
@@ -17,9 +16,6 @@ use super::server::{DnsContext, DnsServer};
 use super::sites::Site;
 use super::sockets::{Sockets, UdpChannel};
 use super::steering::Steering;
-
-/// Time for the queries that wait in replaced sockets.
-const DRAIN: Duration = Duration::from_millis(500);
 
 /// Handle to a running server. Dropping it stops the server.
 #[derive(Debug)]
@@ -100,16 +96,8 @@ impl Listening {
         server: &Arc<DnsServer>,
         netns: &Netns,
         address: Ipv4Addr,
-        mut adopted: Option<Sockets>,
+        adopted: Option<Sockets>,
     ) -> Result<Self, String> {
-        // Releases before 0.5.0 bind port 53.
-        if let Some(former) = adopted.take_if(|it| it.bound.port() == PORT) {
-            let tasks = SocketTasks::start(server, &former, None);
-            spawn(async {
-                tokio::time::sleep(DRAIN).await;
-                drop(tasks);
-            });
-        }
         let failed = |error: io::Error| format!("cannot serve port {PORT} of {address}: {error}");
         let sockets = adopted
             .map_or_else(|| Sockets::open(netns, address), Ok)

@@ -64,19 +64,6 @@ async fn socket_without_its_file_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn released_agent_finds_the_users_socket_closed() {
-    let dir = tempfile::tempdir().unwrap();
-    let (process, _, [tasks, users]) = keeping(dir.path()).await;
-    let (response, sockets) = process.answer(DataplaneRequest::HandOverTaskSocket, Vec::new());
-    assert_eq!(
-        (response, sockets.len()),
-        (DataplaneResponse::TaskSocket(true), 1)
-    );
-    UnixStream::connect(&tasks).await.unwrap();
-    UnixStream::connect(&users).await.unwrap_err();
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn replaced_process_finishes_its_sessions() {
     let dir = tempfile::tempdir().unwrap();
     let (first, mut agent, _) = keeping(dir.path()).await;
@@ -92,11 +79,4 @@ async fn replaced_process_finishes_its_sessions() {
     drop((agent, session));
     docker.write_u8(7).await.unwrap();
     assert_eq!(user.read_u8().await.unwrap(), 7);
-}
-
-#[test]
-fn released_process_has_no_task_socket() {
-    let hello = r#"{"protocol": 4, "build": "a", "version": "0.2.0", "pid": 7}"#;
-    let hello: Hello = serde_json::from_str(hello).unwrap();
-    assert_eq!((hello.protocol, hello.has_task_socket), (PROTOCOL, false));
 }

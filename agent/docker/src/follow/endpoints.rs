@@ -4,7 +4,6 @@ use weft_api::plugin::{is_refusal, new_labels};
 use weft_api::types::ApiError;
 use weft_engine::objects::{Connection, Container};
 use weft_model::command::EndpointChange;
-use weft_model::protocol::REPLICAS;
 use weft_model::{BackendState, Endpoint, Hold, LABEL_DIGEST, Labels};
 use weft_policy::labels::{LABEL_DOCKER_PORTS, docker_ports_label};
 
@@ -25,7 +24,6 @@ impl Follower {
         if !container.is_started() {
             return Ok(());
         }
-        let can_hold = driver.daemon.with_view(|view| view.is_at(REPLICAS));
         for (network, connection, row) in self.connections() {
             let Some(row) = row else {
                 problems.push(format!(
@@ -38,7 +36,7 @@ impl Follower {
             let is_task = row.is_of_task();
             let is_executors = [row.hold, hold].contains(&Some(Hold::Starting))
                 || (row.backend, row.hold) == (BackendState::Draining, Some(Hold::Stopping));
-            let can_hold = can_hold && !(is_task && is_executors);
+            let can_hold = !(is_task && is_executors);
             let held = EndpointChange {
                 hold: (can_hold && row.service.is_some() && row.hold != hold).then_some(hold),
                 labels_add: policy_labels(&row, container, identity),

@@ -5,8 +5,8 @@ mod connectivity;
 #[cfg(test)]
 mod tests;
 
-use weft_api::types::{Advice, Node, Status, TunnelReport};
 use weft_api::types::{Cause, Finding, Severity};
+use weft_api::types::{Node, Status, TunnelReport};
 
 pub use self::connectivity::is_silent;
 use super::Facts;
@@ -97,18 +97,12 @@ fn expired(node: &Node, facts: &Facts) -> Option<Finding> {
 
 /// Reports drops by packet filters: the published notices of other nodes, and a current check of this one.
 fn firewall(node: &Node, facts: &Facts) -> Vec<Finding> {
-    let (lines, obstacles) = if node.is_self {
-        (&facts.diagnosis.firewall, &facts.diagnosis.obstacles)
+    let obstacles = if node.is_self {
+        &facts.diagnosis.obstacles
     } else {
-        (&node.warnings, &node.obstacles)
+        &node.obstacles
     };
-    // Agents up to 0.3.0 send only the lines.
-    let earlier = lines.iter().skip(obstacles.len());
-    let earlier = earlier.map(|line| Advice::of_message(Cause::Firewall, line, None));
-    let all = obstacles
-        .iter()
-        .map(|obstacle| obstacle.advice())
-        .chain(earlier);
+    let all = obstacles.iter().map(|obstacle| obstacle.advice());
     let findings = all.map(|mut advice| {
         if advice.cause == Cause::UnmanagedFirewall {
             advice.remedy += "; also add the rule to the firewall's configuration file";

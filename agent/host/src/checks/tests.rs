@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 
 use weft_api::types::samples::{a_node, a_status};
 use weft_api::types::{
-    Advice, Cause, Certificate, Disk, DnsStatus, Managers, NodeStatus, Severity, Subject,
-    TaskWarning, TunnelReport,
+    Advice, Cause, Certificate, Disk, DnsStatus, Managers, NodeStatus, PathFault, PathReport,
+    Severity, Subject, TaskWarning, TunnelReport,
 };
 use weft_overlay::host::HostAddress;
 
@@ -219,7 +219,7 @@ fn other_nodes_are_examined() {
     });
     finds("firewall", h2, "drops tunnels", |facts| {
         let line = "this host's firewall drops tunnels: chain in; allow them with: nft x; done";
-        facts.nodes[1].warnings.push(line.into());
+        facts.nodes[1].obstacles.push(obstacle(line));
     });
     finds("mtu", h2, "path to h1 carries packets of 1400", |facts| {
         let h1 = facts.nodes[0].id.clone();
@@ -234,11 +234,26 @@ fn other_nodes_are_examined() {
     });
 }
 
+fn obstacle(line: &str) -> Warning {
+    Warning::advised(None, &Advice::of_message(Cause::Firewall, line, None))
+}
+
+/// Lets the test of the plain tunnel to h2 fail.
+pub(super) fn block(facts: &mut Facts, arrives: Option<bool>, returns: Option<bool>) {
+    facts.diagnosis.paths.push(PathReport {
+        node: facts.nodes[1].id.clone(),
+        encrypted: false,
+        port: 4789,
+        fault: PathFault::Blocked { arrives, returns },
+        avoided: false,
+    });
+}
+
 #[test]
 fn tunnels_and_clocks_are_checked() {
     let h2 = Some("h2");
     finds("tunnel", h2, "VXLAN packets (4789/udp)", |facts| {
-        facts.diagnosis.tunnels[0].works = false;
+        block(facts, None, None);
     });
     finds("clock", h2, "61 s behind this host's", |facts| {
         facts.diagnosis.tunnels[0].clock_ahead_ms = Some(-61_000);
@@ -269,12 +284,7 @@ fn tunnels_and_clocks_are_checked() {
 
 #[test]
 fn lossy_direction_is_named() {
-    let lost = |arrives, returns| {
-        move |facts: &mut Facts| {
-            let report = &mut facts.diagnosis.tunnels[0];
-            (report.works, report.arrives, report.returns) = (false, arrives, returns);
-        }
-    };
+    let lost = |arrives, returns| move |facts: &mut Facts| block(facts, arrives, returns);
     let (yes, no) = (Some(true), Some(false));
     for (arrives, returns, says) in [
         (no, yes, "lost from h1 (192.0.2.1) to h2 (192.0.2.2)"),
@@ -316,9 +326,9 @@ fn occupied_port_is_found() {
 #[test]
 fn errors_come_before_warnings() {
     let found = found(|facts| {
-        facts.diagnosis.firewall.push("a; b".into());
+        facts.diagnosis.obstacles.push(obstacle("a; b"));
         facts.nodes[1].status = NodeStatus::Down;
-        facts.nodes[1].warnings.push("c; d".into());
+        facts.nodes[1].obstacles.push(obstacle("c; d"));
     });
     let checks: Vec<&str> = found.iter().map(|(check, ..)| &**check).collect();
     assert_eq!(checks, ["control-port", "firewall", "firewall"]);

@@ -104,17 +104,9 @@ fn values(timing: Timing) -> [Duration; 4] {
 }
 
 #[test]
-fn earlier_timing_defaults_count_as_unset() {
+fn written_timing_counts_as_written() {
     let keys = ["heartbeat", "election-min", "election-max", "detection"];
-    for (written, expected) in [
-        ([50, 150, 300, 1000], [250, 800, 1200, 2000]),
-        ([50, 150, 300, 5000], [250, 800, 1200, 5000]),
-        ([200, 600, 1200, 4000], [200, 600, 1200, 4000]),
-        // Files that 0.2.0 accepts stay valid.
-        ([50, 192, 400, 1000], [60, 192, 400, 2000]),
-        ([50, 150, 300, 600], [125, 400, 600, 600]),
-        ([70, 150, 200, 1000], [70, 140, 200, 2000]),
-    ] {
+    for written in [[50, 150, 300, 1000], [200, 600, 1200, 4000]] {
         let lines = keys
             .iter()
             .zip(written)
@@ -122,8 +114,7 @@ fn earlier_timing_defaults_count_as_unset() {
         let text = format!("[timing]\n{}", lines.collect::<String>());
         let file = File::parse(Path::new("weft.toml"), &text).unwrap();
         let timing = file.timing.unwrap().into_timing();
-        assert_eq!(values(timing), expected.map(Duration::from_millis));
-        assert_eq!(timing::check(&timing), Ok(()));
+        assert_eq!(values(timing), written.map(Duration::from_millis));
     }
 }
 
@@ -140,7 +131,7 @@ fn every_key_is_read() {
         log-level = "debug"
         resync = "10s"
         metrics = "[::1]:9100"
-        protocol = 7
+        protocol = 14
         gateway-subnet = "10.200.0.0/20"
         manage-firewall = false
         [timing]
@@ -169,7 +160,7 @@ fn every_key_is_read() {
         log_level: "debug".into(),
         resync: millis(10_000),
         metrics: Some("[::1]:9100".parse().unwrap()),
-        protocol: Some(7),
+        protocol: Some(14),
         gateway_subnet: Some("10.200.0.0/20".parse().unwrap()),
         manage_firewall: false,
         timing: Timing {

@@ -5,38 +5,29 @@ use std::time::Duration;
 use super::Timing;
 use super::file::{ConfigDuration, FileTiming};
 
-/// The values in the file that 0.1.0 and 0.2.0 install. Nobody chose them, and they fail on slow links and disks.
-const EARLIER_DEFAULTS: Timing = Timing {
-    heartbeat: Duration::from_millis(50),
-    election_min: Duration::from_millis(150),
-    election_max: Duration::from_millis(300),
-    detection: Duration::from_secs(1),
-};
+/// Shortest values that are derived from others.
+const SHORTEST_HEARTBEAT: Duration = Duration::from_millis(50);
+const SHORTEST_ELECTION_MIN: Duration = Duration::from_millis(150);
+const SHORTEST_ELECTION_MAX: Duration = Duration::from_millis(300);
 
 impl FileTiming {
     /// Fills in the defaults, shortened as far as the other values require.
     pub(super) fn into_timing(self) -> Timing {
-        let (default, earlier) = (Timing::default(), EARLIER_DEFAULTS);
-        let chosen = |value: Option<ConfigDuration>, earlier| {
-            value.map(|it| it.0).filter(|it| *it != earlier)
-        };
-        let heartbeat = chosen(self.heartbeat, earlier.heartbeat);
-        let detection = chosen(self.detection, earlier.detection).unwrap_or(default.detection);
-        let election_max = chosen(self.election_max, earlier.election_max).unwrap_or(
-            default
-                .election_max
-                .min(detection)
-                .max(earlier.election_max),
-        );
-        let shortest = heartbeat.map_or(earlier.election_min, |it| it * 2);
-        let election_min = chosen(self.election_min, earlier.election_min).unwrap_or(
+        let default = Timing::default();
+        let chosen = |value: Option<ConfigDuration>| value.map(|duration| duration.0);
+        let heartbeat = chosen(self.heartbeat);
+        let detection = chosen(self.detection).unwrap_or(default.detection);
+        let election_max = chosen(self.election_max)
+            .unwrap_or(detection.clamp(SHORTEST_ELECTION_MAX, default.election_max));
+        let shortest = heartbeat.map_or(SHORTEST_ELECTION_MIN, |it| it * 2);
+        let election_min = chosen(self.election_min).unwrap_or(
             (election_max * 2 / 3)
                 .max(shortest)
                 .min(default.election_min),
         );
         Timing {
             heartbeat: heartbeat
-                .unwrap_or((election_min * 5 / 16).clamp(earlier.heartbeat, default.heartbeat)),
+                .unwrap_or((election_min * 5 / 16).clamp(SHORTEST_HEARTBEAT, default.heartbeat)),
             election_min,
             election_max,
             detection,

@@ -15,6 +15,7 @@ use weft_dataplane::client::DataplaneClient;
 use weft_dataplane::wire::RelaySnapshot;
 use weft_dataplane::{DataplanePaths, build};
 use weft_host::config::Config;
+use weft_raft::control::ControlPlane;
 
 use super::{DataplaneConfig, DataplaneReport};
 
@@ -31,6 +32,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// Task that manages the process.
 pub(super) struct DataplaneSupervisor {
+    control: ControlPlane,
     paths: DataplanePaths,
     log: (LogFormat, String),
     wanted: watch::Receiver<DataplaneConfig>,
@@ -52,10 +54,12 @@ struct ConfigFailure(String);
 impl DataplaneSupervisor {
     pub(super) fn new(
         config: &Config,
+        control: ControlPlane,
         wanted: watch::Receiver<DataplaneConfig>,
         report: watch::Sender<Arc<DataplaneReport>>,
     ) -> Self {
         Self {
+            control,
             paths: DataplanePaths::new(&config.run_dir),
             log: (config.log_format, config.log_level.clone()),
             wanted,
@@ -99,6 +103,10 @@ impl DataplaneSupervisor {
 
     async fn reconcile(&mut self) {
         self.retry_at = None;
+        // The running process may be of a release from which a new one cannot take over.
+        if self.control.lacks_usable_view() {
+            return;
+        }
         let wanted = self.wanted.borrow_and_update().clone();
         let outcome = match wanted.is_nothing() {
             true => Ok(Vec::new()),

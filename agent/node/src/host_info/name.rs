@@ -1,5 +1,4 @@
 use weft_api::name;
-use weft_model::protocol::HOST_PORTS;
 use weft_model::{Node, View};
 
 /// Default names of hosts without a configured name.
@@ -8,11 +7,7 @@ const NAMELESS: [&str; 2] = ["localhost", "localhost.localdomain"];
 /// Returns the node's new name if the hostname `wanted` requires one. A node has its host's name, with a
 /// number if another node already has that name.
 pub(super) fn changed(row: &Node, wanted: &str, view: &View) -> Option<String> {
-    let cluster = view.cluster.as_ref()?;
-    if cluster.protocol < HOST_PORTS
-        || name::check_node(wanted).is_err()
-        || NAMELESS.contains(&wanted)
-    {
+    if name::check_node(wanted).is_err() || NAMELESS.contains(&wanted) {
         return None;
     }
     let number = row.name.strip_prefix(wanted);
@@ -33,9 +28,6 @@ mod tests {
     #[test]
     fn node_name_follows_hostname() {
         let mut view = weft_model::samples::view();
-        if let Some(cluster) = &mut view.cluster {
-            cluster.protocol = HOST_PORTS;
-        }
         let mut nodes = view.nodes.values().cloned();
         let (one, other) = (nodes.next().unwrap(), nodes.next().unwrap());
         drop(nodes);
@@ -63,9 +55,5 @@ mod tests {
             let changed = changed(&named(row), host, &view);
             assert_eq!(changed.as_deref(), expected, "{row} on {host}");
         }
-        if let Some(cluster) = &mut view.cluster {
-            cluster.protocol = HOST_PORTS - 1;
-        }
-        assert_eq!(changed(&named("h1"), "db7", &view), None);
     }
 }

@@ -9,7 +9,6 @@ use tracing::debug;
 use weft_api::types::Protocol;
 use weft_host::ports::programs;
 use weft_model::command::{Command, NodeChange};
-use weft_model::protocol::HOST_PORTS;
 use weft_model::state::reserved_port;
 use weft_model::{HostPort, Listener, PublishMode, SourceMode, View, limits};
 use weft_raft::control::ControlPlane;
@@ -62,11 +61,7 @@ async fn compare(control: &ControlPlane, seen: &mut ListenerSightings, may_add: 
     let Some(member) = control.membership() else {
         return false;
     };
-    let known = control.with_view(|view| {
-        let cluster = view.cluster.as_ref()?;
-        let row = view.nodes.get(&member.node)?;
-        (cluster.protocol >= HOST_PORTS).then(|| row.listeners.clone())
-    });
+    let known = control.with_view(|view| Some(view.nodes.get(&member.node)?.listeners.clone()));
     let Some(known) = known else {
         return false;
     };

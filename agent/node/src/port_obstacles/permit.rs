@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 use weft_host::facts::MESH_IF;
+use weft_model::View;
 use weft_netns::Netns;
 use weft_netns::nft::notifications::Ipv4TableMonitor;
 use weft_overlay::host::firewall::{Access, HostFirewall};
@@ -57,6 +58,11 @@ pub(super) async fn keep(
     let mut firewall = HostFirewall::new(MESH_IF);
     let mut failures = 0;
     loop {
+        while control.with_view(View::awaits_upgrade) {
+            if stop.run_until_cancelled(sleep(POLL)).await.is_none() {
+                return;
+            }
+        }
         let has_changed = firewall.has_changed();
         let member = is_member();
         if has_changed || Instant::now() >= triggers.due {

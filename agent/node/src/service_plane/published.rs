@@ -162,9 +162,6 @@ impl PublishedPorts {
                     .said()
                     .is_some_and(|said| said.rules.shadowed != spec.shadowed);
                 let is_unmarked = self.said().is_some_and(|said| !said.rules.marks);
-                if self.made.is_none() {
-                    self.prepare_gateway(&spec).await;
-                }
                 if self.made.is_none() || is_unmarked && !spec.shadowed.is_empty() {
                     let made = self.published(view, index, here, spec.subnet4);
                     ops += self.make_rules(made.rules).await;

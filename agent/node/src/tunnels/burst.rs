@@ -108,7 +108,7 @@ impl Tunnels {
                 returns: back,
             }) = &mut report.fault
             {
-                match tunnel.ask_any(control, report.node, peer).await {
+                match tunnel.ask(control, report.node, peer).await {
                     PeerAnswer::Testing {
                         arrives,
                         returns,

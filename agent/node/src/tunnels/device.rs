@@ -14,9 +14,6 @@ use weft_netns::Netns;
 use weft_overlay::Vtep;
 use weft_overlay::reach::{ProbeSocket, TEST_VNI, TunnelTest};
 
-/// First protocol version whose nodes respond to tunnel tests.
-const ANSWERS_FROM: u16 = 9;
-
 /// Desired state of a device.
 #[derive(Clone, Debug)]
 pub(super) struct ExpectedTunnel {
@@ -36,8 +33,7 @@ impl ExpectedTunnel {
         let local = own.data_path_addr;
         let peers = view.nodes.values().filter(|node| {
             let same_family = node.test_addr().is_ipv4() == own.test_addr().is_ipv4();
-            // During an upgrade this node may be limited to an older protocol. Its peers then ignore its tests.
-            node.id != this && same_family && node.protocol.min(own.protocol) >= ANSWERS_FROM
+            node.id != this && same_family
         });
         let vteps = peers
             .clone()
@@ -48,7 +44,7 @@ impl ExpectedTunnel {
             local,
             port: cluster.data_path_port,
         };
-        (is_vni_free(view) && !peers.is_empty()).then_some(Self {
+        (is_vni_free(view) && !peers.is_empty() && !view.awaits_upgrade()).then_some(Self {
             vtep,
             address: own.test_addr(),
             peers,

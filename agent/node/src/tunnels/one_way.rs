@@ -11,7 +11,6 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 use weft_base::mutex::lock;
 use weft_model::NodeId;
-use weft_model::protocol::FINDINGS;
 use weft_model::topic::Topic;
 use weft_overlay::reach::{self, TunnelTest};
 use weft_raft::control::{ControlPlane, NodeCallError};
@@ -101,7 +100,7 @@ impl Tunnel {
         ))
     }
 
-    /// Tests both directions with a node of protocol 13.
+    /// Tests both directions with a node.
     pub(super) async fn ask(
         &self,
         control: &ControlPlane,
@@ -114,24 +113,6 @@ impl Tunnel {
             call(control, node, Topic::TestPath, &self.encrypted, limit),
         )
         .await
-    }
-
-    /// Tests both directions with a node of any release. Earlier ones count as running for ever.
-    pub(super) async fn ask_any(
-        &self,
-        control: &ControlPlane,
-        node: NodeId,
-        peer: IpAddr,
-    ) -> PeerAnswer {
-        if self.encrypted || control.with_view(|view| view.is_at(FINDINGS)) {
-            return self.ask(control, node, peer).await;
-        }
-        let limit = control.timing().scaled(CALL_TIMEOUT);
-        let asking = async {
-            let arrives: Option<bool> = call(control, node, Topic::TestTunnel, &(), limit).await?;
-            Ok(arrives.map(|arrives| (arrives, Duration::MAX)))
-        };
-        self.test(peer, asking).await
     }
 
     async fn test(

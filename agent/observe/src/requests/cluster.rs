@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use weft_api::types::{Finding, RequestTests};
-use weft_model::protocol::REQUESTS;
 use weft_model::{Node, NodeId};
 
 use super::explain::{self, Blame, Failure};
@@ -161,12 +160,6 @@ fn participants(scope: &Scope, untested: &mut Untested) -> Vec<NodeId> {
     nodes.retain(|row| {
         row.id == scope.this || (scope.includes(row.id) && !scope.view.is_down(row.id))
     });
-    for older in nodes.extract_if(.., |row| row.id != scope.this && row.protocol < REQUESTS) {
-        untested.add(
-            "they need weft 0.5.0",
-            format!("requests of {}", older.name),
-        );
-    }
     fastrand::shuffle(&mut nodes);
     nodes.sort_by_key(|row| (row.id != scope.this, row.links.floating.is_empty()));
     for omitted in nodes.drain(nodes.len().min(NODES_MAX)..) {

@@ -310,9 +310,7 @@ impl GatewayRules {
         Crossing {
             owner,
             passage,
-            ends: owner
-                .container
-                .ends(owner.interface, passage.direction(), peer),
+            ends: owner.container.ends(passage.direction(), peer),
             port,
         }
     }

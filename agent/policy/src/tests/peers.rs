@@ -8,7 +8,7 @@ use weft_model::{
 use super::verdict::decide;
 use super::{identity, labels, put_endpoint, view};
 use crate::Outcome::{Allowed, Denied};
-use crate::gateway::{Directories, GuardedContainer, Interface, Passage};
+use crate::gateway::{Directories, GuardedContainer, Passage};
 use crate::labels::{Claim, container_digest, digest, starting, with_claims};
 use crate::{
     Direction, Outcome, Party, Peer, PolicySet, Port, final_verdict, likely_verdict, verdict,
@@ -25,7 +25,7 @@ fn label(view: &mut View, number: u8, pairs: &[(&str, &str)]) {
 }
 
 /// Returns the verdicts on a new and an open connection of `e4` with an address.
-fn at_gateway(view: &View, interface: Interface, passage: Passage, address: &str) -> [Outcome; 2] {
+fn at_gateway(view: &View, passage: Passage, address: &str) -> [Outcome; 2] {
     let container =
         GuardedContainer::new(&PolicySet::of(view), vec![identity(view, 4)], &[]).unwrap();
     let directories = Directories::new(
@@ -35,7 +35,6 @@ fn at_gateway(view: &View, interface: Interface, passage: Passage, address: &str
     )
     .with_local(["172.18.0.0/16".parse().unwrap()].into_iter());
     let [client, server] = container.ends(
-        interface,
         passage.direction(),
         directories.of(passage).peer(address.parse().unwrap()),
     );
@@ -47,7 +46,7 @@ fn at_gateway(view: &View, interface: Interface, passage: Passage, address: &str
 }
 
 fn passes(view: &View, passage: Passage, address: &str) -> bool {
-    at_gateway(view, Interface::Leg, passage, address)[0] == Allowed
+    at_gateway(view, passage, address)[0] == Allowed
 }
 
 #[test]
@@ -141,7 +140,7 @@ fn only_a_final_verdict_ends_a_connection() {
         let mut view = view(&[&format!("for:{selector} allow-to:none")]);
         label(&mut view, 4, &[(LABEL_DIGEST, &starting(""))]);
         assert_eq!(
-            at_gateway(&view, Interface::Leg, Passage::Egress, "192.0.2.1"),
+            at_gateway(&view, Passage::Egress, "192.0.2.1"),
             [Denied, wanted]
         );
     }
@@ -188,21 +187,6 @@ fn node_is_one_client_on_every_path() {
 }
 
 #[test]
-fn earlier_policy_keeps_its_meaning() {
-    let mut view = view(&[
-        "for:containers allow-from:hosts allow-to:outside",
-        "for:containers allow-to:none",
-    ]);
-    Arc::make_mut(view.policies.values_mut().next().unwrap()).covers_bridges = false;
-    assert!(!passes(&view, Passage::Published, "198.18.0.2"));
-    // Unlike an audited policy, it still permits what a newer one lacks.
-    assert_eq!(
-        at_gateway(&view, Interface::DockerBridge, Passage::Egress, "192.0.2.1"),
-        [Allowed; 2]
-    );
-}
-
-#[test]
 fn pod_accepts_the_probes_of_its_own_node() {
     let mut view = view(&["for:containers allow-from:none"]);
     assert!(!passes(&view, Passage::FromHost, "198.18.0.1"));
@@ -235,7 +219,7 @@ fn audit_does_not_wait_for_a_name_that_could_permit() {
         party: &Party::Outside,
         address: None,
     };
-    let [client, server] = container.ends(Interface::Leg, Direction::To, outside);
+    let [client, server] = container.ends(Direction::To, outside);
     assert_eq!(
         likely_verdict(client, server, Port::new(Protocol::Tcp, 80)).outcome,
         Outcome::Audited

@@ -62,13 +62,6 @@ fn unenforceable_policy_is_refused() {
     for peer in ["192.0.2.0/24,port=81", "10.0.1.0/25", "outside"] {
         assert_eq!(admitted(&view, peer), Ok(()));
     }
-    view.cluster.as_mut().unwrap().protocol = 12;
-    assert!(
-        admitted(&view, "outside")
-            .unwrap_err()
-            .message
-            .contains("0.4.0 on all nodes")
-    );
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! CNI plugin (specification 0.3.0 to 1.1.0): container runtimes start `weft` for each container, and it
 //! attaches the container through the agent's API.
 
-mod portmap;
-
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::Path;
@@ -78,7 +76,6 @@ async fn serve(call: &Call, client: &Client) -> Result<Option<Value>, CniError> 
             )))
         }
         Command::Del(interface) => {
-            portmap::withdraw(&call.config);
             runtime::detach(client, interface)
                 .await
                 .map_err(cni_error)?;

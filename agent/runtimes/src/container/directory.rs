@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use nix::unistd::Pid;
 use weft_base::files;
 
 /// Name of the directory inside the run directory.
@@ -140,20 +139,6 @@ pub fn running(run_dir: &Path) -> io::Result<usize> {
     Ok(entries.filter(|entry| entry.path().is_dir()).count())
 }
 
-/// Returns the processes that have the lock of a container open.
-pub fn supervisors(run_dir: &Path) -> io::Result<Vec<Pid>> {
-    let containers = directory_in(run_dir).canonicalize()?;
-    let is_lock = |path: PathBuf| path.starts_with(&containers) && path.ends_with(LOCK);
-    let supervisor = |process: fs::DirEntry| {
-        let pid = process.file_name().to_str()?.parse().ok()?;
-        let descriptors = fs::read_dir(process.path().join("fd")).ok()?.flatten();
-        let mut files = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
-        files.any(is_lock).then_some(Pid::from_raw(pid))
-    };
-    let processes = fs::read_dir("/proc")?.flatten();
-    Ok(processes.filter_map(supervisor).collect())
-}
-
 /// A temporary file in the run directory that can be the source of a bind mount and belongs to no container.
 /// Dropping this value removes the file, but not its bind mounts.
 #[derive(Debug)]
@@ -268,8 +253,6 @@ mod tests {
         let [used, unused] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let _living = Directory::create(used.path(), 1).unwrap();
         drop(Directory::create(unused.path(), 1).unwrap());
-        assert!(supervisors(used.path()).unwrap().contains(&Pid::this()));
-        assert_eq!(supervisors(unused.path()).unwrap(), []);
     }
 
     #[test]

@@ -56,7 +56,7 @@ use weft_base::terminal::tell;
 use run::AgentLocation;
 
 pub use check::check_command;
-pub use directory::{directory_in, remove_files, running, supervisors};
+pub use directory::{directory_in, remove_files, running};
 pub use error::{Failure, RunError};
 pub use namespace::{NamespaceError, NetnsIdentity, boot_id, identify, netns, open_verified};
 pub use program::ProgramError;

@@ -33,8 +33,6 @@ pub(super) struct Hub<'a> {
 pub(super) enum Scope {
     /// Everything.
     All,
-    /// The host's missing routes and rules.
-    Preparation,
     /// Some legs of an existing gateway, which the spec may lack. `taken` has the addresses of the others.
     Legs {
         keys: BTreeSet<String>,
@@ -94,7 +92,7 @@ impl Reconciler for Gateway<'_> {
         let none = BTreeSet::new();
         let (keys, taken) = match &self.scope {
             Scope::Legs { keys, taken } => (Some(keys), taken),
-            Scope::All | Scope::Preparation => (None, &none),
+            Scope::All => (None, &none),
         };
         self.filter = FilterTable::default();
         let observed = observe::observe(session, (self.hub, &mut self.filter), self.spec, keys);
@@ -104,9 +102,6 @@ impl Reconciler for Gateway<'_> {
         };
         self.assigned = plan::assign(spec, &observed, taken);
         let steps = plan::plan(spec, &observed, &self.assigned);
-        if matches!(self.scope, Scope::Preparation) {
-            return Ok(plan::preparation(steps));
-        }
         self.no_mesh = spec
             .meshes()
             .find(|mesh| !observed.meshes.contains(&mesh.ifname))

@@ -14,9 +14,9 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use weft_netns::engine::{
-    self, Change, Kind, Link, Objects, Op, Place, RouteMode, Setting, State, Step, Unavailable,
+    self, Change, Kind, Link, Objects, Op, Place, Setting, State, Step, Unavailable,
 };
-use weft_netns::objects::{Route, RuleSelector};
+use weft_netns::objects::Route;
 use weft_netns::{EntryState, Family};
 
 use super::layout::{self, HOST_END, LEG, UPLINK};
@@ -124,29 +124,6 @@ pub(super) fn leg(
 pub(super) fn removal(observed: &ObservedGateway) -> Vec<Step<GatewayStep>> {
     let ops = engine::plan(&observed.state.emptied(), &observed.state);
     ops.into_iter().map(Step::Engine).collect()
-}
-
-/// Reduces a plan to the host's missing routes and rules that can be added before the rest: none that needs
-/// `weft-gw` before this interface exists.
-pub(super) fn preparation(mut steps: Vec<Step<GatewayStep>>) -> Vec<Step<GatewayStep>> {
-    let creates_interface = |step: &Step<GatewayStep>| match step {
-        Step::Engine(op) => matches!(&op.change, Change::CreateLink { name, .. } if name == UPLINK),
-        Step::Custom(_) => false,
-    };
-    let is_absent = steps.iter().any(creates_interface);
-    steps.retain(|step| match step {
-        Step::Engine(op) if op.place == Place::Host => match &op.change {
-            // These rules rely on the packet marks of this version.
-            Change::AddRule(rule) => !matches!(rule.select, RuleSelector::Unmarked(_)),
-            Change::AddRoute { route, mode } => {
-                let lacks_device = is_absent && route.device.as_deref() == Some(HOST_END);
-                *mode == RouteMode::Keep && !lacks_device
-            }
-            _ => false,
-        },
-        _ => false,
-    });
-    steps
 }
 
 /// Inputs of the gateway's description.

@@ -4,6 +4,7 @@ use ipnet::IpNet;
 use proptest::collection::{btree_map, btree_set};
 use proptest::option;
 use proptest::prelude::*;
+use weft_netns::engine::RouteMode;
 use weft_netns::objects::{MAIN_TABLE, RouteKind, RoutingRule, RuleAction, RuleSelector};
 
 use super::switches::FORWARD4;
@@ -191,14 +192,6 @@ proptest! {
         for (key, addresses) in assigned(&after, &kernel).legs {
             prop_assert!(had.get(&key).is_none_or(|earlier| *earlier == addresses), "{}", key);
         }
-    }
-
-    #[test]
-    fn preparation_succeeds_in_any_state(spec in any_spec(), mut kernel in any_observed()) {
-        let steps = preparation(planned(&spec, &mut kernel));
-        apply(&mut kernel, steps);
-        settle(&spec, &mut kernel);
-        check(&spec, &kernel);
     }
 
     #[test]
@@ -565,25 +558,6 @@ fn node_address_changes_in_place() {
         )
     };
     assert!(ops.len() == 1 && replaces(&ops[0]), "{ops:?}");
-}
-
-#[test]
-fn preparation_adds_return_routes() {
-    let (mut spec, mut kernel) = (empty(), fresh(true));
-    assert_eq!(preparation(planned(&spec, &mut kernel)), []);
-    let entry = MeshEntry {
-        via4: Some(v4(2)),
-        via6: None,
-    };
-    spec.mesh = Some(MeshSpec {
-        ifname: MESH.to_owned(),
-        entries: [(7, entry)].into(),
-    });
-    kernel.meshes.insert(MESH.to_owned());
-    let steps = preparation(planned(&spec, &mut kernel));
-    apply(&mut kernel, steps);
-    let mut tables = host(&kernel).routes.iter().map(|route| route.table);
-    assert!(tables.any(|table| table == layout::table(7)));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ServiceSpec;
 use crate::codec::{self, since};
-use crate::protocol::{DEPLOYMENTS, POLICIES, RELEASES, TASKS, UPKEEP};
+use crate::replay::{DEPLOYMENTS, POLICIES, RELEASES, TASKS, UPKEEP};
 use crate::rows::{
     FileId, Labels, NetworkId, Node, NodeId, NodeStatus, Revision, ServiceId, TaskId,
 };
@@ -158,7 +158,7 @@ pub struct Definition {
         deserialize_with = "since::read::<13, _, _>"
     )]
     pub pin: Option<Arc<ImagePin>>,
-    /// Whether `weft.reschedule` defaults to `safe`. Services from before 0.5.0 must ask for that once.
+    /// Always set, because a leader of 0.5.0 protects only local volumes without it. This release ignores it.
     #[serde(
         serialize_with = "since::write::<14, _, _>",
         deserialize_with = "since::read::<14, _, _>"

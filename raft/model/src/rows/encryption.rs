@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Network, NodeId, PublishMode, PublishedPort, Revision, Service, View};
+use super::{Network, NodeId, Protocol, PublishMode, PublishedPort, Revision, Service, View};
 use crate::cause::{Advice, Cause, some_of};
 use crate::limits::ESP_PORT;
 
@@ -51,7 +51,7 @@ pub enum EncryptionStage {
 /// The encryption of all overlay networks and published ports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterEncryption {
-    /// `None` in a cluster of an earlier release, until an operator chooses.
+    /// `None` in old data, until the leader has upgraded it to [`EncryptionMode::Auto`].
     pub mode: Option<EncryptionMode>,
     /// Whether `stage` rises or falls.
     pub is_wanted: bool,
@@ -135,6 +135,24 @@ impl View {
     /// Whether nodes encrypt a port's packets, even if the ingress network is plain.
     pub fn encrypts_port(&self, service: &Service, port: &PublishedPort) -> bool {
         self.port_stage(service, port) >= Some(EncryptionStage::Switching)
+    }
+
+    /// Returns a service that publishes the port of ESP, or of the tunnels inside it, on a VTEP. Only old data has one.
+    pub fn encryption_port_holder(&self) -> Option<(&Service, u16)> {
+        let needed = [ESP_PORT, self.cluster.as_ref()?.inner_port()];
+        let is_vtep = |ip| self.nodes.values().any(|node| node.data_path_addr == ip);
+        let is_in_the_way = |port: &&PublishedPort| {
+            port.protocol == Protocol::Udp
+                && needed.contains(&port.published)
+                && port.ip.is_none_or(is_vtep)
+        };
+        let mut services = self.services.values();
+        services.find_map(|service| {
+            Some((
+                &**service,
+                service.ports.iter().find(is_in_the_way)?.published,
+            ))
+        })
     }
 
     /// Whether the cluster tests ESP only because a host has asked to join.

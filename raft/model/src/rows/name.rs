@@ -24,7 +24,7 @@ pub fn is_alias(text: &str) -> bool {
     text.len() <= DNS_NAME_BYTES && !text.starts_with('-') && text.split('.').all(is_label)
 }
 
-/// Whether a name or alias is valid before protocol [`WRITTEN_NAMES`](crate::protocol::WRITTEN_NAMES).
+/// Whether a name or alias is valid before protocol 12.
 pub fn is_plain(text: &str) -> bool {
     is_name(text) && !text.bytes().any(|c| c == b'_' || c.is_ascii_uppercase())
 }

@@ -199,7 +199,7 @@ pub struct Notice {
     pub service: Option<ServiceId>,
     /// Problem and remedy, in one line.
     pub message: String,
-    /// `None` until the cluster has reached [`CAUSES`](crate::protocol::CAUSES).
+    /// `None` until the cluster has reached protocol 13.
     #[serde(
         serialize_with = "since::write::<13, _, _>",
         deserialize_with = "since::read::<13, _, _>"

@@ -41,8 +41,7 @@ pub struct Policy {
     pub rules: PolicyRules,
     /// Last change.
     pub revision: Revision,
-    /// Unset until the first change under [`BRIDGE_POLICIES`](crate::protocol::BRIDGE_POLICIES), so that an upgrade
-    /// neither closes Docker's bridges nor opens published ports to `hosts`.
+    /// Always set, because agents of 0.5.0 only audit on Docker's bridges without it. This release ignores it.
     #[serde(
         default,
         serialize_with = "since::write::<14, _, _>",

@@ -237,12 +237,6 @@ impl View {
         row.is_some_and(|row| row.status == NodeStatus::Down)
     }
 
-    /// Returns whether the cluster has reached a protocol version.
-    pub fn is_at(&self, protocol: u16) -> bool {
-        let cluster = self.cluster.as_ref();
-        cluster.is_some_and(|cluster| cluster.protocol >= protocol)
-    }
-
     /// Hint for a worker whose request only managers may make.
     pub fn ask_a_manager(&self) -> String {
         let is_up =

@@ -8,11 +8,11 @@ use super::refuse::{conflict, in_use, invalid};
 use super::{Change, Node, State};
 use crate::command::Refusal;
 use crate::limits;
-use crate::protocol::SITES;
+use crate::replay::SITES;
 use crate::rows::{LABEL_RELAY, Labels, NodeStatus, Revision};
 
 impl State {
-    /// Gives a node the lowest free number, unless it has one. Older nodes get theirs with their next update.
+    /// Gives a node the lowest free number, unless it has one. Nodes of old data get theirs with their next update.
     pub(super) fn assign_number(&self, node: &mut Node) {
         let is_first = self.view.cluster.is_none() && node.protocol >= SITES;
         if node.site.number.is_none() && (is_first || self.is_at(SITES)) {

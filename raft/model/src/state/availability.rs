@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::State;
 use crate::command::{Command, Proposal};
-use crate::protocol::MANAGED_AVAILABILITY;
+use crate::replay::MANAGED_AVAILABILITY;
 use crate::rows::{Availability, NodeId};
 
 impl State {

@@ -7,7 +7,7 @@ use super::refuse::{exhausted, invalid};
 use super::{Change, CommandDecision, Object, Revision, State, check};
 use crate::command::Refusal;
 use crate::limits;
-use crate::protocol::REPLICAS;
+use crate::replay::REPLICAS;
 use crate::rows::{BackendState, Endpoint, EndpointId, LABEL_PORTS, Network, Service, ServiceId};
 
 impl State {

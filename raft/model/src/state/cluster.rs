@@ -7,7 +7,7 @@ use super::refuse::{conflict, invalid};
 use super::{Change, Cluster, CommandDecision, Object, Revision, State, address, check, subnet};
 use crate::command::{InitCluster, Refusal, Secrets, UnlockSecret};
 use crate::limits;
-use crate::protocol::AUTO_FAST_PATH;
+use crate::replay::AUTO_FAST_PATH;
 use crate::rows::{
     Driver, FastPathMode, IpFamily, Labels, Network, NetworkSettings, NodeId, Role, View, Vni,
 };

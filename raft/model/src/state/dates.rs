@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{CommandDecision, State};
 use crate::Change;
 use crate::command::Object;
-use crate::protocol::DATES;
+use crate::replay::DATES;
 
 impl State {
     /// Gives the changed rows the time of their proposal.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::{CommandDecision, State};
 use crate::command::Object;
-use crate::protocol::ENCRYPTED_PORTS;
+use crate::replay::ENCRYPTED_PORTS;
 use crate::rows::{Change, EncryptionStage, Endpoint, PortKey, Service, ServiceId};
 
 type Stages = BTreeMap<PortKey, EncryptionStage>;

@@ -8,7 +8,7 @@ use super::subnet::overlap;
 use super::{Change, CommandDecision, Object, Revision, State, address, check, cost};
 use crate::command::{EndpointSpec, Refusal};
 use crate::limits;
-use crate::protocol::ADDRESS_RANGES;
+use crate::replay::ADDRESS_RANGES;
 use crate::rows::{
     Attachment, BackendState, Endpoint, EndpointId, Hold, IpFamily, MacAddr, Network, NetworkId,
     NodeId, Service, ServiceNetwork, Subnet,

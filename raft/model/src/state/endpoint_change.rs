@@ -89,7 +89,7 @@ impl State {
             }
             row.name.clone_from(name);
         }
-        let ignores_case = self.is_at(crate::protocol::WRITTEN_NAMES);
+        let ignores_case = self.is_at(crate::replay::WRITTEN_NAMES);
         let has = |names: &[String], name: &String| {
             let is_same =
                 |one: &String| one == name || ignores_case && one.eq_ignore_ascii_case(name);

@@ -10,7 +10,7 @@ use super::refuse::{conflict, exhausted, in_use, invalid, name_taken, not_found,
 use super::{Change, CommandDecision, Object, Revision, State, check, subnet};
 use crate::command::Refusal;
 use crate::limits::{FLOATING_IPS, NODE_ADDRESSES};
-use crate::protocol::REQUESTS;
+use crate::replay::REQUESTS;
 use crate::rows::{FloatingIp, Node, NodeLinks, View, has_address};
 
 /// Subnets that a refusal names.

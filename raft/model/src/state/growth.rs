@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{State, subnet};
 use crate::limits;
-use crate::protocol::GROWING_NETWORKS;
+use crate::replay::GROWING_NETWORKS;
 use crate::rows::{Change, Cluster, IpFamily, Network, NetworkId, Revision};
 
 /// Usage in percent at which a network grows. It precedes the warnings about a shortage.

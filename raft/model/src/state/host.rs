@@ -11,7 +11,7 @@ use super::refuse::{in_use, invalid};
 use super::{CommandDecision, Object, State, address, check, cost};
 use crate::command::{EndpointSpec, HostSpec, Refusal};
 use crate::limits;
-use crate::protocol::WRITTEN_NAMES;
+use crate::replay::WRITTEN_NAMES;
 use crate::rows::name::{is_alias, is_name, is_plain};
 use crate::rows::{
     BackendState, Change, Endpoint, EndpointId, EndpointKind, IpFamily, Labels, MacAddr, Network,

@@ -4,14 +4,14 @@ use super::State;
 use super::ports::check_reserved;
 use super::refuse::{conflict, invalid};
 use crate::command::Refusal;
-use crate::protocol::ENDPOINT_PORTS;
+use crate::replay::ENDPOINT_PORTS;
 use crate::rows::{Attachment, Endpoint, HostPort, Protocol, PublishMode, PublishedPort, View};
 
 /// Checks whether the container at `place` can have host ports. `local` are the endpoints of its node.
 ///
 /// # Errors
 /// If weft itself, a service or another container uses one of the ports there.
-pub fn check_host_ports<'a>(
+fn check_host_ports<'a>(
     view: &View,
     local: impl Iterator<Item = &'a Endpoint>,
     place: &Attachment,

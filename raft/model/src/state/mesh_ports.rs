@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{CommandDecision, State};
 use crate::command::Object;
-use crate::protocol::FLOATING_IPS;
+use crate::replay::FLOATING_IPS;
 use crate::rows::{Change, PortKey, Protocol, Service, ServiceId};
 
 impl State {

@@ -60,7 +60,7 @@ use crate::codec::since;
 use crate::command::workload::Workloads;
 use crate::command::{Command, CommandResult, Object, Outcome, Proposal, Refusal, Secrets};
 use crate::limits;
-use crate::protocol::{CAUSES, DEPLOYMENTS};
+use crate::replay::{CAUSES, DEPLOYMENTS};
 use crate::rows::{Change, Cluster, NetworkId, Node, NodeId, Revision, View};
 use index::{Floors, StateIndex};
 use pool::AddressPool;
@@ -68,7 +68,6 @@ use removed::RemovedNodes;
 use requests::Requests;
 
 pub use floating_ip::{address_owner, check_floating_ip};
-pub use host_ports::check_host_ports;
 pub use ports::reserved_port;
 pub use subnet::{AddressUsage, overlap, reserved as reserved_range};
 pub use takeover::TakeoverAddresses;

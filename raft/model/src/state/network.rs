@@ -10,7 +10,7 @@ use super::{
 };
 use crate::command::{NetworkChange, NetworkSpec, Refusal};
 use crate::limits;
-use crate::protocol::GROWING_NETWORKS;
+use crate::replay::GROWING_NETWORKS;
 use crate::rows::{Driver, FastPathMode, IpFamily, Network, NetworkSettings, Subnet, Vni};
 
 impl State {

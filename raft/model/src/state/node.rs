@@ -9,7 +9,7 @@ use super::refuse::{Quoted, conflict, exhausted, in_use, invalid, not_found};
 use super::{Change, CommandDecision, Node, Object, Revision, State, check, cost, floating_ip};
 use crate::command::{NodeChange, NodeSpec, Refusal};
 use crate::limits;
-use crate::protocol::{HOST_PORTS, SITES};
+use crate::replay::{HOST_PORTS, SITES};
 use crate::rows::{
     EndpointId, Labels, Listener, NodeId, NodeSite, NodeStatus, Notice, Protocol, Role, SwarmNames,
 };

@@ -10,7 +10,7 @@ use super::{NetworkId, State};
 use crate::command::{
     Command, EndpointChange, EndpointSpec, NetworkChange, Refusal, ServiceChange, ServiceSpec,
 };
-use crate::protocol::{POLICIES, REPLICAS, TASKS};
+use crate::replay::{POLICIES, REPLICAS, TASKS};
 use crate::rows::{
     Endpoint, EndpointId, LABEL_PORTS, Labels, Network, NodeId, POLICY_LABELS, PublishedPort,
     REPLICA_SET, Role, Service, ServiceId, aliases_in,

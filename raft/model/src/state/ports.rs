@@ -8,7 +8,8 @@ use super::refuse::{conflict, conflict_by, exhausted, invalid};
 use super::{State, check};
 use crate::command::Refusal;
 use crate::limits;
-use crate::protocol::{ENDPOINT_PORTS, HOST_PORTS, PORT_RANGES};
+use crate::protocol::Feature;
+use crate::replay::{ENDPOINT_PORTS, HOST_PORTS};
 use crate::rows::{
     Endpoint, EndpointMode, HostPort, Listener, Node, NodeId, PortKey, Protocol, PublishMode,
     PublishedPort, ServiceId, SourceMode, View,
@@ -150,7 +151,7 @@ impl State {
                 limits::PORTS_PER_SERVICE,
             ));
         }
-        if count > limits::SOCKETS_PER_SERVICE && !self.is_at(PORT_RANGES) {
+        if count > limits::SOCKETS_PER_SERVICE && !self.view.has(Feature::PortRanges) {
             return Err(conflict(format_args!(
                 "{count} published ports need weft 0.6.0 on all nodes; upgrade them, or publish at most {}",
                 limits::SOCKETS_PER_SERVICE

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{Change, CommandDecision, NetworkId, Object, Revision, State};
 use crate::command::Refusal;
-use crate::protocol::DEPLOYMENTS;
+use crate::replay::DEPLOYMENTS;
 use crate::rows::{
     BackendState, Endpoint, EndpointKind, HIDDEN_LABELS, LABEL_RETIRED, LABEL_STACK,
     LABEL_WORKLOAD, Network, POLICY_LABELS, Service, ServiceId, retired_name,

@@ -6,7 +6,7 @@ use super::refuse::{conflict, exhausted, in_use, invalid, name_taken, not_found,
 use super::{Change, CommandDecision, NetworkId, Object, Revision, State, address, check, cost};
 use crate::command::{Refusal, ServiceChange, ServiceSpec};
 use crate::limits;
-use crate::protocol::TASKS;
+use crate::replay::TASKS;
 use crate::rows::{
     EndpointMode, HealthCheck, IpFamily, LABEL_WORKLOAD, Labels, NodeId, Probe, PublishMode,
     PublishedPort, Service, ServiceId, ServiceNetwork,

@@ -11,7 +11,7 @@ use super::pool::{address, bits};
 use super::refuse::{conflict, exhausted, invalid};
 use crate::command::{Refusal, SubnetSpec};
 use crate::limits;
-use crate::protocol::ADDRESS_RANGES;
+use crate::replay::ADDRESS_RANGES;
 use crate::rows::{Cluster, Driver, IpFamily, Network, Subnet, View};
 
 /// Address ranges with a special meaning on every host.
@@ -448,7 +448,7 @@ pub(super) fn further(
     let free = |pool: Ipv4Net, length: u8, nearby: bool| {
         let from = |first| lowest_free(index, pool, length, first, nearby);
         let after = |last: &Ipv4Net| from(last.broadcast().to_bits().checked_add(1)?);
-        let start = if cluster.protocol >= crate::protocol::REMOTE_GROWTH {
+        let start = if cluster.protocol >= crate::replay::REMOTE_GROWTH {
             rarely_used(pool)
         } else {
             0

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use super::refuse::conflict;
 use super::{Change, CommandDecision, Node, Object, Revision, State};
 use crate::command::{CommandResult, NodeChange, Refusal};
-use crate::protocol::VOLUME_RECORDS;
+use crate::replay::VOLUME_RECORDS;
 use crate::rows::{NodeId, NodeStatus, Role};
 
 /// New addresses of the manager that takes a cluster over.

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 
-use crate::codec::OLDEST_VERSION;
+use crate::codec::{NEWEST_VERSION, OLDEST_VERSION};
 use crate::command::{
     Command, EndpointSpec, InitCluster, NetworkChange, NetworkSpec, NodeSpec, Proposal, Secrets,
     ServiceSpec, SubnetSpec,
@@ -16,6 +16,13 @@ use crate::rows::{
     FloatingIp, Labels, NetworkId, NetworkSettings, NetworkSettingsChange, NodeId, Policy,
     PolicyId, PolicyRules, Protocol, PublishMode, PublishedPort, Role, Scheduler, ServiceId,
     SourceMode,
+};
+
+/// The state machine's own tests begin with the rules of the oldest data, and raise the protocol where they need to.
+const PROTOCOL: u16 = if cfg!(test) {
+    OLDEST_VERSION
+} else {
+    NEWEST_VERSION
 };
 
 pub fn proposal(request: u64, command: Command) -> Proposal {
@@ -58,7 +65,7 @@ pub fn node_spec(number: u8, role: Role) -> NodeSpec {
         host_routes: vec!["198.18.0.0/24".parse().unwrap()],
         availability: Availability::Active,
         version: "0.1.0".to_owned(),
-        protocol: OLDEST_VERSION,
+        protocol: PROTOCOL,
         surroundings: Vec::new(),
         site: Default::default(),
     }
@@ -75,7 +82,7 @@ pub fn init_cluster() -> InitCluster {
             ca_cert: vec![0x30, 0x82],
             created_ms: 1_700_000_000_000,
             former_ca: None,
-            protocol: OLDEST_VERSION,
+            protocol: PROTOCOL,
             autolock: None,
             encryption: Default::default(),
         },

@@ -3,7 +3,7 @@ use super::testing::*;
 use super::*;
 use crate::codec::{decode, encode};
 use crate::command::{EndpointSpec, NetworkSpec, NodeChange, RefusalKind, ServiceSpec};
-use crate::protocol::{ADDRESS_RANGES, ENDPOINT_PORTS, HOST_PORTS, WRITTEN_NAMES};
+use crate::replay::{ADDRESS_RANGES, ENDPOINT_PORTS, HOST_PORTS, WRITTEN_NAMES};
 use crate::rows::{Endpoint, Network, Service};
 
 mod backend;

@@ -10,7 +10,6 @@ use weft_model::command::{
     Command, EndpointChange, EndpointSpec, NetworkChange, NetworkSpec, NodeChange, ServiceChange,
     ServiceSpec, SubnetSpec,
 };
-use weft_model::protocol::{GROWING_NETWORKS, HISTORIES};
 use weft_model::state::overlap;
 use weft_model::{
     Endpoint, EndpointKind, Id, IpFamily, Network, NetworkId, NetworkSettingsChange, NodeId,
@@ -94,8 +93,8 @@ fn encrypted_networks<'a>(lost: &'a View, now: &'a View) -> impl Iterator<Item =
     })
 }
 
-/// Repeats the node's upgrade, because services and hosts return only once all nodes support [`HISTORIES`].
-fn upgrade(lost: &View, now: &View, id: NodeId) -> Option<Claim> {
+/// Repeats the node's upgrade, because its rows may need the later protocol.
+pub(super) fn upgrade(lost: &View, now: &View, id: NodeId) -> Option<Claim> {
     let (lost, now) = (lost.nodes.get(&id)?, now.nodes.get(&id)?);
     let change = Box::new(NodeChange {
         protocol: Some(lost.protocol),
@@ -129,11 +128,7 @@ pub(super) fn registration(lost: &View, now: &View, node: NodeId) -> ClaimPlan {
     let (hosts, containers): (Vec<_>, Vec<_>) = own
         .into_iter()
         .partition(|row| row.kind == EndpointKind::Host);
-    // An earlier protocol would give the host the next free address, which another node may still claim.
-    let host_on = |network| {
-        let host = hosts.iter().find(|host| host.network == network);
-        host.filter(|_| now.is_at(HISTORIES))
-    };
+    let host_on = |network| hosts.iter().find(|host| host.network == network);
     let is_missing = |network| {
         let mut there = containers.iter().filter(|row| row.network == network);
         there.any(|row| !now.endpoints.contains_key(&row.id))
@@ -275,11 +270,7 @@ fn network_claim(row: &Network, now: &View) -> Option<Claim> {
         allow_overlap: row.allow_overlap,
         labels: row.labels.clone(),
         ingress: false,
-        grows: now
-            .cluster
-            .as_ref()
-            .filter(|_| now.is_at(GROWING_NETWORKS))
-            .map(|cluster| row.may_grow(cluster)),
+        grows: now.cluster.as_ref().map(|cluster| row.may_grow(cluster)),
     };
     // Only managers may set routes.
     let reduced = NetworkSpec {

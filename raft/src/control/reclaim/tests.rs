@@ -1,5 +1,5 @@
 use weft_model::command::{
-    Command, EndpointChange, EndpointSpec, NetworkSpec, NodeChange, Proposal, ServiceSpec,
+    Command, EndpointChange, EndpointSpec, NetworkSpec, Proposal, ServiceSpec,
 };
 use weft_model::state::State;
 use weft_model::state::testing::*;
@@ -13,17 +13,11 @@ struct TestHistory(State);
 
 impl TestHistory {
     fn new() -> Self {
-        Self::at_protocol(12)
-    }
-
-    fn at_protocol(protocol: u16) -> Self {
         let mut history = Self(State::new());
-        let mut init = init_cluster();
-        (init.cluster.protocol, init.node.protocol) = (protocol, protocol);
+        let init = init_cluster();
         history.run(Command::Init(Box::new(init)));
         for number in [2, 3] {
-            let mut spec = node_spec(number, Role::Worker);
-            spec.protocol = protocol;
+            let spec = node_spec(number, Role::Worker);
             history.run(Command::AddNode(Box::new(spec)));
         }
         history
@@ -85,7 +79,9 @@ impl TestHistory {
             ..self.0.view().clone()
         };
         for row in view.networks.values_mut() {
-            std::sync::Arc::make_mut(row).revision = 0;
+            let row = std::sync::Arc::make_mut(row);
+            row.revision = 0;
+            row.created_ms = 0;
         }
         for row in view.services.values_mut() {
             *row = Service {
@@ -222,39 +218,4 @@ fn worker_restores_network_without_routes() {
     assert_eq!(now.register(&lost, 2), [""; 0]);
     assert_eq!(now.rows().endpoints, lost.rows().endpoints);
     assert_eq!(now.0.view().networks[&network_id(1)].routes, []);
-}
-
-#[test]
-fn earlier_backup_assigns_no_address() {
-    let mut lost = TestHistory::at_protocol(11);
-    let mut now = lost.restored();
-    let upgrade = |number| Command::UpdateNode {
-        id: node_id(number),
-        change: Box::new(NodeChange {
-            protocol: Some(12),
-            ..NodeChange::default()
-        }),
-    };
-    (1..=3).for_each(|number| lost.run(upgrade(number)));
-    lost.network(NetworkSpec {
-        driver: Driver::HostGw,
-        ..network_spec(1, "web")
-    });
-    for (node, name) in [(3, "a"), (2, "b")] {
-        let host = Some(endpoint_spec(99, 1, "").attachment);
-        lost.attach(
-            node,
-            EndpointSpec {
-                host,
-                ..endpoint_spec(node.into(), 1, name)
-            },
-        );
-    }
-    now.run(upgrade(1));
-
-    assert_eq!(now.register(&lost, 2).len(), 1, "the host must wait");
-    for node in [3, 2] {
-        assert_eq!(now.register(&lost, node), [""; 0]);
-    }
-    assert_eq!(now.rows(), lost.rows());
 }

@@ -1,9 +1,7 @@
 use weft_model::topic::Topic;
-use weft_model::{EndpointId, NumbersOf, ServiceId};
 
 use super::cluster::shut;
 use super::*;
-use crate::wire::earlier;
 
 /// Answers with the caller and the body, and refuses an empty body.
 struct Echo;
@@ -36,19 +34,6 @@ impl NodeHandler for Echo {
     }
 }
 
-/// Always gives this answer.
-struct Fixed(Vec<u8>);
-
-impl NodeHandler for Fixed {
-    fn call(&self, _: NodeId, _: Topic, _: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, String>> {
-        Box::pin(async { Ok(self.0.clone()) })
-    }
-
-    fn stream(&self, _: NodeId, _: Topic, _: Vec<u8>) -> Result<StreamTask, String> {
-        Err("no streams".to_owned())
-    }
-}
-
 async fn manager_and_workers() -> [TestAgent; 3] {
     let manager = TestAgent::first().await;
     let worker = TestAgent::joined(&manager, Role::Worker).await;
@@ -68,7 +53,7 @@ async fn topics_authorise_calls_and_streams() {
     for (from, to, topic, body, refusal) in [
         (0, 1, Topic::OwnNumbers, "any", None),
         (1, 0, Topic::ServiceNumbers, "any", None),
-        (1, 2, Topic::TestTunnel, "any", None),
+        (1, 2, Topic::TestPath, "any", None),
         (1, 2, Topic::OwnNumbers, "any", Some("only managers")),
         (1, 0, Topic::OwnNumbers, "any", Some("only managers")),
         (1, 2, Topic::Observe, "any", Some("only managers")),
@@ -76,8 +61,8 @@ async fn topics_authorise_calls_and_streams() {
         (1, 2, Topic::Container, "any", Some("only managers")),
         (1, 2, Topic::Image, "any", None),
         (1, 0, Topic::EventReasons, "any", Some("only managers")),
-        (0, 1, Topic::TestTunnel, "", Some("empty")),
-        (1, 1, Topic::TestTunnel, "any", Some("not another node")),
+        (0, 1, Topic::TestPath, "", Some("empty")),
+        (1, 1, Topic::TestPath, "any", Some("not another node")),
     ] {
         let (from, to) = (&all[from], all[to].id());
         let call = from.plane.call(to, topic, body.into(), LONG).await;
@@ -94,37 +79,6 @@ async fn topics_authorise_calls_and_streams() {
         stream.send("more").await.unwrap();
         assert_eq!(stream.recv().await.unwrap().unwrap(), "more");
         assert_eq!(stream.recv().await.unwrap(), None);
-    }
-    shut(all).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn earlier_calls_keep_form_and_permissions() {
-    let all = manager_and_workers().await;
-    let service = codec::encode(&ServiceId::new(fresh())).unwrap();
-    let numbers = NumbersOf::from([(EndpointId::new(fresh()), Err("unknown".to_owned()))]);
-    let (numbers, tested) = (
-        codec::encode(&numbers).unwrap(),
-        codec::encode(&Some(true)).unwrap(),
-    );
-    for (from, topic, answer, is_allowed) in [
-        (0, Topic::OwnNumbers, &numbers, true),
-        (1, Topic::OwnNumbers, &numbers, false),
-        (1, Topic::ServiceNumbers, &numbers, true),
-        (1, Topic::TestTunnel, &tested, true),
-    ] {
-        all[2].plane.serve_nodes(Arc::new(Fixed(answer.clone())));
-        let running = all[from].plane.inner.running().unwrap();
-        let request = earlier::request(topic, &service).unwrap();
-        let response = running
-            .ask(all[2].addr(), all[2].id(), &request, LONG)
-            .await
-            .unwrap();
-        assert_eq!(
-            earlier::body(&response).as_ref(),
-            is_allowed.then_some(answer),
-            "{response:?}"
-        );
     }
     shut(all).await;
 }

@@ -41,7 +41,7 @@ async fn catch_up(host: &TestAgent, worker: &TestAgent, count: usize) -> Vec<&'s
         let (plane, node) = (host.plane.clone(), host.id());
         tasks.spawn(async move {
             for number in 0..count / 8 {
-                let change = weft_model::command::NodeChange {
+                let change = NodeChange {
                     // A new value, so that every command is a change.
                     underlay_mtu: Some(task * 1000 + u32::try_from(number).unwrap()),
                     ..Default::default()

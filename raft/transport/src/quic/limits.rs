@@ -46,8 +46,8 @@ pub struct TransportLimits {
     /// The same for the sessions of clients, which cannot be repeated. It exceeds twice the time after which a node's
     /// tasks move, because QUIC doubles the pause between its probes.
     pub session_idle_timeout: Duration,
-    /// Keep-alive interval of the dialling side. Shorter than `idle_timeout`, also than the 1.5 s of
-    /// protocol 11, by the time to repeat a lost packet.
+    /// Keep-alive interval of the dialling side. Shorter than `idle_timeout` by
+    /// the time to repeat a lost packet.
     pub keep_alive: Duration,
     /// Time limit for a handshake, in either direction.
     pub handshake_timeout: Duration,

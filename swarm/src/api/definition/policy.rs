@@ -1,8 +1,7 @@
 //! Gives a workload's service the labels that make its policy, and those that describe it to selectors.
 
 use weft_model::command::ServiceSpec;
-use weft_model::protocol::BRIDGE_POLICIES;
-use weft_model::{Labels, PublishMode, View};
+use weft_model::{PublishMode, View};
 use weft_policy::{Policy, Port, labels, mistakes, review};
 use weft_tasks::spec::Spec;
 
@@ -29,19 +28,14 @@ pub(super) fn add_labels(
     let Some(policy) = policy.map_err(refused)? else {
         return Ok(Vec::new());
     };
-    let old = view.services.get(&service.id).map(|row| &row.labels);
-    service.labels.extend(labels::coverage(
-        view,
-        old.unwrap_or(&Labels::new()),
-        &service.labels,
-    ));
+    service.labels.extend(labels::coverage(&service.labels));
     let given = &spec.task_template.networks;
     let default = (given.is_empty() && service.ports.is_empty()).then_some("bridge");
     for target in given.iter().map(|one| one.target.as_str()).chain(default) {
         let row = target.parse().ok().and_then(|id| view.networks.get(&id));
         let is_filtered = match row {
             Some(row) => !row.driver.is_shared(),
-            None => target == "bridge" && view.is_at(BRIDGE_POLICIES),
+            None => target == "bridge",
         };
         if !is_filtered {
             let name = row.map_or(target, |row| &row.name);

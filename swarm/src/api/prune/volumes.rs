@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use weft_base::http::segment;
 use weft_engine::objects::{Volume, Volumes};
 use weft_engine::{EngineError, TIMEOUT};
-use weft_model::protocol::DATA_IDENTITY;
 use weft_tasks::filter::Filters;
 
 use crate::api::call::{Answer, Call, Failure, ok};
@@ -24,9 +23,7 @@ const BATCH: usize = 128;
 pub(in crate::api) async fn volumes(call: &Call, body: Bytes) -> Answer {
     let shared = &call.shared;
     let filters = call.filters(&["label", "label!", "all"])?;
-    // Only a manager of this release knows the question.
-    let can_ask = shared.is_at(DATA_IDENTITY) || shared.backend.workloads().is_some();
-    if (!can_ask && shared.backend.has_state()) || !takes_named(call, &filters).await? {
+    if !takes_named(call, &filters).await? {
         return proxy::pass(call, body).await;
     }
     let target = format!("/volumes?filters={}", segment(r#"{"dangling":["true"]}"#));

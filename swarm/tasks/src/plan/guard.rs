@@ -74,8 +74,7 @@ impl WorkloadPlanner<'_, '_> {
         let own = holdings::of_slot(hosts, self.version, version, slot);
         let mut all = holdings::of_slot(hosts, self.version, self.version, slot);
         all.retain(|it| {
-            hosts.identify_data
-                && it.is_guarded(self.round.records.get(&it.key))
+            it.is_guarded(self.round.records.get(&it.key))
                 && own.iter().any(|other| other.key == it.key)
         });
         all

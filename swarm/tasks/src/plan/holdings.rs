@@ -39,8 +39,7 @@ impl Holding {
             None => self.source == Source::Network && used.is_none_or(|it| !it.data.is_chosen),
         };
         match self.reschedule {
-            Reschedule::Legacy | Reschedule::Never if self.source == Source::Volume => Bond::Node,
-            Reschedule::Legacy => Bond::None,
+            Reschedule::Never if self.source == Source::Volume => Bond::Node,
             _ if !is_shared => Bond::Node,
             Reschedule::Safe | Reschedule::Never if self.is_writable => Bond::Writer,
             _ => Bond::None,
@@ -52,11 +51,6 @@ impl Holding {
         self.reschedule != Reschedule::Always
             && volumes::is_examined(&self.key)
             && self.bond(used) != Bond::None
-    }
-
-    /// Whether only the service's age leaves this data unprotected.
-    pub(super) fn is_exempt(&self) -> bool {
-        self.reschedule == Reschedule::Legacy && self.source != Source::Volume
     }
 }
 
@@ -89,8 +83,7 @@ pub(super) fn of_slot(
         is_writable: place.is_writable,
         reschedule,
     });
-    let has_record =
-        |it: &Holding| it.source == Source::Volume || (it.is_writable && hosts.identify_data);
+    let has_record = |it: &Holding| it.source == Source::Volume || it.is_writable;
     let mut all = Vec::from_iter(owned.filter(has_record));
     if reschedule == Reschedule::Never && all.iter().all(|it| it.source != Source::Volume) {
         let mut mounts = version.spec.container().mounts.iter();

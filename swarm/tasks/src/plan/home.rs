@@ -40,7 +40,7 @@ impl WorkloadPlanner<'_, '_> {
         match self.version.options.reschedule {
             Reschedule::Never => true,
             Reschedule::Always => false,
-            Reschedule::Safe | Reschedule::Legacy => !self.owned(slot).is_empty(),
+            Reschedule::Safe => !self.owned(slot).is_empty(),
         }
     }
 
@@ -288,28 +288,24 @@ impl WorkloadPlanner<'_, '_> {
     fn acceptance(&self, slot: Slot) -> Option<String> {
         let (hosts, records) = (&self.round.hosts, &self.round.records);
         let keys = self.owned(slot);
-        keys.iter()
-            .filter(|key| hosts.identify_data && is_storage(key))
-            .find_map(|key| {
-                self.candidates(key).err()?;
-                let used = records
-                    .get(key)
-                    .or_else(|| Some(records.others(key).next()?.0))?;
-                self.host_of(key, used).err()?;
-                let node = hosts
-                    .named(&used.node_name)
-                    .map_or("NODE", |host| &host.node.name);
-                Some(accept_command(&key.volume, node))
-            })
+        keys.iter().filter(|key| is_storage(key)).find_map(|key| {
+            self.candidates(key).err()?;
+            let used = records
+                .get(key)
+                .or_else(|| Some(records.others(key).next()?.0))?;
+            self.host_of(key, used).err()?;
+            let node = hosts
+                .named(&used.node_name)
+                .map_or("NODE", |host| &host.node.name);
+            Some(accept_command(&key.volume, node))
+        })
     }
 
     /// Names the remedy that keeps the data, if a slot's node can still send it.
     pub(super) fn move_hint(&self, slot: Slot, host: &Host<'_>) -> Option<String> {
         let keys = self.owned(slot);
         let volume = &keys.first()?.volume;
-        let can_move = host.is_up
-            && self.round.hosts.identify_data
-            && keys.iter().all(|key| is_name(&key.volume));
+        let can_move = host.is_up && keys.iter().all(|key| is_name(&key.volume));
         can_move
             .then(|| format!("; to move it with its data, run 'weft volume move {volume} NODE'"))
     }

@@ -17,8 +17,6 @@ static NO_ENGINE: LazyLock<EngineInfo> = LazyLock::new(EngineInfo::default);
 
 pub(super) struct Hosts<'a> {
     pub(super) by_id: BTreeMap<NodeId, Host<'a>>,
-    /// See [`Input::identifies_data`].
-    pub(super) identify_data: bool,
     /// Volumes that are network storage on all nodes that have them.
     remote_volumes: BTreeSet<&'a str>,
 }
@@ -103,7 +101,7 @@ impl Host<'_> {
     /// Returns its sighting, if that differs from the recorded data.
     pub(super) fn difference(&self, key: &VolumeKey, used: &VolumeUse) -> Option<Found> {
         let Some(identity) = used.data.identity else {
-            // Records of 0.4.0 know only that the volume has existed.
+            // Old records know only that the volume has existed.
             return (used.engine.is_some() && self.lacks(&key.volume)).then_some(Found::Missing);
         };
         self.finds(key, used)
@@ -179,7 +177,6 @@ impl<'a> Hosts<'a> {
         let remote = remote.map(String::as_str).collect();
         Self {
             by_id: hosts,
-            identify_data: input.identifies_data,
             remote_volumes: remote,
         }
     }
@@ -249,7 +246,7 @@ impl<'a> Hosts<'a> {
             Some(identity) => {
                 is_same_disk && host.finds(key, used).is_some_and(|it| it.is(identity))
             }
-            None => host.has(&key.volume) && (is_same_disk || !self.identify_data),
+            None => host.has(&key.volume) && is_same_disk,
         }
     }
 

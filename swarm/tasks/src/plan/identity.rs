@@ -100,8 +100,7 @@ pub(super) fn review(
     {
         data.asked = now;
     }
-    data.is_chosen &=
-        data.identity.is_none_or(Found::is_local) && holding.is_none_or(|it| !it.is_exempt());
+    data.is_chosen &= data.identity.is_none_or(Found::is_local);
     data.old_copies.retain(|name| {
         hosts
             .named(name)

@@ -100,8 +100,6 @@ impl<'a> Inventory<'a> {
             listens: &|_| false,
             now_ms: 0,
             seed: 0,
-            stores_records: true,
-            identifies_data: true,
         };
         Self {
             input,
@@ -178,7 +176,7 @@ impl<'a> Inventory<'a> {
         all
     }
 
-    /// Returns the problems that no task shows: unprotected data, a missing failover, and the lost data of stopped services.
+    /// Returns the problems that no task shows: a missing failover, and the lost data of stopped services.
     pub fn warnings(&self) -> Vec<ServiceWarning> {
         let warnings = self.uses().filter_map(|(key, used)| {
             let Owner { workload, version, holding } = self.owner(key, used)?;
@@ -186,15 +184,7 @@ impl<'a> Inventory<'a> {
             let is_stopped = version.spec.mode.slots() == Some(0);
             // `docker stack deploy` prints the warnings of a service only when it updates it.
             let is_unwarned = workload.previous.is_none() && version.spec.labels.contains_key(STACK);
-            let message = if holding.is_exempt() {
-                let risk = match used.data.identity? {
-                    Found::Shared => "can get a second writer of the shared",
-                    _ => "leaves a lost or drained node without its",
-                };
-                format!(
-                    "it dates from before weft 0.5.0, and so {risk} {what}; run 'docker service update --label-add weft.reschedule=safe {service}', or set weft.reschedule=always to keep that"
-                )
-            } else if is_stopped && holding.is_guarded(Some(used)) && self.condition(key, used) >= VolumeState::Orphaned {
+            let message = if is_stopped && holding.is_guarded(Some(used)) && self.condition(key, used) >= VolumeState::Orphaned {
                 format!(
                     "the cluster no longer has its {what} from node {}; restore the data, then run {}",
                     used.node_name,

@@ -53,9 +53,6 @@ impl WorkloadPlanner<'_, '_> {
 
     /// Keeps the warnings on a slot's head that also concern data without a record.
     pub(super) fn give_notice(&mut self, slot: &mut SlotTasks<'_>) {
-        if !self.round.hosts.identify_data {
-            return;
-        }
         let Some(head) = slot.head() else {
             return;
         };

@@ -125,9 +125,6 @@ impl<'a> Records<'a> {
 
     /// Returns the records that differ from the stored ones.
     pub(super) fn changes(&self, input: Input<'_>) -> Vec<(VolumeKey, Option<Arc<VolumeRecord>>)> {
-        if !input.stores_records {
-            return Vec::new();
-        }
         let stored = &input.workloads.volumes;
         let deleted = stored.keys().filter(|key| !self.all.contains_key(key));
         self.all
@@ -268,7 +265,7 @@ impl<'a> Records<'a> {
             used.node_name.clone_from(&host.node.name);
             used.address = host.node.addr.ip();
         }
-        if hosts.identify_data && is_examined(key) {
+        if is_examined(key) {
             return identity::review(hosts, input.workloads.revision, service.copied(), key, used);
         }
         let Some(host) = host else { return true };

@@ -65,7 +65,7 @@ impl WorkloadPlanner<'_, '_> {
         let Some(host) = self.round.hosts.by_id.get(&node) else {
             return Some(Desired::Remove);
         };
-        // A task that 0.4.0 has placed there stays until the next update.
+        // A task that old data has there stays until the next update.
         let lacks_build = self.version.lacks_build_for(host.engine)
             && slot.current()?.plan.definition != self.workload.current;
         let must_leave = host.is_lost

@@ -163,7 +163,7 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
             reason: String::new(),
             warning,
             data: DataPlan {
-                is_withheld: self.round.hosts.identify_data,
+                is_withheld: true,
                 ..DataPlan::default()
             },
             follows_listener,
@@ -288,7 +288,6 @@ impl<'r, 'a> WorkloadPlanner<'r, 'a> {
         if !task.plan.starts_first && slot.tasks.iter().any(|old| is_in_the_way(old)) {
             return Some("waits for the previous task to stop".to_owned());
         }
-        // Agents of 0.3.0 do not look for other writers themselves.
         let in_use = &hosts.of(task)?.volumes_of_removed;
         let volume = volumes::names(&self.version.spec, slot.key)
             .into_iter()

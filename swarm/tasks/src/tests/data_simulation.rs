@@ -10,7 +10,6 @@ use fastrand::Rng;
 use serde_json::json;
 use weft_model::codec::{decode, encode};
 use weft_model::command::Command;
-use weft_model::protocol::VOLUME_RECORDS;
 use weft_model::state::State;
 use weft_model::state::testing::*;
 use weft_model::workload::*;
@@ -47,8 +46,6 @@ enum Protection {
     /// All services have `weft.reschedule=always`.
     NoHomes,
     NoLookForWriters,
-    /// The planner of 0.4.0, which a cluster uses until all nodes are upgraded.
-    NamesOnly,
 }
 
 struct Simulation {
@@ -74,10 +71,7 @@ struct Simulation {
 
 impl Simulation {
     fn new(seed: u64, protection: Protection, services: &'static [Service]) -> Self {
-        let mut world = match protection {
-            Protection::NamesOnly => World::at_protocol(VOLUME_RECORDS, 4),
-            _ => World::new(4),
-        };
+        let mut world = World::new(4);
         world.set_engine(1, EngineInfo::default());
         let machines = HOSTS.map(|host| {
             let mut machine = Machine::default();
@@ -430,16 +424,5 @@ fn checks_fail_without_protection() {
     ] {
         let (_, message) = first_failure(protection, &SERVICES[..3]).unwrap();
         assert!(message.contains(wanted), "{message}");
-    }
-}
-
-#[test]
-fn planner_of_the_last_release_fails_on_every_kind() {
-    for service in SERVICES.chunks(1) {
-        let (_, message) = first_failure(Protection::NamesOnly, service).unwrap();
-        assert!(
-            message.contains("older generation") || message.contains("two writers"),
-            "{message}"
-        );
     }
 }

@@ -1,8 +1,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use weft_model::command::Command;
-use weft_model::state::testing::{node_id, service_id};
+use weft_model::state::testing::node_id;
 use weft_model::workload::{
     Definition, ImagePin, Layer, Task, TaskState, TaskStatus, WorkloadCommand,
 };
@@ -106,15 +105,4 @@ fn transfer_is_no_problem_and_delays_the_copies() {
             (&[node_id(1), node_id(2)][..], 16)
         );
     }
-}
-
-#[test]
-fn pins_wait_for_the_upgrade_of_all_nodes() {
-    let mut world = World::at_protocol(12, 2);
-    let put = WorkloadCommand::Put {
-        base: None,
-        definition: Box::new(built(1)),
-    };
-    assert!(world.apply(None, Command::Workload(Box::new(put))).is_err());
-    assert!(!world.all().services.contains_key(&service_id(1)));
 }

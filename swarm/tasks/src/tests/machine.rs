@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fastrand::Rng;
-use weft_model::protocol::DATA_IDENTITY;
 use weft_model::workload::*;
 use weft_model::{NodeId, TaskId};
 
@@ -196,13 +195,11 @@ impl Machine {
                 .unwrap();
         }
         let mut now = self.disk.describe(&self.watched);
-        if world.state.view().is_at(DATA_IDENTITY) {
-            let forgotten = self
-                .containers
-                .iter()
-                .filter(|(id, it)| it.phase == Phase::Running && !self.assigned.contains_key(id));
-            now.forgotten = forgotten.map(|(_, it)| it.service.clone()).collect();
-        }
+        let forgotten = self
+            .containers
+            .iter()
+            .filter(|(id, it)| it.phase == Phase::Running && !self.assigned.contains_key(id));
+        now.forgotten = forgotten.map(|(_, it)| it.service.clone()).collect();
         if world
             .all()
             .engines

@@ -153,7 +153,7 @@ fn only_former_names_are_forgotten_and_pinned_ones_last() {
 #[test]
 fn rollback_of_an_earlier_pin_holds() {
     for is_before_upgrade in [true, false] {
-        let world = &mut World::at_protocol(13, 2);
+        let world = &mut World::new(2);
         world.define(built(1));
         let bad = name(world, "h1", 2);
         world.define(built(2));
@@ -162,7 +162,6 @@ fn rollback_of_an_earlier_pin_holds() {
         }
         world.wait(60_000);
         let tasks = world.all().tasks.clone();
-        world.upgrade();
         for command in release::conversions(world.all(), &world.versions) {
             world.submit(command).unwrap();
         }

@@ -79,23 +79,21 @@ fn changed_secret_rolls_and_rolls_back() {
 
 #[test]
 fn changed_secret_waits_for_the_spec() {
-    for (protocol, before_spec, tasks) in [(13, b"old", 2), (12, b"new", 3)] {
-        let mut world = World::at_protocol(protocol, 1);
-        put_secret(&mut world, b"old").unwrap();
-        world.define(with_secret(1));
-        world.settle();
-        put_secret(&mut world, b"new").unwrap();
-        assert_eq!(secret_in_use(&mut world), before_spec);
-        world.define(Definition {
-            files: with_secret(1).files,
-            ..definition(1, &spec("b", 1, &[]))
-        });
-        assert_eq!(secret_in_use(&mut world), b"new");
-        assert_eq!(
-            (world.serving().as_str(), world.all().tasks.len()),
-            ("b1", tasks)
-        );
-    }
+    let mut world = World::new(1);
+    put_secret(&mut world, b"old").unwrap();
+    world.define(with_secret(1));
+    world.settle();
+    put_secret(&mut world, b"new").unwrap();
+    assert_eq!(secret_in_use(&mut world), b"old");
+    world.define(Definition {
+        files: with_secret(1).files,
+        ..definition(1, &spec("b", 1, &[]))
+    });
+    assert_eq!(secret_in_use(&mut world), b"new");
+    assert_eq!(
+        (world.serving().as_str(), world.all().tasks.len()),
+        ("b1", 2)
+    );
 }
 
 #[test]

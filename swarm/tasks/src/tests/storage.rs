@@ -2,7 +2,6 @@
 
 use serde_json::json;
 use weft_model::command::Command;
-use weft_model::protocol::VOLUME_RECORDS;
 use weft_model::state::testing::*;
 use weft_model::workload::*;
 use weft_model::{Availability, NodeStatus};
@@ -158,27 +157,6 @@ fn node_that_never_examines_its_storage_is_a_problem() {
     world.tick(60_000);
     world.lead();
     says(&world, &["node h1 has examined path /db"]);
-}
-
-#[test]
-fn earlier_service_moves_until_it_has_the_label() {
-    for found in [OTHER, Found::Shared] {
-        let mut world = World::at_protocol(VOLUME_RECORDS, 3);
-        (1..=3).for_each(|node| world.put(node, "/db", found));
-        world.deploy("a", 1, &[mount("/db")]);
-        world.upgrade();
-        world.settle();
-        assert!(
-            world.inventory().warnings()[0]
-                .message
-                .contains("weft.reschedule=safe s1")
-        );
-        lose(&mut world, 1);
-        assert_eq!((&*world.serving(), &*world.problems()), ("a2", ""));
-        world.deploy("a", 1, &[mount("/db"), reschedule("safe")]);
-        lose(&mut world, 2);
-        assert!(world.serving().is_empty() && world.inventory().warnings().is_empty());
-    }
 }
 
 #[test]

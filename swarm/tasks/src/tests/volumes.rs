@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 use weft_model::command::Command;
-use weft_model::protocol::{TASKS, VOLUME_RECORDS};
 use weft_model::state::testing::*;
 use weft_model::workload::*;
 use weft_model::{Availability, NodeStatus};
@@ -54,31 +53,29 @@ pub(super) fn says(world: &World, words: &[&str]) {
 }
 
 #[test]
-fn task_waits_for_its_lost_node_also_before_all_are_upgraded() {
-    for world in [World::new(3), World::at_protocol(TASKS, 3)] {
-        let mut world = database(world, &[]);
-        lose(&mut world, 2);
-        assert_eq!(world.serving(), "");
-        says(
-            &world,
-            &[
-                "waits for node h2",
-                "volume data",
-                "--label-add weft.home=NODE s1",
-            ],
-        );
-        world.set_status(2, NodeStatus::Ready);
-        world.settle();
-        assert_eq!(
-            (world.serving().as_str(), world.all().tasks.len()),
-            ("a2", 1)
-        );
+fn task_waits_for_its_lost_node() {
+    let mut world = database(World::new(3), &[]);
+    lose(&mut world, 2);
+    assert_eq!(world.serving(), "");
+    says(
+        &world,
+        &[
+            "waits for node h2",
+            "volume data",
+            "--label-add weft.home=NODE s1",
+        ],
+    );
+    world.set_status(2, NodeStatus::Ready);
+    world.settle();
+    assert_eq!(
+        (world.serving().as_str(), world.all().tasks.len()),
+        ("a2", 1)
+    );
 
-        lose(&mut world, 2);
-        world.deploy("a", 1, &[mount("data"), home("h3")]);
-        assert_eq!(world.serving(), "a3");
-        says(&world, &["volume data, which stays on node h2"]);
-    }
+    lose(&mut world, 2);
+    world.deploy("a", 1, &[mount("data"), home("h3")]);
+    assert_eq!(world.serving(), "a3");
+    says(&world, &["volume data, which stays on node h2"]);
 }
 
 #[test]
@@ -260,35 +257,14 @@ fn always_moves_with_a_lasting_warning() {
 }
 
 #[test]
-fn shared_names_move_and_so_did_remote_volumes() {
-    for (replicas, mounts, is_external, serving) in [
-        (2, mount("data"), false, "a2 a2"),
-        (1, mount("nas"), false, "a2"),
-        (1, mount("data"), true, "a2"),
-    ] {
-        let mut world = if replicas > 1 {
-            World::new(2)
-        } else {
-            World::at_protocol(VOLUME_RECORDS, 2)
-        };
-        for node in (1..=2).filter(|_| is_external) {
-            let names = || ["data".to_owned()].into();
-            world.set_engine(
-                node,
-                EngineInfo {
-                    volumes: names(),
-                    remote_volumes: names(),
-                    ..engine()
-                },
-            );
-        }
-        world.deploy("a", replicas, &[mounts]);
-        lose(&mut world, 1);
-        assert_eq!(
-            (world.serving().as_str(), world.all().volumes.len()),
-            (serving, 0)
-        );
-    }
+fn shared_names_move() {
+    let mut world = World::new(2);
+    world.deploy("a", 2, &[mount("data")]);
+    lose(&mut world, 1);
+    assert_eq!(
+        (world.serving().as_str(), world.all().volumes.len()),
+        ("a2 a2", 0)
+    );
 }
 
 #[test]
@@ -365,19 +341,6 @@ fn restored_record_yields_to_a_copy_that_may_be_newer() {
     world.accept("data", Some(3)).unwrap();
     world.settle();
     assert_eq!(world.serving(), "a3");
-}
-
-#[test]
-fn upgrade_records_running_tasks_without_replacing_them() {
-    let mut world = database(World::at_protocol(TASKS, 3), &[]);
-    assert!(world.all().volumes.is_empty());
-    let before = world.tasks(|_| true);
-    world.upgrade();
-    world.settle();
-    assert_eq!(world.tasks(|_| true), before);
-    remove(&mut world, 1);
-    world.deploy("b", 1, &[mount("data")]);
-    assert_eq!(world.serving(), "b2");
 }
 
 #[test]

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_model::command::{Command, NodeChange, NodeSpec, Outcome, Proposal};
-use weft_model::protocol::{DATA_IDENTITY, SILENT_RELEASES, VOLUME_RECORDS};
 use weft_model::state::testing::{
     init_cluster, node_id, node_spec, proposal, service_id, service_spec,
 };
@@ -74,6 +73,7 @@ pub(super) fn definition(number: u8, spec: &Value) -> Definition {
         service,
         files: BTreeMap::new(),
         pin: None,
+        // As in old data, which no rule may tell apart.
         is_safe_by_default: false,
         release: None,
     }
@@ -92,10 +92,6 @@ pub(super) fn engine() -> EngineInfo {
 impl World {
     /// Node 1 is the manager.
     pub(super) fn new(nodes: u8) -> Self {
-        Self::at_protocol(SILENT_RELEASES, nodes)
-    }
-
-    pub(super) fn at_protocol(protocol: u16, nodes: u8) -> Self {
         let mut world = Self {
             state: State::new(),
             versions: Versions::default(),
@@ -104,8 +100,7 @@ impl World {
             full_disks: Vec::new(),
             found: BTreeMap::new(),
         };
-        let mut init = init_cluster();
-        (init.cluster.protocol, init.node.protocol) = (protocol, protocol);
+        let init = init_cluster();
         world.done(Command::Init(Box::new(init)));
         for number in 2..=nodes {
             world.join(number, &format!("h{number}"));
@@ -117,19 +112,8 @@ impl World {
     pub(super) fn join(&mut self, number: u8, name: &str) {
         self.done(Command::AddNode(Box::new(NodeSpec {
             name: name.to_owned(),
-            protocol: self.state.view().cluster.as_ref().unwrap().protocol,
             ..node_spec(number, Role::Worker)
         })));
-    }
-
-    pub(super) fn upgrade(&mut self) {
-        for id in Vec::from_iter(self.state.view().nodes.keys().copied()) {
-            let change = Box::new(NodeChange {
-                protocol: Some(SILENT_RELEASES),
-                ..NodeChange::default()
-            });
-            self.done(Command::UpdateNode { id, change });
-        }
     }
 
     /// Returns to a backup, as `weft restore` on node 1 does.
@@ -180,12 +164,7 @@ impl World {
         self.state.workloads()
     }
 
-    pub(super) fn define(&mut self, mut definition: Definition) {
-        let former = self.all().current(definition.service.id);
-        definition.is_safe_by_default = former
-            .map_or(self.state.view().is_at(DATA_IDENTITY), |it| {
-                it.is_safe_by_default
-            });
+    pub(super) fn define(&mut self, definition: Definition) {
         let base = self
             .all()
             .services
@@ -281,15 +260,9 @@ impl World {
             versions: &self.versions,
             nodes: &view.nodes,
             down: &self.down,
-            listens: if view.is_at(SILENT_RELEASES) {
-                &|task| task.status.state == TaskState::Running
-            } else {
-                &|_| false
-            },
+            listens: &|task| task.status.state == TaskState::Running,
             now_ms: self.now_ms,
             seed: view.revision,
-            stores_records: view.is_at(VOLUME_RECORDS),
-            identifies_data: view.is_at(DATA_IDENTITY),
         }
     }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_api::types::{Cause, Finding, Severity, Unexamined};
-use weft_model::protocol::FINDINGS;
 use weft_model::{Node, NodeId, Role, View};
 
 /// Findings in one report, and bytes in each of their texts.
@@ -140,8 +139,6 @@ fn excuse(view: &View, this: NodeId, node: &Node) -> Option<&'static str> {
         Some("only managers get reports")
     } else if view.is_down(node.id) {
         Some("down")
-    } else if own.is_some_and(|own| own.protocol.min(node.protocol) < FINDINGS) {
-        Some("reports need the protocol of weft 0.4 on both nodes")
     } else {
         None
     }
@@ -173,7 +170,7 @@ mod tests {
     fn view(change: impl Fn(&mut Node)) -> (View, [Arc<Node>; 3]) {
         let nodes = [1, 2, 3].map(|number| {
             let mut row = node(number, 1500);
-            (row.name, row.protocol) = (format!("h{number}"), FINDINGS);
+            row.name = format!("h{number}");
             row.role = if number == 1 {
                 Role::Manager
             } else {
@@ -211,17 +208,14 @@ mod tests {
     }
 
     #[test]
-    fn older_and_stopped_nodes_are_only_named() {
-        let changes: [fn(&mut Node); 2] =
-            [|row| row.protocol = 12, |row| row.status = NodeStatus::Down];
-        for change in changes {
-            let ((view, [h1, h2, _]), now) = (view(change), Instant::now());
-            let mut reports = NodeReports::default();
-            reports.follow(&view, h1.id, now);
-            reports.insert(&view, &h2, Vec::new(), now);
-            let (findings, nodes) = reports.read(&view, h1.id, now + DELIVERY);
-            assert_eq!((findings.len(), &*nodes[0].node), (0, "h3"));
-        }
+    fn stopped_nodes_are_only_named() {
+        let ((view, [h1, h2, _]), now) =
+            (view(|row| row.status = NodeStatus::Down), Instant::now());
+        let mut reports = NodeReports::default();
+        reports.follow(&view, h1.id, now);
+        reports.insert(&view, &h2, Vec::new(), now);
+        let (findings, nodes) = reports.read(&view, h1.id, now + DELIVERY);
+        assert_eq!((findings.len(), &*nodes[0].node), (0, "h3"));
     }
 
     #[test]

@@ -13,7 +13,6 @@ use tracing::info;
 use weft_api::types::{Advice, Cause};
 use weft_base::backoff::Backoff;
 use weft_base::tick;
-use weft_model::protocol::REQUESTS;
 use weft_model::topic::Topic;
 use weft_model::{NodeId, View};
 use weft_netns::Family;
@@ -163,9 +162,6 @@ impl Daemon {
         candidates: Vec<NodeId>,
     ) -> BTreeSet<NodeId> {
         let ask = async |node: &NodeId| -> Option<usize> {
-            if !self.control.with_view(|view| view.is_at(REQUESTS)) {
-                return None;
-            }
             call(
                 &self.control,
                 *node,

@@ -60,7 +60,7 @@ impl GatewayPlan {
                 );
             }
             // An audit must not stop a container that forwards packets.
-            let guard = container.guard_of(interface);
+            let guard = &container.guard;
             if guard.filters(Direction::From) || guard.filters(Direction::To) {
                 let addresses = link.addresses.iter().map(IpNet::addr).collect();
                 self.rules.pinned.insert(

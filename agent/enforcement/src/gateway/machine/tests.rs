@@ -36,7 +36,7 @@ fn ip(text: &str) -> IpAddr {
 
 impl Lab {
     /// All containers admit only the private range of Docker's bridges, and may send nothing.
-    fn new(covers_bridges: bool) -> Self {
+    fn new() -> Self {
         let rules = PolicyRules {
             selectors: vec!["containers".to_owned()],
             allow_from: vec!["172.16.0.0/12".to_owned()],
@@ -48,7 +48,8 @@ impl Lab {
             name: "p".to_owned(),
             rules,
             revision: 1,
-            covers_bridges,
+            // As in old data, which no rule may tell apart.
+            covers_bridges: false,
         };
         let mut view = View {
             endpoints: BTreeMap::new(),
@@ -193,7 +194,7 @@ fn checks(plan: &GatewayPlan, client: &str, server: &str) -> Vec<(Passage, Outco
 
 #[test]
 fn task_holds_only_the_gateway_until_its_port_has_rules() {
-    let mut lab = Lab::new(true);
+    let mut lab = Lab::new();
     lab.put_endpoint(true, true);
     let first = lab.pass().marks_first.unwrap();
     assert_eq!(
@@ -220,7 +221,7 @@ fn task_holds_only_the_gateway_until_its_port_has_rules() {
 
 #[test]
 fn container_holds_all_bridges_until_it_has_started() {
-    let mut lab = Lab::new(true);
+    let mut lab = Lab::new();
     lab.put_endpoint(false, false);
     lab.pass();
     lab.connect(DOCKER_GATEWAY, "172.18.0.5");
@@ -240,7 +241,7 @@ fn container_holds_all_bridges_until_it_has_started() {
 fn hold_ends_with_the_container_or_the_timeout() {
     let endings: [fn(&mut Lab); 2] = [|lab| lab.links = None, |lab| lab.now += START_TIMEOUT];
     for end in endings {
-        let mut lab = Lab::new(true);
+        let mut lab = Lab::new();
         lab.put_endpoint(false, false);
         assert!(!lab.pass().rules.settled.is_empty());
         end(&mut lab);
@@ -250,7 +251,7 @@ fn hold_ends_with_the_container_or_the_timeout() {
 
 #[test]
 fn first_address_of_a_port_lasts_as_long_as_the_port() {
-    let mut lab = Lab::new(true).with_container_on_bridge();
+    let mut lab = Lab::new().with_container_on_bridge();
     lab.pass();
     lab.connect(BRIDGE, "172.17.0.99");
     lab.machine
@@ -263,7 +264,7 @@ fn first_address_of_a_port_lasts_as_long_as_the_port() {
 
 #[test]
 fn task_without_a_network_has_rules_before_its_namespace() {
-    let mut lab = Lab::new(true);
+    let mut lab = Lab::new();
     let mut container = DockerContainer {
         addresses: [ip("172.17.0.5")].into(),
         ..DockerContainer::default()
@@ -289,7 +290,7 @@ fn task_without_a_network_has_rules_before_its_namespace() {
 
 #[test]
 fn proxy_has_its_clients_checked_and_neighbours_are_not() {
-    let plan = Lab::new(true).with_container_on_bridge().pass();
+    let plan = Lab::new().with_container_on_bridge().pass();
     for (client, server, wanted) in [
         (
             "2001:db8::9",
@@ -319,18 +320,4 @@ fn proxy_has_its_clients_checked_and_neighbours_are_not() {
     ] {
         assert_eq!(checks(&plan, client, server), wanted, "{client} {server}");
     }
-}
-
-#[test]
-fn earlier_policy_only_audits_on_a_bridge() {
-    let plan = Lab::new(false).with_container_on_bridge().pass();
-    assert!(plan.rules.pinned.is_empty());
-    assert_eq!(
-        checks(&plan, "172.17.0.5", "192.0.2.1:80"),
-        [(Passage::Egress, Outcome::Audited)]
-    );
-    assert_eq!(
-        checks(&plan, "2001:db8::9", "[2001:db8::1]:8080"),
-        [(Passage::Proxied, Outcome::Audited)]
-    );
 }

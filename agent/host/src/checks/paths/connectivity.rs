@@ -7,7 +7,6 @@ use weft_api::types::{
     TestPackets,
 };
 
-use super::report;
 use crate::checks::Facts;
 
 /// Places where a port may be closed.
@@ -65,17 +64,6 @@ pub(super) fn tunnels(node: &Node, facts: &Facts, status: &Status) -> Vec<Findin
             finding.message += "; new connections to services use other backends, if there are any";
         }
         findings.push(finding);
-    }
-    // Agents up to 0.4.0 have their fresh results only in these lists. An upgrade must know the faults that precede it.
-    if findings.is_empty() {
-        let plain = report(node, facts).filter(|it| !it.works);
-        findings.extend(plain.map(|it| ends.blocked(false, it.port, it.arrives, it.returns)));
-        for esp in facts.diagnosis.esp.iter().filter(|it| it.node == node.id) {
-            let [arrives, returns] = [esp.outbound, esp.inbound].map(|it| percent(it) < 100);
-            if !(arrives && returns) {
-                findings.push(ends.blocked(true, esp.port, Some(arrives), Some(returns)));
-            }
-        }
     }
     let is_blocked = |it: &Finding| matches!(it.cause, Cause::TunnelBlocked | Cause::EspBlocked);
     if findings.iter().any(is_blocked)

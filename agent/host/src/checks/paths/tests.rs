@@ -1,11 +1,11 @@
 use weft_api::types::samples::a_status;
 use weft_api::types::{
-    EspReport, MissingRoute, NodePath, NodeStatus, PathFault, PathReport, ProtectionState, Subject,
+    MissingRoute, NodePath, NodeStatus, PathFault, PathReport, ProtectionState, Subject,
     TestPackets,
 };
 
 use crate::checks::Facts;
-use crate::checks::tests::{examine, healthy};
+use crate::checks::tests::{block, examine, healthy};
 
 /// Returns the findings after a change of a healthy host, one line each.
 fn found(change: impl FnOnce(&mut Facts)) -> Vec<String> {
@@ -35,17 +35,6 @@ fn of_100(lost: u64) -> TestPackets {
     TestPackets { sent: 100, lost }
 }
 
-fn esp(outbound: u64, inbound: u64) -> impl FnOnce(&mut Facts) {
-    move |facts| {
-        facts.diagnosis.esp.push(EspReport {
-            node: facts.nodes[1].id.clone(),
-            port: 4500,
-            outbound: of_100(outbound),
-            inbound: of_100(inbound),
-        });
-    }
-}
-
 /// Adds the symptoms of a data path that does not work.
 fn without_data_path(facts: &mut Facts) {
     let status = facts.status.as_mut().unwrap();
@@ -60,13 +49,14 @@ fn without_data_path(facts: &mut Facts) {
 
 #[test]
 fn blocked_esp_port_has_a_direction() {
-    for (outbound, inbound, way) in [
-        (100, 0, "from h1 (192.0.2.1) to h2 (192.0.2.2)"),
-        (30, 100, "from h2 (192.0.2.2) to h1 (192.0.2.1)"),
-        (100, 100, "in both directions"),
+    for (arrives, returns, way) in [
+        (false, true, "from h1 (192.0.2.1) to h2 (192.0.2.2)"),
+        (true, false, "from h2 (192.0.2.2) to h1 (192.0.2.1)"),
+        (false, false, "in both directions"),
     ] {
         let says = ["error encryption", way, "allow 4500/udp"];
-        finds_only(&says, esp(outbound, inbound));
+        let (arrives, returns) = (Some(arrives), Some(returns));
+        finds_only(&says, faulty(PathFault::Blocked { arrives, returns }));
     }
 }
 
@@ -121,7 +111,7 @@ fn loss_is_tested_at_the_next_hop() {
 #[test]
 fn remedies_name_all_possible_causes() {
     let says = ["error tunnel", "source ports below 1024", "other machine"];
-    finds_only(&says, |facts| facts.diagnosis.tunnels[0].works = false);
+    finds_only(&says, |facts| block(facts, None, None));
     let says = ["start the agent", "2377/udp", "route", "other machine"];
     finds_only(&says, |facts| facts.nodes[1].status = NodeStatus::Down);
 }
@@ -140,7 +130,7 @@ fn missing_route_replaces_its_symptoms() {
         unrouted(facts, Some("blackhole 192.0.2.0/30"));
     });
     finds_only(&["no route to 192.0.2.2"], |facts| {
-        facts.diagnosis.tunnels[0].works = false;
+        block(facts, None, None);
         unrouted(facts, None);
     });
     assert_eq!(found(|facts| unrouted(facts, None)), [""; 0]);

@@ -18,9 +18,6 @@ use super::EncryptionTask;
 use crate::encryption::EncryptionSpec;
 use crate::encryption::peer::{EncryptionPeer, EncryptionSession};
 
-/// Begins the messages of `weft doctor` up to 0.4.0, which omits a peer that does not answer them.
-const EARLIER_TEST: &[u8] = &[0, 0];
-
 /// Random SPIs that are tried before giving up.
 const SPI_TRIES: usize = 16;
 
@@ -126,9 +123,6 @@ impl EncryptionTask {
                     .get(&node)
                     .is_none_or(|known| known.link.id != session)
                 {
-                    return;
-                }
-                if body.starts_with(EARLIER_TEST) {
                     return;
                 }
                 match codec::decode::<RotationStatus>(&body) {

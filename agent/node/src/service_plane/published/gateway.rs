@@ -14,17 +14,6 @@ use crate::service_plane::plan::TableInputs;
 use crate::service_plane::range;
 
 impl PublishedPorts {
-    /// Prepares the gateway's routing rules for packet marks that an earlier version's rules do not cover.
-    pub(super) async fn prepare_gateway(&mut self, spec: &GatewaySpec) {
-        let Ok(gateway) = self.open_gateway() else {
-            return;
-        };
-        if let Err(error) = gateway.prepare(spec).await {
-            warn!(%error, "cannot prepare the gateway; replies may be lost until it is complete");
-        }
-        self.gateway = Some(gateway);
-    }
-
     pub(super) async fn gateway_spec(
         &self,
         wanted: TableInputs<'_>,

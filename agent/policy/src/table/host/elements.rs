@@ -42,7 +42,7 @@ struct HostElements<'a> {
 
 impl HostElements<'_> {
     fn class(&mut self, owner: &Owner, passage: Passage) -> u32 {
-        let guard = owner.container.guard_of(owner.interface);
+        let guard = &owner.container.guard;
         if passage == Passage::FromHost && owner.awaits_ports && guard.filters(Direction::From) {
             return CLOSED;
         }

@@ -100,7 +100,7 @@ impl Site<'_> {
         }
     }
 
-    /// Call it last: managers of an earlier version may give a container's port to a service, which must not take it.
+    /// Call it last: old data may give a container's port to a service too, which must not take it.
     pub(super) fn add_host_ports(&self, all: &mut Published) {
         let host_ports = host_ports::services(self.index, self.here, self.legs);
         let reserved = host_ports

@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::ServiceChange;
-use crate::protocol::ENCRYPTED_PORTS;
+use crate::replay::ENCRYPTED_PORTS;
 use crate::rows::EncryptionStage::{self, Complete, Pending, Switching};
 
 /// Returns a cluster with the plain network 1, the encrypted network 2, and a published service on one of them.

@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::EncryptionChange::{self, Begin, Cancel, Mode};
-use crate::protocol::SITES;
+use crate::replay::SITES;
 use crate::rows::EncryptionMode::{Always, Auto, Never};
 use crate::rows::EncryptionStage::{self, Complete, Pending, Switching};
 use crate::rows::{EncryptionObstacle, EncryptionReadiness};

@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::{ServiceChange, SubnetSpec};
-use crate::protocol::FLOATING_IPS;
+use crate::replay::FLOATING_IPS;
 use crate::rows::{Driver, FloatingIp, NodeLinks, PublishedPort};
 
 const ADDRESS: &str = "198.18.0.100";

@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::{NetworkChange, SubnetSpec};
-use crate::protocol::GROWING_NETWORKS;
+use crate::replay::GROWING_NETWORKS;
 use crate::rows::Route;
 
 fn with_subnet(number: u8, cidr: &str) -> NetworkSpec {
@@ -52,7 +52,7 @@ fn assigned_network_doubles_before_it_is_full() {
 #[test]
 fn growth_avoids_the_low_part_of_the_pool() {
     let mut pair = ReplicatedState::cluster();
-    pair.upgrade(crate::protocol::REMOTE_GROWTH);
+    pair.upgrade(crate::replay::REMOTE_GROWTH);
     pair.network(network_spec(1, "app"));
     assert_eq!(
         fill(&mut pair, 1, 400),

@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::{HostSpec, NodeChange};
-use crate::protocol::POD_NETWORKS;
+use crate::replay::POD_NETWORKS;
 use crate::rows::{Attachment, Driver, EndpointKind};
 
 /// Returns the host's own namespace during one boot.

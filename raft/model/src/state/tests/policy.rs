@@ -1,5 +1,5 @@
 use super::*;
-use crate::protocol::POLICIES;
+use crate::replay::POLICIES;
 use crate::rows::Policy;
 
 fn put(row: Policy) -> Command {

@@ -220,7 +220,7 @@ fn number_of_ports_is_limited() {
     );
 
     let mut pair = cluster();
-    pair.upgrade(crate::protocol::PORT_RANGES);
+    pair.upgrade(crate::protocol::Feature::PortRanges.protocol());
     let (_, message) = pair.refused(create(1, &range(17_001)));
     assert_eq!(
         message,

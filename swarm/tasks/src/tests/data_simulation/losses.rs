@@ -79,8 +79,7 @@ impl Simulation {
 
     pub(super) fn accept(&mut self, host: u8, name: &str) {
         let machine = self.machines.get_mut(&host).unwrap();
-        if self.protection != Protection::NamesOnly
-            && let Some(node) = machine.node
+        if let Some(node) = machine.node
             && self.world.accept(name, Some(node.bytes()[1])).is_ok()
         {
             let newest = self.newest.entry(name.to_owned()).or_default();

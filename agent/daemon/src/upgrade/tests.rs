@@ -1,0 +1,96 @@
+use weft_model::command::NodeSpec;
+use weft_model::state::State;
+use weft_model::state::testing::{init_cluster, node_id, node_spec, proposal};
+use weft_model::{EncryptionStage, NodeStatus, Role};
+
+use super::*;
+
+/// Four nodes of an old release. The last one has this address.
+fn old_cluster(protocol: u16, address: &str) -> State {
+    let mut state = State::new();
+    let mut init = init_cluster();
+    init.cluster.protocol = protocol;
+    init.node.protocol = protocol;
+    apply(&mut state, Command::Init(Box::new(init)));
+    for number in 2..=4 {
+        let mut spec = NodeSpec {
+            protocol,
+            ..node_spec(number, Role::Worker)
+        };
+        if number == 4 {
+            spec.data_path_addr = address.parse().unwrap();
+        }
+        apply(&mut state, Command::AddNode(Box::new(spec)));
+    }
+    state
+}
+
+fn apply(state: &mut State, command: Command) {
+    let index = state.view().revision + 1;
+    state.apply(index, &proposal(index, command)).0.unwrap();
+}
+
+fn report(state: &mut State, number: u8) {
+    let report = version_report(state.view(), node_id(number)).unwrap();
+    apply(state, report);
+    assert_eq!(version_report(state.view(), node_id(number)), None);
+}
+
+fn lose(state: &mut State, number: u8) {
+    let verdicts = vec![(node_id(number), NodeStatus::Down)];
+    apply(state, Command::SetNodeStatus(verdicts));
+}
+
+/// Each leader takes only one step, as if it were killed then.
+fn lead(state: &mut State) {
+    for _ in 0..20 {
+        let Some(step) = leader_steps(state.view()).into_iter().next() else {
+            return;
+        };
+        apply(state, step);
+    }
+    panic!("the upgrade does not end");
+}
+
+#[test]
+fn only_running_nodes_are_awaited() {
+    for protocol in [8, 11, 12, 13] {
+        let mut state = old_cluster(protocol, "198.18.0.4");
+        report(&mut state, 1);
+        lose(&mut state, 3);
+        lose(&mut state, 4);
+        assert_eq!(leader_steps(state.view()), []);
+
+        report(&mut state, 2);
+        lead(&mut state);
+        let view = state.view();
+        assert_eq!(view.cluster.as_ref().unwrap().protocol, OLDEST_PEER);
+        assert!(view.nodes.values().all(|node| node.site.number.is_some()));
+        assert_eq!(view.encryption().mode, Some(EncryptionMode::Auto));
+        assert_eq!(view.encryption().stage, None);
+
+        report(&mut state, 3);
+        report(&mut state, 4);
+        let reached = state.view().cluster.as_ref().unwrap().protocol;
+        assert_eq!(reached, codec::NEWEST_VERSION);
+    }
+}
+
+#[test]
+fn public_addresses_begin_with_the_test_of_esp() {
+    let mut state = old_cluster(13, "192.0.2.4");
+    (1..=4).for_each(|number| report(&mut state, number));
+    lead(&mut state);
+    let encryption = state.view().encryption();
+    assert!(encryption.is_wanted);
+    assert_eq!(encryption.stage, Some(EncryptionStage::Pending));
+}
+
+#[test]
+fn choice_of_the_operator_stays() {
+    let mut state = old_cluster(14, "192.0.2.4");
+    let never = EncryptionChange::Mode(EncryptionMode::Never);
+    apply(&mut state, Command::SetEncryption(never));
+    lead(&mut state);
+    assert_eq!(state.view().encryption().mode, Some(EncryptionMode::Never));
+}
