@@ -106,10 +106,6 @@ fn dispatch(cli: Cli, agent: Agent) -> Result<ExitCode, CliError> {
         Verb::Lab(command) => verbs::lab::run(command),
         Verb::Cni => weft_runtimes::cni::run(&client(cli.socket)),
         Verb::Netavark(command) => weft_runtimes::netavark::run(&client(cli.socket), &command),
-        Verb::Internal(InternalCommand::Host) => {
-            block_on(doctor::report(&mut io::stdout()))??;
-            Ok(ExitCode::SUCCESS)
-        }
         Verb::Internal(InternalCommand::Container { args }) => {
             weft_runtimes::container::internal(args)
         }

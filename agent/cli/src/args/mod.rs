@@ -332,8 +332,6 @@ pub struct FormatArg {
 /// Helper processes with internal command lines.
 #[derive(Debug, Subcommand)]
 pub enum InternalCommand {
-    /// Describes this host for `weft bootstrap` and `weft upgrade` of release 0.2.0.
-    Host,
     /// Performs the steps of `weft bootstrap` and `weft upgrade` on this host.
     Serve {
         /// Prefix of the answers.

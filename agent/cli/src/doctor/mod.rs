@@ -26,7 +26,7 @@ use weft_host::ports::DATA_PATH_PORT;
 
 use crate::args::Format;
 
-pub(crate) use self::report::{HostReport, report};
+pub(crate) use self::report::HostReport;
 pub(crate) use self::survey::{PortSurvey, Survey};
 
 /// Time in which a network that is being programmed, or an agent that restarts, may still begin to work.

@@ -1,26 +1,23 @@
 //! A host as seen by the operator's machine, which examines it over `ssh`.
 
-use std::io::Write;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use weft_api::client::Client;
-use weft_api::exit::CliError;
-use weft_api::types::{Cause, Finding, Severity};
+use weft_api::types::{Finding, Severity};
 use weft_api::types::{Node, Role, Status};
 use weft_host::checks::{self, Facts};
 use weft_host::config::Config;
 use weft_host::facts::now_ms;
-use weft_host::ports::DATA_PATH_PORT;
 use weft_overlay::host::is_own_link;
 
 use super::installation::{Installation, Silence};
 use super::{installation_checks, read};
-use crate::install::{self, Installed, Program, layout, settings};
+use crate::install::{self, Installed, Program, layout};
 
-/// A host, in relation to the program that is to be installed. Release 0.2.0 reads the fields up to `findings`.
+/// A host, in relation to the program that is to be installed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HostReport {
     /// Version of that program.
@@ -52,7 +49,7 @@ pub(crate) struct HostReport {
     pub(crate) routes: Vec<IpNet>,
     /// The address at which `ssh` has reached it.
     pub(crate) ssh_address: Option<IpAddr>,
-    /// The data-path port of its cluster. Agents before 0.3.0 report it only if they have a peer.
+    /// The data-path port of its cluster.
     pub(crate) data_path_port: Option<u16>,
     /// The socket for Docker's command line, unless Docker is disabled.
     pub(crate) swarm_socket: Option<PathBuf>,
@@ -65,7 +62,6 @@ impl HostReport {
         let status = facts.status.as_ref();
         let agent = status.map(|status| status.pid);
         let installed = Installed::read(config, agent);
-        let tested = facts.diagnosis.tunnels.first().map(|tunnel| tunnel.port);
         let usable = facts.host.addresses.iter();
         let usable =
             usable.filter(|found| found.global && found.stable && !is_own_link(&found.ifname));
@@ -91,7 +87,7 @@ impl HostReport {
                 .collect(),
             routes: facts.host.routes.clone(),
             ssh_address: None,
-            data_path_port: status.and_then(|status| status.data_path_port).or(tested),
+            data_path_port: status.and_then(|status| status.data_path_port),
             swarm_socket: config.docker.enabled.then(|| config.swarm_socket()),
             // Last, because the reader compares it with its own clock on arrival.
             now_ms: now_ms(),
@@ -126,19 +122,12 @@ impl HostReport {
 
 fn findings(facts: &Facts, installation: &Installation, is_member: bool) -> Vec<Finding> {
     let mut findings = checks::local(facts);
-    // An upgrade is undone if an error appears, and agents up to 0.4.0 did not report these under such a check.
-    for finding in &mut findings {
-        if [Cause::Offload, Cause::Store].contains(&finding.cause) {
-            finding.severity = Severity::Warning;
-        }
-    }
     findings.extend(installation_checks::examine(installation));
     findings.sort();
     if facts.status.is_some() || installation.agent != Silence::Stopped {
         return findings;
     }
     findings.retain(|finding| finding.check != "agent");
-    // As an error, this also keeps `weft bootstrap` of 0.2.0 from taking the host for a new one.
     findings.extend(is_member.then(|| {
         let remedy = if installation.has_unit {
             "run 'systemctl enable --now weft' on this host"
@@ -149,13 +138,4 @@ fn findings(facts: &Facts, installation: &Installation, is_member: bool) -> Vec<
         Finding::new(Severity::Error, "agent", message, remedy)
     }));
     findings
-}
-
-/// Prints the report as JSON, for `weft bootstrap` and `weft upgrade` of release 0.2.0.
-pub(crate) async fn report(out: &mut dyn Write) -> Result<(), CliError> {
-    let (config, program) = (settings::config()?, Program::this()?);
-    let report = HostReport::read(&config, &program, Some(DATA_PATH_PORT)).await;
-    let text = serde_json::to_string(&report);
-    let text = text.map_err(|error| CliError::failed(error.to_string()))?;
-    Ok(writeln!(out, "{text}")?)
 }

@@ -262,7 +262,7 @@ pub(super) fn warning(hosts: &[Candidate<'_>], addresses: &[Option<IpAddr>]) -> 
             Severity::Warning,
             "address",
             format!("the cluster uses public addresses ({public}), where unencrypted networks can be read and forged"),
-            "run 'weft encryption always' on a manager, with weft 0.5.0 or later on all hosts",
+            "run 'weft encryption always' on a manager",
         )
     })
 }

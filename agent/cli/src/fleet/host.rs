@@ -14,7 +14,6 @@ use weft_host::facts::now_ms;
 
 use super::problems::problem;
 use super::ssh::LOCALHOST;
-use super::step::Explained;
 use super::step::Step;
 use super::transport::{Connection, Transport};
 use super::verify::{self, Expected};
@@ -162,10 +161,10 @@ impl<'a> Host<'a> {
     /// Installs the package and starts its agent, which `protocol` limits.
     pub(super) async fn install(&self, protocol: Option<u16>) -> Result<(), String> {
         self.state.replace(HostState::Changing);
-        let warnings: Vec<Explained> = self.perform(&self.installation(protocol)).await?;
+        let warnings: Vec<Advice> = self.perform(&self.installation(protocol)).await?;
         self.warnings
             .borrow_mut()
-            .extend(warnings.into_iter().map(Advice::from).map(|it| {
+            .extend(warnings.into_iter().map(|it| {
                 Finding::new(Severity::Warning, "install", it.reason, it.remedy).of(&self.name)
             }));
         Ok(())

@@ -13,14 +13,14 @@ use super::plan::{self, Action, Candidate};
 use super::request::Request;
 use super::step::Step;
 use super::topology::Paths;
-use super::{addresses, floating, reach};
+use super::{addresses, floating, reach, rolling};
 
 /// What the command is about to do.
 pub(super) struct Layout<'a> {
     pub(super) tasks: Vec<Task<'a>>,
     pub(super) network: ClusterSettings,
     pub(super) paths: Vec<NodePath>,
-    /// A warning about public addresses in a cluster of an earlier release.
+    /// A warning about public addresses in a cluster whose leader has yet to upgrade its data.
     pub(super) public: Option<Finding>,
 }
 
@@ -30,6 +30,12 @@ pub(super) async fn make<'a>(
     hosts: &'a [Host<'a>],
 ) -> Result<Layout<'a>, Vec<Finding>> {
     let candidates = Vec::from_iter(hosts.iter().map(candidate));
+    if let Some(outdated) = hosts
+        .iter()
+        .find_map(|host| rolling::outdated(&host.before))
+    {
+        return Err(vec![outdated]);
+    }
     let mut problems = Vec::new();
     let mut actions = collect(plan::plan(&candidates, request), &mut problems);
     // A host with a problem may not answer, which is no fault of a path.

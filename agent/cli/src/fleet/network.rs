@@ -17,7 +17,7 @@ use crate::doctor::{PortSurvey, Survey};
 /// Settings of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClusterSettings {
-    /// `None` if an older agent does not report it.
+    /// `None` if the cluster's agent does not report it.
     pub(super) port: Option<u16>,
     /// Empty for the default, and for an existing cluster.
     pub(super) pools: Vec<Ipv4Net>,

@@ -1,6 +1,6 @@
 # Receives the package in a temporary directory, and lets its program serve the connection as root. Leaves nothing
-# behind. The caller sets mark, package_bytes, tool_bytes and is_deb, and waits for each `send` before it sends a file.
-: "${mark:?}" "${package_bytes:?}" "${tool_bytes:?}" "${is_deb:?}"
+# behind. The caller sets mark, package_bytes and is_deb, and waits for `send` before it sends the package.
+: "${mark:?}" "${package_bytes:?}" "${is_deb:?}"
 say() { printf '\n%s %s\n' "$mark" "$1"; }
 fail() {
   say "failed $1"
@@ -14,7 +14,7 @@ receive() {
 }
 clean() {
   [ -n "$dir" ] || return 0
-  rm -f "$dir/package" "$dir/weft" "$dir/tool"
+  rm -f "$dir/package" "$dir/weft"
   rmdir "$dir"
   dir=
 }
@@ -58,13 +58,6 @@ if ! version=$("$dir/weft" --version </dev/null); then
   fail program
 fi
 [ "${version%% *}" = weft ] || fail foreign
-tool=weft
-# Programs before 0.3.0 cannot serve.
-if ! "$dir/weft" internal serve --help >/dev/null 2>&1; then
-  tool=tool
-  receive tool "$tool_bytes"
-  chmod 700 "$dir/tool"
-  "$dir/tool" --version >/dev/null || fail tool
-fi
+"$dir/weft" internal serve --help >/dev/null 2>&1 || fail outdated
 umask 022
-$sudo "$dir/$tool" internal serve "$mark" "$dir" "${SSH_CONNECTION:-}"
+$sudo "$dir/weft" internal serve "$mark" "$dir" "${SSH_CONNECTION:-}"

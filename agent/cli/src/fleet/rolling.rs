@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use weft_api::types::{Finding, Severity};
 use weft_api::types::{Node, Status};
+use weft_model::cause::some_of;
+use weft_model::protocol::{OLDEST_PEER, OLDEST_PEER_RELEASE, UPGRADE_STEP};
 
 use super::plan::missing_managers;
 use super::problems::problem;
@@ -38,6 +40,33 @@ pub(super) fn limit(reports: &[&HostReport]) -> Option<u16> {
         .iter()
         .any(|node| node.protocol < first.protocol);
     (oldest < first.protocol && !stays).then_some(oldest)
+}
+
+/// Whether the package replaces agents that have exceptions for old objects.
+pub(super) fn changes_rules(reports: &[&HostReport]) -> bool {
+    reports.iter().any(|report| {
+        let has_exceptions = report
+            .own_node()
+            .is_some_and(|node| node.protocol == OLDEST_PEER);
+        has_exceptions && !report.is_current && report.protocol > OLDEST_PEER
+    })
+}
+
+/// Refuses a cluster in which a new agent would only wait.
+pub(super) fn outdated(report: &HostReport) -> Option<Finding> {
+    let old = report
+        .nodes
+        .iter()
+        .filter(|node| node.protocol < OLDEST_PEER);
+    let names: BTreeSet<&String> = old.map(|node| &node.name).collect();
+    if names.is_empty() {
+        return None;
+    }
+    let message = format!(
+        "the agent of {} is older than weft {OLDEST_PEER_RELEASE}",
+        some_of(&names)
+    );
+    Some(problem("protocol", message, UPGRADE_STEP))
 }
 
 /// Returns the nodes of the cluster that are not among the hosts.
@@ -156,11 +185,11 @@ mod tests {
         let ids = ["n1", "n2", "n3"];
         let mut reports: Vec<HostReport> = ids.iter().map(|id| member(id, &ids)).collect();
         for report in &mut reports {
-            report.protocol = 12;
+            report.protocol = 15;
             let status = report.status.as_mut().unwrap();
             status.leader = Some("n1".into());
             for node in &mut report.nodes {
-                node.protocol = 11;
+                node.protocol = 14;
             }
         }
         reports[2].status.as_mut().unwrap().role = Some(Role::Worker);
@@ -182,10 +211,22 @@ mod tests {
     #[test]
     fn new_protocol_waits_for_all_listed_hosts() {
         let mut reports = cluster();
-        assert_eq!(limit(&all(&reports)), Some(11));
+        assert_eq!(limit(&all(&reports)), Some(14));
         assert_eq!(limit(&all(&reports[..2])), None);
-        reports[0].protocol = 11;
+        reports[0].protocol = 14;
         assert_eq!(limit(&all(&reports)), None);
+    }
+
+    #[test]
+    fn agents_before_the_previous_release_are_refused() {
+        let mut reports = cluster();
+        assert_eq!(outdated(&reports[0]), None);
+        assert!(changes_rules(&all(&reports)));
+        reports[0].nodes[1].protocol = 13;
+        reports[0].nodes[1].name = "h2".into();
+        let refusal = outdated(&reports[0]).unwrap();
+        assert_eq!(refusal.message, "the agent of h2 is older than weft 0.5.0");
+        assert!(refusal.remedy.contains("reboot each host"));
     }
 
     #[test]
@@ -226,7 +267,7 @@ mod tests {
         let mut reports = cluster();
         assert_eq!(checks(&reports, false), []);
         assert_eq!(checks(&reports, true).len(), 3);
-        reports[1].protocol = 10;
+        reports[1].protocol = 13;
         reports[2] = report();
         let expected = [(1, "protocol".to_owned()), (2, "agent".to_owned())];
         assert_eq!(checks(&reports, false), expected);

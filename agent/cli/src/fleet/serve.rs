@@ -18,9 +18,11 @@ use weft_api::types::{
 };
 use weft_host::config::Config;
 use weft_raft::control::DataDir;
+use weft_raft::control::state_of_backup;
 
 use super::beacon::{Beacon, BeaconSpec};
-use super::step::{Answer, Explained, LINE_MAX, READY, SILENCE, Step};
+use super::rule_changes::RuleChanges;
+use super::step::{Answer, LINE_MAX, READY, SILENCE, Step};
 use super::{RETRY, VERIFY, floating};
 use crate::args::MigrateArgs;
 use crate::doctor::{HostReport, Survey};
@@ -47,7 +49,6 @@ pub(crate) fn serve(mark: &str, dir: &Path, ssh: &str) -> Result<ExitCode, CliEr
         beacon: None,
         stage: Stage::Unverified,
         unlock_key: None,
-        explains: false,
     };
     // The predecessor of a lost connection may still be undoing its changes.
     drop(InstallLock::acquire()?);
@@ -119,8 +120,6 @@ struct Server {
     change: Option<(Change, InstallLock)>,
     stage: Stage,
     beacon: Option<Beacon>,
-    /// Whether the command reads causes and separate remedies.
-    explains: bool,
     /// The key that this manager needs after a restart. It never leaves the host.
     unlock_key: Option<String>,
 }
@@ -160,15 +159,12 @@ impl Server {
                 agents,
             } => return json(&self.beacon(beacon).await.probe(&addresses, &agents).await),
             Step::Install {
-                replaces,
-                protocol,
-                explains,
+                replaces, protocol, ..
             } => {
-                self.explains = explains;
-                let warnings = self.install(replaces, protocol).await?.into_iter();
-                return json(&Vec::from_iter(warnings.map(|it| self.explained(it))));
+                return json(&self.install(replaces, protocol).await?);
             }
             Step::Token(role) => return json(&self.client.token(role, false).await?),
+            Step::PreviewUpgrade => return json(&self.rule_changes().await?),
             Step::Migrate => return self.migrate().await,
             Step::SurveyTasks => return json(&migrate::survey(&self.config).await),
             Step::PreviewMigration(hosts) => {
@@ -225,6 +221,14 @@ impl Server {
         outcome(&out, moved.err())
     }
 
+    /// The running agent's API does not show the age of objects, but its backup does. That never leaves the host.
+    async fn rule_changes(&self) -> Result<RuleChanges, CliError> {
+        let backup = self.client.backup().await?;
+        let state =
+            state_of_backup(&backup.bytes).map_err(|error| CliError::failed(error.to_string()))?;
+        Ok(RuleChanges::of(state.view(), state.workloads()))
+    }
+
     async fn promote(&self, node: &str) -> Result<(), CliError> {
         let request = NodeUpdateRequest {
             role: Some(Role::Manager),
@@ -233,17 +237,9 @@ impl Server {
         self.client.node_update(node, &request).await.map(drop)
     }
 
-    fn explained(&self, advice: Advice) -> Explained {
-        if self.explains {
-            Explained::Advice(advice)
-        } else {
-            Explained::Message(advice.to_string())
-        }
-    }
-
     async fn join(&mut self, request: &JoinRequest) -> Result<Value, CliError> {
         match self.client.join(request).await {
-            Err(CliError::Api(error)) if self.explains => {
+            Err(CliError::Api(error)) => {
                 return json(&Advice::new(error.cause, error.message, ""));
             }
             joined => joined?,
@@ -346,8 +342,9 @@ impl Server {
         while !self.unlock().await && Instant::now() < deadline {
             sleep(RETRY).await;
         }
-        self.change
-            .map_or(Ok(()), |(change, _lock)| change.commit())?;
+        if let Some((change, _lock)) = self.change {
+            change.commit();
+        }
         reverted
     }
 }

@@ -1,6 +1,5 @@
 //! Connects to hosts with the operator's `ssh`, once each. The login shell sees only the command `sh`.
 
-use std::fs;
 use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::process::{ExitCode, Stdio};
@@ -14,6 +13,7 @@ use tokio::process::Command;
 use tokio::sync::Semaphore;
 use weft_api::exit::CliError;
 use weft_api::types::Finding;
+use weft_model::protocol::OLDEST_PEER_RELEASE;
 
 use super::package::Package;
 use super::problems::problem;
@@ -95,27 +95,17 @@ impl Ssh {
 
     /// Runs [`PREPARE`] until the package's program responds.
     async fn prepare(&self, shell: &mut Shell, mark: &str) -> Result<(), Finding> {
-        let tool_bytes = fs::metadata(THIS_PROGRAM).map_or(0, |file| file.len());
         let (package_bytes, is_deb) = (self.package.len(), self.is_deb);
         // In braces, so that the shell reads all of it first, and nothing runs if a part is missing.
         let script = format!(
-            "{{\nmark={mark} package_bytes={package_bytes} tool_bytes={tool_bytes} is_deb={is_deb}\n{PREPARE}exit\n}}\n"
+            "{{\nmark={mark} package_bytes={package_bytes} is_deb={is_deb}\n{PREPARE}exit\n}}\n"
         );
         shell.send(script.into_bytes()).await;
-        // Each file is sent at most once.
-        for _ in 0..3 {
+        // The package is sent at most once.
+        for _ in 0..2 {
             let answer = shell.answer(TRANSFER).await;
             match &*answer.map_err(|reason| unprepared("", &reason))? {
                 "send package" => shell.send(self.package.clone()).await,
-                "send tool" => {
-                    let tool = Package::read(None);
-                    shell
-                        .send(
-                            tool.map_err(|error| unprepared("tool", &error.to_string()))?
-                                .bytes,
-                        )
-                        .await;
-                }
                 READY => {
                     shell.keep_alive().await;
                     shell.forget_remarks();
@@ -249,12 +239,10 @@ fn unprepared(stage: &str, said: &str) -> Finding {
             "the package's program is not weft".to_owned(),
             "use a package of weft",
         ),
-        "tool" => (
+        "outdated" => (
             "program",
-            format!(
-                "the package is older than 0.3.0, and this program cannot install it on this host: {said}"
-            ),
-            "run this command with a program of the package's version",
+            format!("the package is older than weft {OLDEST_PEER_RELEASE}"),
+            "use a package of this release",
         ),
         _ => (
             "ssh",

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use weft_api::types::{Advice, Cause, InitRequest, JoinRequest, Role};
+use weft_api::types::{InitRequest, JoinRequest, Role};
 use weft_migrate::TaskContainers;
 
 use super::beacon::BeaconSpec;
@@ -24,24 +24,6 @@ pub(super) const LINE_MAX: usize = 16 << 20;
 
 /// A step's value, or why it has failed.
 pub(super) type Answer = Result<Value, String>;
-
-/// A warning or a failure.
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-pub(super) enum Explained {
-    Advice(Advice),
-    /// The form of releases up to 0.3.0.
-    Message(String),
-}
-
-impl From<Explained> for Advice {
-    fn from(explained: Explained) -> Self {
-        match explained {
-            Explained::Advice(advice) => advice,
-            Explained::Message(message) => Self::of_message(Cause::Other, &message, None),
-        }
-    }
-}
 
 /// A request to a host. If the connection ends after `Install`, the host reverts it, unless `Init`, `Join` or `Keep`
 /// has succeeded.
@@ -63,8 +45,7 @@ pub(super) enum Step {
         replaces: Option<String>,
         /// Limits the agent to this protocol until `Activate`.
         protocol: Option<u16>,
-        /// Asks for [`Explained::Advice`] in the warnings, and in the value of a `Join` that fails.
-        #[serde(default)]
+        /// Always set: a package of 0.5.0 needs it to answer with causes and remedies.
         explains: bool,
     },
     Init(InitRequest),
@@ -90,6 +71,8 @@ pub(super) enum Step {
     SurveyTasks,
     /// Like `Migrate`, but only prints the plan, given the answers of all hosts to `SurveyTasks`.
     PreviewMigration(Vec<(String, TaskContainers)>),
+    /// Returns the [`RuleChanges`](super::rule_changes::RuleChanges) of the cluster, on a manager.
+    PreviewUpgrade,
     /// Returns an [`AddressSurvey`](super::floating::AddressSurvey).
     SurveyAddress(IpAddr),
     /// Creates a floating IP unless it exists. Returns its [`FloatingIp`](weft_api::types::FloatingIp).

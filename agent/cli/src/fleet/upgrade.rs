@@ -11,10 +11,11 @@ use weft_api::types::{Node, NodeStatus};
 
 use super::host::{Host, HostState};
 use super::package::Package;
+use super::rule_changes::RuleChanges;
 use super::ssh::{LOCALHOST, Ssh};
 use super::step::Step;
 use super::verify::Expected;
-use super::{RETRY, VERIFY, Work, problems, rolling};
+use super::{RETRY, VERIFY, Work, esp_port, problems, rolling};
 use crate::args::UpgradeArgs;
 use crate::doctor::HostReport;
 use crate::signals::Signals;
@@ -80,12 +81,19 @@ impl Work for Upgrade {
 
     async fn perform(&self, hosts: &[Host<'_>], out: &mut dyn Write) -> Result<(), CliError> {
         let reports: Vec<&HostReport> = hosts.iter().map(|host| &host.before).collect();
+        // The reports of such agents are incomplete, so other problems would mislead.
+        if let Some(outdated) = reports.iter().find_map(|report| rolling::outdated(report)) {
+            return Err(problems::refuse(&[outdated], out));
+        }
         let found = rolling::problems(&reports, *self).into_iter();
         let found: Vec<Finding> = found
             .map(|(index, problem)| problem.of(&hosts[index].name))
             .collect();
         if !found.is_empty() {
             return Err(problems::refuse(&found, out));
+        }
+        if rolling::changes_rules(&reports) {
+            announce_rule_changes(hosts, out).await?;
         }
         let order = rolling::order(&reports).into_iter();
         let order: Vec<&Host<'_>> = order.map(|index| &hosts[index]).collect();
@@ -159,6 +167,31 @@ impl Upgrade {
             sleep(RETRY).await;
         }
     }
+}
+
+/// Lists the objects that will behave differently. Refuses if their encryption would lack its port.
+async fn announce_rule_changes(hosts: &[Host<'_>], out: &mut dyn Write) -> Result<(), CliError> {
+    let Some(manager) = hosts.iter().find(|host| host.before.is_manager()) else {
+        let hint =
+            "To see which old objects the upgrade will change, name a manager too, with --dry-run.";
+        return Ok(writeln!(out, "{hint}\n")?);
+    };
+    let changes: RuleChanges = match manager.perform(&Step::PreviewUpgrade).await {
+        Ok(changes) => changes,
+        Err(reason) => {
+            let message = format!("cannot read the cluster's objects: {reason}");
+            let unread = manager.problem("agent", message, "run 'weft doctor' on this host");
+            return Err(problems::refuse(&[unread], out));
+        }
+    };
+    problems::write("AFTER THE UPGRADE", &changes.findings(), out)?;
+    if changes.needs_esp {
+        let found = esp_port::problems(hosts, changes.port_holder.as_ref()).await;
+        if !found.is_empty() {
+            return Err(problems::refuse(&found, out));
+        }
+    }
+    Ok(())
 }
 
 async fn change(host: &Host<'_>, limit: Option<u16>) -> Result<(), Vec<Finding>> {

@@ -11,11 +11,11 @@ use weft_host::config::{Config, DEFAULT_FILE};
 use weft_raft::control::DataDir;
 
 use super::journal::Journal;
-use super::layout::{self, FORMER_SETTINGS, LIMIT, MODULES, SUDO_LINK, UNIT, previous};
+use super::layout::{self, LIMIT, MODULES, SUDO_LINK, UNIT, previous};
 use super::program::{THIS_PROGRAM, executable};
 use super::service::{self, Service};
 use super::unit::{self, UnitKind};
-use super::{Program, changing, deb, files, former_settings, modules, purge, run};
+use super::{Program, changing, deb, files, modules, purge, run};
 
 const CONFIG_TEXT: &str = include_str!("../../../../deploy/config/weft.toml");
 /// Lets the administrator forbid packages to start services (Debian Policy 9.3.3).
@@ -83,21 +83,17 @@ impl Change {
             }
         }
         match &program.deb {
-            Some(package) => self.install_deb(package, program),
+            Some(package) => self.install_deb(package),
             None => self.install_files(program),
         }
     }
 
-    fn install_deb(&mut self, package: &Path, program: &Program) -> Result<(), CliError> {
+    fn install_deb(&mut self, package: &Path) -> Result<(), CliError> {
         let config = Path::new(DEFAULT_FILE);
         self.journal.save(config)?;
         self.journal
             .save(&config.with_added_extension("dpkg-dist"))?;
-        self.deb = Some(deb::Undo::prepare(
-            package,
-            program.protocol,
-            self.before.pid,
-        )?);
+        self.deb = Some(deb::Undo::prepare(package, self.before.pid)?);
         deb::install(package).inspect_err(|error| {
             if deb::is_locked(error) {
                 self.deb = None;
@@ -239,12 +235,8 @@ impl Change {
     }
 
     /// Keeps the installation.
-    pub(crate) fn commit(self) -> Result<(), CliError> {
+    pub(crate) fn commit(self) {
         self.journal.commit();
-        let settings = Path::new(FORMER_SETTINGS);
-        former_settings::remove(settings)
-            .map(drop)
-            .map_err(changing(settings))
     }
 
     /// Returns to the state at [`Self::begin`]. The caller must make sure that the host has not joined a cluster.

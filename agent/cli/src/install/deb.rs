@@ -8,17 +8,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use weft_api::exit::CliError;
-use weft_host::config::{DEFAULT_DATA_DIR, DEFAULT_FILE};
 
-use super::layout::DROP_INS;
 use super::{changing, program, purge, run};
 
 const REPACK: &str = include_str!("repack.sh");
 /// How long to wait for another package manager, such as unattended-upgrades.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
 const LOCK_POLL: Duration = Duration::from_secs(1);
-/// First protocol of the packages whose purge deletes only weft's files.
-const CAREFUL_PURGE_FROM: u16 = 12;
 
 /// The way back to the state before an installation.
 #[derive(Debug)]
@@ -40,23 +36,10 @@ impl Drop for Repacked {
 }
 
 impl Undo {
-    /// Prepares the return from `package`, which has this protocol. `agent` is the running process.
-    pub(super) fn prepare(
-        package: &Path,
-        protocol: u16,
-        agent: Option<u32>,
-    ) -> Result<Self, CliError> {
-        let directories = [
-            DEFAULT_FILE.trim_end_matches("/weft.toml"),
-            DEFAULT_DATA_DIR,
-            DROP_INS[0],
-        ];
-        let has_files = directories.iter().any(|dir| Path::new(dir).exists());
+    /// Prepares the return from `package`. `agent` is the running process.
+    pub(super) fn prepare(package: &Path, agent: Option<u32>) -> Result<Self, CliError> {
         match &*state() {
             "config-files" => return Ok(Self::Remove),
-            "" | "not-installed" if has_files && protocol < CAREFUL_PURGE_FROM => {
-                return Ok(Self::Remove);
-            }
             "" | "not-installed" => return Ok(Self::Purge),
             _ => {}
         }

@@ -27,8 +27,6 @@ pub(super) const DROP_INS: [&str; 2] = [
 pub(super) const LIMIT: &str = "/run/systemd/system/weft.service.d/upgrade.conf";
 /// List of the kernel modules to load at boot. It takes precedence over the package's.
 pub(super) const MODULES: &str = "/etc/modules-load.d/weft.conf";
-/// Kernel settings that versions before 0.2.0 needed.
-pub(super) const FORMER_SETTINGS: &str = "/etc/sysctl.d/60-weft.conf";
 
 /// Returns the path of the program that `weft install` maintains.
 pub(super) fn program() -> &'static Path {

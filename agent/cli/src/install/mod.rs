@@ -7,7 +7,6 @@ mod agent_files;
 mod change;
 mod deb;
 mod files;
-mod former_settings;
 mod journal;
 pub(crate) mod layout;
 mod lock;
@@ -79,9 +78,9 @@ pub(crate) fn install(args: InstallArgs) -> Result<ExitCode, CliError> {
     let installed = change.install(&program, &config);
     let keeps = installed.is_ok() && !is_first;
     if let Err(error) = installed.and_then(|()| change.start(&program)) {
-        // Callers of earlier versions follow a failed start with `--revert`, which must not go back further.
+        // Scripts follow a failed start with `--revert`, which must not go back further.
         let outcome = if keeps {
-            change.commit()?;
+            change.commit();
             "`weft install --revert` restores the previous program".to_owned()
         } else if let Err(left) = change.revert() {
             format!("the host's previous state cannot be restored: {left}")
@@ -92,7 +91,7 @@ pub(crate) fn install(args: InstallArgs) -> Result<ExitCode, CliError> {
     }
     change.warnings.iter().for_each(|it| warn(&it.to_string()));
     let mut lines = change.done.clone();
-    change.commit()?;
+    change.commit();
     if lines.is_empty() {
         lines.push(format!(
             "weft {} is installed and running",

@@ -44,7 +44,7 @@ impl Program {
         let said = String::from_utf8_lossy(&said);
         let (version, protocol) = parse_version(&said).ok_or_else(|| {
             CliError::failed(format!(
-                "the package's program is `{}`; use weft 0.2.0 or later",
+                "the package's program is `{}`; use a package of this release",
                 said.lines().next().unwrap_or_default()
             ))
         })?;

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use weft_api::exit::CliError;
 use weft_base::terminal::warn;
 
-use super::layout::{self, FORMER_SETTINGS, MODULES, PACKAGED_PROGRAM, UNIT, previous};
-use super::{changing, former_settings, modules, purge, say, settings, unit};
+use super::layout::{self, MODULES, PACKAGED_PROGRAM, UNIT, previous};
+use super::{changing, modules, purge, say, settings, unit};
 
 /// Enables the unit of `weft install`.
 const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/weft.service";
@@ -43,7 +43,5 @@ pub(crate) fn replace_installation() -> Result<ExitCode, CliError> {
     let list = Path::new(MODULES);
     modules::remove(list).map_err(changing(list))?;
     modules::load();
-    let settings = Path::new(FORMER_SETTINGS);
-    former_settings::remove(settings).map_err(changing(settings))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -13,10 +13,10 @@ use weft_base::terminal::warn;
 use weft_host::config::{Config, DEFAULT_DATA_DIR, DEFAULT_FILE};
 use weft_raft::control::DataDir;
 
-use super::layout::{self, DROP_INS, FORMER_SETTINGS, MODULES, SUDO_LINK, UNIT, previous};
+use super::layout::{self, DROP_INS, MODULES, SUDO_LINK, UNIT, previous};
 use super::{
-    InstallLock, block_on, changing, files, former_settings, journal, modules, purge, remove, say,
-    service, settings, unit,
+    InstallLock, block_on, changing, files, journal, modules, purge, remove, say, service,
+    settings, unit,
 };
 use crate::Agent;
 use crate::args::UninstallArgs;
@@ -155,8 +155,7 @@ fn refusal(status: &Status, args: UninstallArgs) -> Option<String> {
 
 /// Removes weft's files by name, then the directories that have become empty.
 fn remove_files(config: &Config, program: &Path) -> Result<(), CliError> {
-    let (settings, unit) = (Path::new(FORMER_SETTINGS), Path::new(UNIT));
-    former_settings::remove(settings).map_err(changing(settings))?;
+    let unit = Path::new(UNIT);
     let list = Path::new(MODULES);
     modules::remove(list).map_err(changing(list))?;
     purge::forget(config)?;

@@ -7,8 +7,8 @@ use crate::args::{Cli, Verb};
 /// Report of a suitable host without weft.
 pub(in crate::fleet) fn report() -> HostReport {
     HostReport {
-        version: "0.2.0".into(),
-        protocol: 11,
+        version: "0.6.0".into(),
+        protocol: 15,
         addresses: vec!["192.0.2.1/24".parse().unwrap()],
         ..HostReport::default()
     }

@@ -177,6 +177,9 @@ impl Session {
             | Step::PreviewMigration(_) => {
                 return Err("no Swarm".to_owned());
             }
+            Step::PreviewUpgrade => {
+                return Ok(json!(crate::fleet::rule_changes::RuleChanges::default()));
+            }
             Step::Activate => return Ok(json!(std::mem::take(&mut disk.is_limited))),
             Step::Init(_) | Step::Join(_) if self.saved.is_none() || disk.role.is_some() => {
                 return Err("not installed, or a member".to_owned());
@@ -225,9 +228,9 @@ impl World {
                 data_path_addr: [10, 0, 0, index as u8 + 1].into(),
                 tunnel_alias: None,
                 protocol: if disk.program == Some(PACKAGE) && !disk.is_limited {
-                    12
+                    15
                 } else {
-                    11
+                    14
                 },
                 ..member(&id, &[&id]).nodes.remove(0)
             })
@@ -247,7 +250,7 @@ impl World {
                 .for_each(|node| node.is_self = node.id == id);
             found.status.as_mut().unwrap().role = Some(role);
         }
-        found.protocol = 12;
+        found.protocol = 15;
         found.addresses = vec![format!("10.0.0.{}/24", index + 1).parse().unwrap()];
         found.interfaces = vec![("eth0".to_owned(), found.addresses[0])];
         found.is_current = disk.program == Some(PACKAGE);
