@@ -13,7 +13,7 @@ BASIC = "basic"
 TIERS = {
     BASIC: "unit and kernel tests, and the main path of each network feature",
     "extended": "Docker, other runtimes, firewalls, failures, the web page and slow unit tests",
-    "upgrade": "managers of the previous release and of this version in one cluster",
+    "upgrade": "the programs and the data of releases, with this version",
     "topologies": "further kinds of NAT, changing addresses, congested links and refused joins",
     "repeats": "the longest random tests, and cluster cases again with and without the fast path",
 }

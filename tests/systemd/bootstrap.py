@@ -15,8 +15,6 @@ from ping import Ping
 WEFT = "target/release/weft"
 # Seconds for a cluster of three fresh hosts.
 QUICK = 30
-# Protocol of the cluster before the upgrade.
-OLD_PROTOCOL = 10
 # Without this file, an agent cannot start; other commands do not read it.
 NEEDED = b"/proc/sys/kernel/random/boot_id"
 CONFIGURATION = "/etc/weft/weft.toml"
@@ -133,7 +131,7 @@ def upgrade(weft):
     fresh = Fresh(weft, 3)
     desk, (h1, h2, h3) = fresh.desk, fresh.hosts
     for host in fresh.hosts:
-        host.write(CONFIGURATION, f"protocol = {OLD_PROTOCOL}\n")
+        host.write(CONFIGURATION, f"protocol = {package.EARLIER_PROTOCOL}\n")
     desk.sh(f"{WEFT} bootstrap root@h1 root@h2 root@h3")
     remove_protocol_limit(fresh.hosts)
     ping = start_traffic(h1, h2)
@@ -253,7 +251,7 @@ def remove_protocol_limit(machines):
 
 def require_new_protocol(host):
     protocols = {row["protocol"] for row in host.json("node ls")}
-    if len(protocols) != 1 or protocols.pop() <= OLD_PROTOCOL:
+    if len(protocols) != 1 or protocols.pop() <= package.EARLIER_PROTOCOL:
         raise Failure(f"the new protocol is not in use: {host.sh('weft node ls --format json')}")
 
 

@@ -165,7 +165,7 @@ def failed_upgrade(weft):
         raise Failure(f"only {failures} steps have failed")
     fresh.report(f"upgraded after {failures} failed steps")
 
-    h2.sh(f"printf '[Service]\\nEnvironment=WEFT_PROTOCOL=13\\n' | install -D /dev/stdin {LIMIT}")
+    h2.sh(f"printf '[Service]\\nEnvironment=WEFT_PROTOCOL=14\\n' | install -D /dev/stdin {LIMIT}")
     h2.sh("systemctl daemon-reload; systemctl restart weft")
     plant(h2, 2, FAIL)
     desk.refused(command, "cannot start the agent with the new protocol")

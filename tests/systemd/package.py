@@ -22,8 +22,6 @@ VOLATILE = re.compile(
 EARLIER = "WEFT_EARLIER"
 # Protocol of the previous release. Without its program, a limit makes this version speak it.
 EARLIER_PROTOCOL = 14
-# Kernel settings that installations before 0.2.0 had.
-FORMER_SETTINGS = "/etc/sysctl.d/60-weft.conf"
 # The lists of kernel modules of `weft install` and of the package.
 MODULES, PACKAGED_MODULES = "/etc/modules-load.d/weft.conf", "/usr/lib/modules-load.d/weft.conf"
 # Everything below /proc/sys/net except statistics and settings that change by themselves.
@@ -110,9 +108,6 @@ def package(weft):
     if "cannot" in said:
         raise Failure(said)
     host.sh(f"rm /usr/local/bin/weft {require_backup(host, said)}")
-    if EARLIER in os.environ:
-        # Release 0.1.0 has not recorded that it enabled forwarding, so it stays until a reboot.
-        host.sh("sysctl --quiet net.ipv4.ip_forward=0 net.ipv6.conf.all.forwarding=0")
     before.require(host, "purged")
     steps.done("purged")
 
@@ -140,10 +135,9 @@ def earlier_program(weft):
 
 
 def install_by_hand(host):
-    """Installs the files as the instructions of 0.1.0 said."""
-    host.write("/etc/weft/weft.toml", "# by hand\nprotocol = 8\n")
+    """Installs the files without `weft install`."""
+    host.write("/etc/weft/weft.toml", f"# by hand\nprotocol = {EARLIER_PROTOCOL}\n")
     host.write("/etc/systemd/system/weft.service", (REPOSITORY / "deploy/systemd/weft.service").read_text())
-    host.write(FORMER_SETTINGS, "net.core.rmem_max = 4194304\n")
     host.sh("install -m 755 /root/earlier /usr/local/bin/weft; systemctl enable --quiet --now weft")
 
 

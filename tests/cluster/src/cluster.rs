@@ -13,7 +13,9 @@ use weft_lab::{AgentStatus, Cable, Host, HostStatus, Lab, LabOptions};
 use weft_test_netns::tools;
 
 use crate::api::Api;
-use crate::weft::{on_host, weft_exe};
+use crate::weft::{
+    Release, release_exe, {on_host, weft_exe},
+};
 use crate::{eventually, fast_path};
 
 /// Number of labs that this process has created; makes their names unique.
@@ -99,6 +101,24 @@ impl Cluster {
         let host = self.host(host)?;
         host.start_agent()?;
         Ok(host.wait_ready(crate::PATIENCE)?)
+    }
+
+    /// Starts a host's agent from a release's program, which also becomes the host's command.
+    pub fn start_release(&self, host: usize, release: Release) -> Result<()> {
+        let program = release_exe(release)?;
+        let program = program.to_string_lossy();
+        self.sh(host, &["mount", "--bind", &program, "/run/weft-bin/weft"])?;
+        self.start_agent(host)?;
+        let running = self.api(host)?.status()?.version;
+        let wanted = self.sh(host, &[&program, "--version"])?;
+        ensure!(wanted.contains(&running), "h{host} runs {running}");
+        Ok(())
+    }
+
+    /// Replaces a host's running agent by that of another release.
+    pub fn change_release(&self, host: usize, release: Release) -> Result<()> {
+        self.host(host)?.stop_agent()?;
+        self.start_release(host, release)
     }
 
     /// Forms a cluster of the first `hosts` hosts, of which the first `managers` are managers.

@@ -48,9 +48,27 @@ pub fn weft_exe() -> Result<PathBuf> {
         .map_err(|error| anyhow!("{error:#}"))
 }
 
-/// Returns the previous release's program. The first call may build it.
-pub fn earlier_exe() -> Result<PathBuf> {
-    let output = Command::new(Path::new(WORKSPACE).join("tests/earlier")).output()?;
+/// The release of a program.
+#[derive(Clone, Copy, Debug)]
+pub enum Release {
+    /// This version.
+    Current,
+    /// The one whose agents work together with this version.
+    Previous,
+    /// The one before that, which creates old data.
+    Older,
+}
+
+/// Returns a release's program. The first call may build it.
+pub fn release_exe(release: Release) -> Result<PathBuf> {
+    let version = match release {
+        Release::Current => return weft_exe(),
+        Release::Previous => None,
+        Release::Older => Some("0.4.0"),
+    };
+    let output = Command::new(Path::new(WORKSPACE).join("tests/earlier"))
+        .args(version)
+        .output()?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "tests/earlier failed: {error}");
     Ok(String::from_utf8(output.stdout)?.trim_end().into())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use weft_cluster_tests::cluster::{Cluster, options};
+use weft_cluster_tests::cluster::Cluster;
 
 use crate::hosts::{self, Hosts};
 use crate::table::Table;
@@ -12,7 +12,6 @@ use crate::usage::{Group, Usage, WEFT};
 /// Time after which a new cluster is idle.
 const REST: Duration = Duration::from_secs(30);
 const SPAN: Duration = Duration::from_secs(30);
-const PROBING_HOSTS: usize = 25;
 
 /// Runs three managers and three workers of weft and of Swarm, with a container on each, and three members of etcd.
 pub(crate) fn idle(table: &mut Table) -> Result<()> {
@@ -53,37 +52,6 @@ pub(crate) fn idle(table: &mut Table) -> Result<()> {
     std::thread::sleep(REST);
     for (group, usage) in groups.iter().zip(Usage::rates(&hosts, &groups, SPAN)?) {
         tell(table, group.name, usage);
-    }
-    Ok(())
-}
-
-/// Subtracts a cluster of protocol 12, which has neither probes nor reports.
-pub(crate) fn probes(table: &mut Table) -> Result<()> {
-    let workers = Vec::from_iter(4..=PROBING_HOSTS);
-    let groups = [("worker", &workers[..]), ("manager", &[1, 2, 3])];
-    let groups = groups.map(|(name, hosts)| Group {
-        name,
-        hosts,
-        pattern: WEFT,
-    });
-    let networks = [("plain", ""), ("secret", "--encrypted")];
-    let measure = |agent_args: &[&str]| -> Result<Vec<Vec<Usage>>> {
-        let mut options = options(PROBING_HOSTS)?;
-        options.agent_args = agent_args.iter().map(|it| (*it).to_owned()).collect();
-        let cluster = Cluster::with(&options)?;
-        let stages = networks.iter().map(|(network, flags)| {
-            attach_all(&cluster, PROBING_HOSTS, network, flags)?;
-            std::thread::sleep(REST);
-            Usage::rates(&cluster, &groups, SPAN)
-        });
-        stages.collect()
-    };
-    let (with, without) = (measure(&[])?, measure(&["--protocol=12"])?);
-    for (stage, (network, _)) in networks.iter().enumerate() {
-        for (index, group) in groups.iter().enumerate() {
-            let name = format!("probes up to the network {network}, {}", group.name);
-            tell(table, &name, with[stage][index] - without[stage][index]);
-        }
     }
     Ok(())
 }

@@ -45,7 +45,6 @@ const SECTIONS: &[Section] = &[
     ("false-moves", floating::false_moves),
     ("alarms", alarms::alarms),
     ("broken-paths", broken_paths::broken_paths),
-    ("probes", idle::probes),
     ("idle", idle::idle),
     ("stack", stack::stack),
     ("memory", memory::memory),

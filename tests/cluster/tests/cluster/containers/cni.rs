@@ -6,14 +6,14 @@ use weft_cluster_tests::backend::Server;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::eventually;
 
-use super::cni_plugin::{Plugin, answers, before_upgrade, restart_with, with_workers};
+use super::cni_plugin::{Plugin, answers, with_workers};
 use super::run::{endpoints, with_web};
 
 cases![
     every_version_attaches_and_detaches,
     containers_are_replaced_and_collected,
     result_describes_the_namespace,
-    names_are_converted_until_upgrade,
+    names_keep_their_spelling,
     plugin_works_without_agent_or_leader,
     pods_keep_their_names,
 ];
@@ -320,8 +320,9 @@ fn pods_keep_their_names() -> Result<()> {
     resolves(&client, "db-0", &moved)
 }
 
-fn names_are_converted_until_upgrade() -> Result<()> {
-    let cluster = before_upgrade()?;
+fn names_keep_their_spelling() -> Result<()> {
+    let cluster = Cluster::up(1)?;
+    cluster.weft(1, "network create web")?;
     let attach = |id, args, name: &str| {
         let mut plugin = Plugin::new(&cluster, id, "1.0.0")?;
         plugin.args = args;
@@ -330,14 +331,6 @@ fn names_are_converted_until_upgrade() -> Result<()> {
         let endpoint = cluster.json(1, &format!("endpoint inspect {name}"))?;
         anyhow::Ok(json!([endpoint["name"], endpoint["aliases"]]))
     };
-    cluster.refused(1, "network create My_Net", 1, &["upgrade h1"])?;
-    let found = attach("k1", "K8S_POD_NAME=Shop_db", "shop-db")?;
-    ensure!(found == json!(["shop-db", ["db-example"]]), "{found}");
-
-    restart_with(&cluster, "")?;
-    eventually("the protocol is raised", || {
-        cluster.weft(1, "network create My_Net")
-    })?;
     let found = attach("k2", "K8S_POD_NAME=Shop_db", "shop_db")?;
     ensure!(found == json!(["Shop_db", ["DB.example"]]), "{found}");
     let found = attach("k3", "K8S_POD_NAME=my.app", "my-app")?;

@@ -15,22 +15,6 @@ pub(super) fn with_workers(hosts: usize) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Restarts h1's agent with a configuration.
-pub(super) fn restart_with(cluster: &Cluster, config: &str) -> Result<()> {
-    cluster.host(1)?.kill_agent()?;
-    cluster.sh(1, &["sh", "-c", "echo \"$0\" >/etc/weft/weft.toml", config])?;
-    cluster.start_agent(1)
-}
-
-/// Starts one host at the protocol of release 0.2.0, with the network `web`.
-pub(super) fn before_upgrade() -> Result<Cluster> {
-    let cluster = Cluster::unformed(1)?;
-    restart_with(&cluster, "protocol = 11")?;
-    cluster.weft(1, "init")?;
-    cluster.weft(1, "network create web")?;
-    Ok(cluster)
-}
-
 /// Waits until a server with this name answers a client on a host.
 pub(super) fn answers(
     cluster: &Cluster,

@@ -1,16 +1,14 @@
 //! Host ports of containers.
 
 use anyhow::{Result, ensure};
-use serde_json::json;
 use weft_cluster_tests::backend::Server;
 use weft_cluster_tests::eventually;
 
-use super::cni_plugin::{Plugin, answers, before_upgrade, restart_with, with_workers};
+use super::cni_plugin::{Plugin, answers, with_workers};
 
 cases![
     host_port_belongs_to_its_node,
     host_port_ends_with_its_container,
-    rules_of_portmap_are_taken_over
 ];
 
 fn host_port_belongs_to_its_node() -> Result<()> {
@@ -125,60 +123,4 @@ fn host_port_ends_with_its_container() -> Result<()> {
     ensure!(reused["ips"][1] == given["ips"][1], "{given} {reused}");
     ensure!(cluster.client(1).is_blocked("198.18.0.2", 8080)?);
     Ok(())
-}
-
-fn rules_of_portmap_are_taken_over() -> Result<()> {
-    weft_test_netns::tools::check("/usr/lib/cni/portmap iptables")?;
-    let cluster = before_upgrade()?;
-    let _server = Server::start(&cluster, 1, "old", 80)?;
-    let mut result = Plugin::on(&cluster, 1, "old").done("ADD")?;
-    // As release 0.2.0 did, for a running and an ended container. The third belongs to another plugin.
-    let gateway = json!([result["ips"][1], result["ips"][2]]);
-    let foreign = json!([{"address": "192.0.2.9/24", "interface": 1}]);
-    for (container, port, ips) in [
-        ("old", 8080, &gateway),
-        ("ended", 8081, &gateway),
-        ("foreign", 8082, &foreign),
-    ] {
-        result["ips"] = ips.clone();
-        let plugin = Plugin::on(&cluster, 1, container)
-            .with_port("", port)
-            .with("prevResult", result.clone());
-        Plugin {
-            program: "/usr/lib/cni/portmap",
-            ifname: "wfgw",
-            ..plugin
-        }
-        .done("ADD")?;
-    }
-    let has_rules = |wanted: [bool; 3]| {
-        eventually(&format!("the rules are {wanted:?}"), || {
-            let rules = cluster.sh(1, &["sh", "-c", "iptables -t nat -S; ip6tables -t nat -S"])?;
-            ensure!(
-                [" 8080 ", " 8081 ", " 8082 "].map(|port| rules.contains(port)) == wanted,
-                "{rules}"
-            );
-            Ok(())
-        })
-    };
-    restart_with(&cluster, "protocol = 11")?;
-    has_rules([true, false, true])?;
-    eventually("the endpoint has the port", || {
-        let labels = cluster.json(1, "endpoint inspect old")?["labels"].take();
-        ensure!(labels["weft.host-ports"].is_string(), "{labels}");
-        Ok(())
-    })?;
-
-    // New containers get host ports during the upgrade.
-    let _new = Server::start(&cluster, 1, "new", 80)?;
-    let new = Plugin::on(&cluster, 1, "new");
-    new.with_port("", 8080)
-        .refused("ADD", 100, "endpoint old")?;
-    new.with_port("", 8081).done("ADD")?;
-    answers(&cluster, 1, "198.18.0.1", 8081, "new")?;
-
-    restart_with(&cluster, "")?;
-    has_rules([false, false, true])?;
-    ensure!(cluster.client(1).udp("198.18.0.1", 8080, 1)?[0].name == "old");
-    answers(&cluster, 1, "::1", 8080, "old")
 }

@@ -15,9 +15,11 @@ mod damaged_files;
 mod many_workers;
 mod members;
 mod memory;
+mod older;
 mod partitions;
 mod previous;
 mod recovery;
+mod released;
 mod restore;
 mod roles;
 mod snapshots;
@@ -38,9 +40,11 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     many_workers::CASES,
     members::CASES,
     memory::CASES,
+    older::CASES,
     partitions::CASES,
     previous::CASES,
     recovery::CASES,
+    released::CASES,
     restore::CASES,
     roles::CASES,
     snapshots::CASES,

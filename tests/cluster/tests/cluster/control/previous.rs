@@ -1,47 +1,32 @@
 //! Managers of the previous release's real program, in one Raft group with those of this version.
 
-use std::path::Path;
-
 use anyhow::{Result, ensure};
-use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::eventually;
-use weft_cluster_tests::weft::{earlier_exe, weft_exe};
+use weft_cluster_tests::weft::Release::{Current, Previous};
 
 use super::create_eventually;
 use super::roles::until_role;
 use super::snapshots::{catch_up_second, outrun_second, three_hosts};
+use crate::encryption::ports::publish;
+use crate::encryption::secret::may_make_devices;
 
 cases![
     versions_hand_over_to_each_other,
     earlier_leader_is_elected_and_sends_a_snapshot,
     current_leader_is_elected_and_sends_a_snapshot,
+    held_cluster_goes_back_under_traffic,
 ];
 
 /// No case waits for these timeouts, so each new leader results from a hand-over.
 const NO_TIMEOUTS: &str = "[timing]\nelection-min = '10m'\nelection-max = '11m'\ndetection = '11m'";
 
-/// Starts the agent of a host from this program.
-fn start(cluster: &Cluster, host: usize, program: &Path) -> Result<()> {
-    let program = program.to_string_lossy();
-    cluster.sh(host, &["mount", "--bind", &program, "/run/weft-bin/weft"])?;
-    cluster.start_agent(host)?;
-    let running = cluster.api(host)?.status()?.version;
-    let wanted = cluster.sh(host, &[&program, "--version"])?;
-    ensure!(wanted.contains(&running), "h{host} runs {running}");
-    Ok(())
-}
-
 /// Returns three managers of the earlier version.
 fn earlier_cluster(config: &str) -> Result<Cluster> {
-    let (cluster, earlier) = (three_hosts(config)?, earlier_exe()?);
-    (1..=3).try_for_each(|host| start(&cluster, host, &earlier))?;
+    let cluster = three_hosts(config)?;
+    (1..=3).try_for_each(|host| cluster.start_release(host, Previous))?;
     cluster.form(3, 3)?;
     Ok(cluster)
-}
-
-fn upgrade(cluster: &Cluster, host: usize) -> Result<()> {
-    cluster.host(host)?.stop_agent()?;
-    start(cluster, host, &weft_exe()?)
 }
 
 /// Stops the leader. It hands over to the longest-serving of the other managers.
@@ -66,7 +51,7 @@ fn versions_hand_over_to_each_other() -> Result<()> {
     let cluster = earlier_cluster(NO_TIMEOUTS)?;
     // The voter h3 has the earlier version in the first round, and this one in the second.
     for upgraded in [2, 3] {
-        upgrade(&cluster, upgraded)?;
+        cluster.change_release(upgraded, Current)?;
         hand_over(&cluster, 1, 2)?;
         hand_over(&cluster, 2, 1)?;
     }
@@ -83,7 +68,7 @@ fn current_leader_is_elected_and_sends_a_snapshot() -> Result<()> {
 
 fn second_elects_first(upgraded: usize) -> Result<()> {
     let cluster = earlier_cluster("")?;
-    upgrade(&cluster, upgraded)?;
+    cluster.change_release(upgraded, Current)?;
     outrun_second(&cluster)?;
     cluster.host(3)?.kill_agent()?;
     cluster.host(1)?.stop_agent()?;
@@ -98,4 +83,57 @@ fn second_elects_first(upgraded: usize) -> Result<()> {
     }
     cluster.host(3)?.kill_agent()?;
     create_eventually(&cluster, 2, "last")
+}
+
+/// Lets the container `client` of a host resolve the service `secret`, and connect to it.
+pub(super) fn reaches_by_name(cluster: &Cluster, host: usize) -> Result<()> {
+    let address = cluster.weft(host, "exec client -- dig +short @127.0.0.11 secret")?;
+    cluster
+        .client_in(host, "client")
+        .tcp(address.trim(), 80, 1)
+        .map(drop)
+}
+
+/// Follows "Going back" in docs/upgrades.md, and then upgrades for good.
+fn held_cluster_goes_back_under_traffic() -> Result<()> {
+    const CONFIG: &str = "/etc/weft/weft.toml";
+    may_make_devices()?;
+    let cluster = earlier_cluster("")?;
+    publish(&cluster, "plain", "", 8080)?;
+    publish(&cluster, "secret", "--encrypted", 8081)?;
+    cluster.container(3, "secret", "client")?;
+    cluster.settle(1)?;
+    let outside = cluster.client(OUTSIDE);
+    eventually("the ports answer", || outside.tcp("198.18.0.1", 8081, 1))?;
+    let loads = [8080, 8081].map(|port| {
+        ["tcp", "udp"].map(|protocol| outside.load(protocol, "198.18.0.1", port, 50, None))
+    });
+    let mut open = outside.hold("198.18.0.3", 8081)?;
+
+    let held = format!(
+        "protocol = {}",
+        cluster.json(1, "node inspect self")?["protocol"]
+    );
+    for (round, (config, release)) in [(&*held, Current), (&held, Previous), ("", Current)]
+        .into_iter()
+        .enumerate()
+    {
+        for host in 1..=3 {
+            std::fs::write(cluster.file(host, CONFIG)?, config)?;
+            cluster.change_release(host, release)?;
+            create_eventually(&cluster, host, &format!("round-{round}-{host}"))?;
+            cluster.settle(host)?;
+            reaches_by_name(&cluster, 3)?;
+        }
+        // The next release must read what this one stores.
+        cluster.weft(
+            1,
+            &format!("policy create p{round} --for name=other --allow-to none"),
+        )?;
+    }
+    open.ask()?;
+    loads
+        .into_iter()
+        .flatten()
+        .try_for_each(|load| load?.finish()?.none_failed())
 }

@@ -13,6 +13,8 @@ use super::create_eventually;
 cases![mixed_versions_interoperate, locked_manager_waits_for_key,];
 
 const CONFIG: &str = "/etc/weft/weft.toml";
+/// Needs the newest protocol.
+const WIDE: &str = "service create wide --network web --publish 10000-11100:10000-11100";
 
 fn restart(cluster: &Cluster, host: usize) -> Result<()> {
     cluster.host(host)?.kill_agent()?;
@@ -20,7 +22,7 @@ fn restart(cluster: &Cluster, host: usize) -> Result<()> {
 }
 
 fn older(cluster: &Cluster, host: usize) -> Result<()> {
-    let write = format!("echo 'protocol = 7' >{CONFIG}");
+    let write = format!("echo 'protocol = 14' >{CONFIG}");
     cluster.sh(host, &["sh", "-c", &write]).map(drop)
 }
 
@@ -71,45 +73,12 @@ fn mixed_versions_interoperate() -> Result<()> {
     for host in 1..=4 {
         // Features that some nodes do not support yet are rejected on every manager.
         let asked = 1 + host % 3;
-        for new in [
-            "unlock-key --rotate",
-            "network create db --attachable=false",
-            "network create db --flows",
-            "network create db --fast-path",
-        ] {
-            cluster.refused(asked, new, 1, &["upgrade", "h4"])?;
-        }
+        cluster.refused(asked, WIDE, 1, &["upgrade"])?;
         newer(&cluster, host)?;
         create_eventually(&cluster, 1 + host % 4, &format!("after-{host}"))?;
         cluster.settle(host)?;
     }
-    let key = eventually("all upgraded", || cluster.weft(2, "unlock-key --rotate -q"))?;
-    ensure!(key.starts_with("WFKEY-1-"), "{key}");
-    cluster.settle(1)?;
-    // A node that is downgraded now reports the error, and the others continue.
-    for host in [4, 3] {
-        older(&cluster, host)?;
-        restart(&cluster, host)?;
-        if host == 3 {
-            let typed = format!("echo {} | weft unlock", key.trim());
-            cluster.sh(3, &["sh", "-c", &typed])?;
-        }
-        eventually("it reports that its version is too old", || {
-            let problems = cluster.json(host, "status")?["problems"].to_string();
-            // The first message that it cannot read has protocol 8 or later.
-            let says = ["of protocol ", "install the version"];
-            ensure!(
-                says.iter().all(|word| problems.contains(word)),
-                "{problems}"
-            );
-            Ok(())
-        })?;
-        cluster.weft(1, &format!("network create without-{host}"))?;
-        newer(&cluster, host)?;
-    }
-    cluster.weft(2, "network create db --attachable=false")?;
-    let typed = format!("echo {} | weft unlock", key.trim());
-    cluster.sh(3, &["sh", "-c", &typed])?;
+    eventually("all are upgraded", || cluster.weft(2, WIDE))?;
     cluster.settle(1)?;
     steady(&ping.finish()?, 0)
 }

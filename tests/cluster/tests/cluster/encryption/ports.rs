@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use weft_cluster_tests::backend::spread;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
 use weft_cluster_tests::eventually;
+use weft_cluster_tests::weft::Release::{Current, Older, Previous};
 use weft_cluster_tests::wiretap::Wiretap;
 
 use crate::encryption::secret::may_make_devices;
@@ -15,10 +16,9 @@ cases![
 ];
 
 const ENTRY: &str = "198.18.0.1";
-const CONFIG: &str = "/etc/weft/weft.toml";
 
 /// Publishes a service with a network of its own, and with the backend `NAME-backend` on h2.
-fn publish(cluster: &Cluster, name: &str, option: &str, port: u16) -> Result<()> {
+pub(crate) fn publish(cluster: &Cluster, name: &str, option: &str, port: u16) -> Result<()> {
     cluster.weft(1, &format!("network create {name} {option}"))?;
     cluster.weft(
         1,
@@ -152,30 +152,20 @@ fn port_avoids_nodes_without_keys() -> Result<()> {
 
 fn upgraded_port_waits_for_esp() -> Result<()> {
     may_make_devices()?;
-    let mut options = options(2)?.without_cluster().without_agents();
-    options.agent_args = vec!["--config".to_owned(), CONFIG.to_owned()];
-    let cluster = Cluster::with(&options)?;
-    let start = |host, config: &str| {
-        std::fs::write(cluster.file(host, CONFIG)?, config)?;
-        cluster.start_agent(host)
-    };
-    let restart_all = || {
-        (1..=2).try_for_each(|host| {
-            cluster.host(host)?.kill_agent()?;
-            start(host, "")
-        })
-    };
-    (1..=2).try_for_each(|host| start(host, "protocol = 13"))?;
+    let cluster = Cluster::with(&options(2)?.without_cluster().without_agents())?;
+    let change_all = |release| (1..=2).try_for_each(|host| cluster.change_release(host, release));
+    (1..=2).try_for_each(|host| cluster.start_release(host, Older))?;
     cluster.form(1, 2)?;
     block(&cluster, 2, "udp dport 4500")?;
     publish(&cluster, "secret", "--encrypted", 8080)?;
     answers(&cluster, 8080)?;
-    doctor_says(&cluster, 1, "upgrade h1, h2")?;
+    change_all(Previous)?;
+    doctor_says(&cluster, 1, "esp-blocked")?;
     let client = cluster.client(OUTSIDE);
     let loads = ["tcp", "udp"].map(|protocol| client.load(protocol, ENTRY, 8080, 50, None));
     let mut open = client.hold(ENTRY, 8080)?;
 
-    restart_all()?;
+    change_all(Current)?;
     doctor_says(&cluster, 1, "esp-blocked")?;
     ensure!(cluster.json(1, "status")?.to_string().contains("in clear"));
     cluster.weft(1, "service update secret --publish-add 8081:80")?;
@@ -195,7 +185,7 @@ fn upgraded_port_waits_for_esp() -> Result<()> {
             .into_iter()
             .try_for_each(|load| load?.finish()?.none_failed())?;
         block(&cluster, 2, "udp dport 4500")?;
-        restart_all()?;
+        change_all(Current)?;
         doctor_says(&cluster, 1, "esp-blocked")?;
         ensure!(client.is_blocked(ENTRY, 8080)?, "the port is clear again");
         Ok(())

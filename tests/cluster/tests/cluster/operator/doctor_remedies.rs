@@ -15,7 +15,6 @@ cases![
     damaged_store_is_one_finding,
     path_faults_are_told_apart,
     blocked_esp_is_found_with_ports,
-    older_peer_gives_no_finding,
     data_path_faults_are_named,
     stalled_dataplane_is_replaced,
     backends_without_server_are_found,
@@ -118,18 +117,6 @@ fn finds_blocked_esp(cluster: &Cluster) -> Result<()> {
     drop_on_path(cluster, 1, "udp dport 4500")?;
     finds_only(cluster, 1, &[("encryption", "h2", "in both directions")])?;
     drop_on_path(cluster, 2, "udp dport 9")
-}
-
-fn older_peer_gives_no_finding() -> Result<()> {
-    let mut options = manager_and_worker()?;
-    let older = vec!["--protocol=11".to_owned()];
-    options.host_args.insert("h1".to_owned(), older);
-    let cluster = encrypted(&options)?;
-    for host in 1..=2 {
-        let found = findings(&cluster, host)?;
-        ensure!(found.is_empty(), "{found:#?}");
-    }
-    Ok(())
 }
 
 fn probe() -> Result<String> {

@@ -1,17 +1,14 @@
 //! Docker's own bridges, short jobs, and policies from before the upgrade.
 
 use anyhow::{Context, Result, ensure};
-use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
+use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::talk::Talk;
 
 use super::docker_world::{CREATE, IMAGE, on, start_engines};
 use super::world::{manager_and_worker, serve_on};
 
-cases![
-    bridges_follow_the_policies,
-    earlier_policy_audits_on_bridges
-];
+cases![bridges_follow_the_policies,];
 
 const FAR: &str = "198.18.0.254";
 const WIKI: &str = "
@@ -370,56 +367,5 @@ fn rest_is_reported(cluster: &Cluster) -> Result<()> {
         &format!("nsenter {netns} {}; kill -CONT $(cat docker/pid)", ask(80)),
     )?;
     ensure!(answer.is_empty(), "{answer}");
-    Ok(())
-}
-
-fn earlier_policy_audits_on_bridges() -> Result<()> {
-    let mut options = options(2)?;
-    options.managers = 1;
-    options
-        .host_args
-        .insert("h1".to_owned(), vec!["--protocol=13".to_owned()]);
-    let mut cluster = Cluster::with(&options)?;
-    deploy(&mut cluster)?;
-    let _server = serve_on(&cluster, OUTSIDE, 80)?;
-    cluster.refused(
-        1,
-        "policy create new --for containers --deny-to internet",
-        1,
-        &["0.5.0 on all nodes"],
-    )?;
-    cluster.weft(
-        1,
-        "policy create old --for containers --allow-to containers",
-    )?;
-    cluster.host(1)?.kill_agent()?;
-    let _upgraded = cluster.spawn(1, &["sh", "-c", "exec weft agent >/run/agent.log 2>&1"])?;
-    eventually("the cluster has the new peers", || {
-        cluster.weft(
-            1,
-            "policy create new --for containers --deny-to internet,port=25",
-        )
-    })?;
-    ensure!(gets_out(&cluster, "lone")? && gets_out(&cluster, "wiki-app")?);
-    says(
-        &cluster,
-        1,
-        &format!("weft policy check lone {FAR}:80"),
-        &["audited:"],
-    )?;
-    says(
-        &cluster,
-        1,
-        "weft flows --duration 1ms --from lone",
-        &["old audited"],
-    )?;
-    says(
-        &cluster,
-        1,
-        "weft doctor",
-        &["policy old for lone.1, wiki-app-1", "only audits"],
-    )?;
-    cluster.weft(1, "policy update old --audit=false")?;
-    ensure!(!gets_out(&cluster, "lone")? && !gets_out(&cluster, "wiki-app")?);
     Ok(())
 }

@@ -13,7 +13,6 @@ use weft_lab::Cable;
 cases![
     counts_match_and_survive_agent,
     every_node_reports_same_counts,
-    older_node_exchanges_counts,
     metrics_match_inspect,
 ];
 
@@ -197,23 +196,6 @@ fn told(cluster: &Cluster, host: usize) -> Result<BTreeMap<String, Value>> {
         Ok((name.to_owned(), endpoint["totals"].clone()))
     };
     endpoints.iter().map(of).collect()
-}
-
-/// Before protocol 12, calls between agents have another form.
-fn older_node_exchanges_counts() -> Result<()> {
-    let mut options = options(4)?;
-    let older = vec!["--protocol=11".to_owned()];
-    options.host_args.insert("h1".to_owned(), older);
-    let cluster = Cluster::with(&options)?;
-    open_shop(&cluster, [1, 4])?;
-    for host in 1..=4 {
-        let said = eventually("all counts are known", || told(&cluster, host))?;
-        ensure!(
-            said.len() == 2 && said.values().all(Value::is_object),
-            "{said:?}"
-        );
-    }
-    Ok(())
 }
 
 /// The fourth host is a worker; the others are managers.

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use weft_cluster_tests::cluster::OUTSIDE;
 use weft_cluster_tests::eventually;
+use weft_cluster_tests::weft::Release::{Current, Older, Previous};
 
 use super::world::World;
 use crate::encryption::ports::doctor_says;
@@ -10,7 +11,7 @@ use crate::encryption::ports::doctor_says;
 cases![
     remote_join_fails_no_request,
     setting_changes_both_ways_with_bridge_ports,
-    earlier_cluster_only_warns,
+    upgraded_cluster_encrypts_itself,
 ];
 
 /// h1 and h2 have a private network and a public address each, and h3 is at home.
@@ -96,25 +97,25 @@ fn setting_changes_both_ways_with_bridge_ports() -> Result<()> {
     })
 }
 
-fn earlier_cluster_only_warns() -> Result<()> {
-    let world = World::configured(
-        &["protocol = 13"; 3],
-        "rented h1 1; rented h2 2; site 2; behind 2 h3 3",
-    )?;
+fn upgraded_cluster_encrypts_itself() -> Result<()> {
+    let world = World::new(3, "rented h1 1; rented h2 2; site 2; behind 2 h3 3")?;
+    let change_all = |release| (1..=3).try_for_each(|host| world.change_release(host, release));
+    change_all(Older)?;
     world.weft(1, "init")?;
     (2..=3).try_for_each(|host| world.join_at(host, "192.0.2.1"))?;
     world.deploy(&[1, 2, 3])?;
-    for host in 1..=3 {
-        world.host(host)?.kill_agent()?;
-        world.start(host, "")?;
-    }
+    change_all(Previous)?;
     world.is_meshed(&[1, 2])?;
-    for text in ["clear-text", "h3 is behind NAT", "weft encryption always"] {
-        doctor_says(&world, 1, text)?;
-    }
-    eventually("all nodes are upgraded", || {
-        world.weft(1, "encryption always")
+    doctor_says(&world, 1, "weft encryption always")?;
+
+    change_all(Current)?;
+    eventually("the cluster is encrypted", || {
+        let encryption = world.json(1, "encryption")?;
+        ensure!(encryption["encrypted"] == true, "{encryption}");
+        Ok(())
     })?;
+    world.settle(1)?;
+    ensure!(!world.accepts_vxlan(2)?);
     world.is_meshed(&[1, 2, 3])?;
     ensure!(world.json(1, "encryption")?["warning"].is_null());
     ensure!(world.was_readable()?, "the capture misses clear text");
