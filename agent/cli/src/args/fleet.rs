@@ -107,7 +107,7 @@ pub struct MigrateArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  weft upgrade weft_0.3.0_amd64.deb root@h1 root@h2 root@h3
+  weft upgrade weft_0.6.0_amd64.deb root@h1 root@h2 root@h3
   weft upgrade ./weft                              on a host of the cluster
 
 Hosts are upgraded one after the other while packets flow. If one fails, it and those before it
