@@ -18,14 +18,50 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a recovery waits. The leader needs some seconds to find that former workers are down.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause before the next attempt. It grows, because each refused command adds an entry to the log.
-const PAUSE: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(10));
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 /// Interval at which a node with due steps checks whether it leads.
 const POLL: Duration = Duration::from_millis(200);
 
 /// Reports this node's version, and takes the leader's steps while it leads. Never returns.
 pub(crate) async fn keep(control: ControlPlane, swarm: Swarm) {
     let mut changes = control.subscribe();
-    let mut failures = 0;
+    let mut attempts = 0;
+    loop {
+        while changes.try_next().is_some() {}
+        let Some(steps) = own_steps(&control, &swarm).await else {
+            attempts = 0;
+            if changes.next_that(concerns).await.is_none() {
+                return std::future::pending().await;
+            }
+            // Bounds the work while rows change all the time.
+            sleep(PAUSE.first).await;
+            continue;
+        };
+        if steps.is_empty() {
+            sleep(POLL).await;
+            continue;
+        }
+        for step in steps {
+            if let Err(error) = control.propose(step, PROPOSE_TIMEOUT).await {
+                debug!(%error, "cannot take a step of the upgrade yet");
+            }
+        }
+        sleep(PAUSE.nth(attempts)).await;
+        attempts += 1;
+    }
+}
+
+/// Returns the commands that this node must propose now; `None` if no step is due until the state changes.
+async fn own_steps(control: &ControlPlane, swarm: &Swarm) -> Option<Vec<Command>> {
+    let Some(member) = control.membership() else {
+        // The membership begins a moment after its view.
+        return control
+            .with_view(|view| view.cluster.is_some())
+            .then(Vec::new);
+    };
+    if let Some(report) = control.with_view(|view| version_report(view, member.node)) {
+        return Some(vec![report]);
+    }
     let due = || {
         let mut steps = control.with_view(leader_steps);
         if !control.with_view(View::awaits_upgrade) {
@@ -34,38 +70,12 @@ pub(crate) async fn keep(control: ControlPlane, swarm: Swarm) {
         }
         steps
     };
-    loop {
-        let this = control.membership().map(|member| member.node);
-        let report = control.with_view(|view| version_report(view, this?));
-        let steps = match report {
-            Some(report) => vec![report],
-            // The membership begins a moment after its view.
-            None if this.is_none() && control.with_view(|view| view.cluster.is_some()) => {
-                Vec::new()
-            }
-            None if due().is_empty() => {
-                if changes.next_that(concerns).await.is_none() {
-                    return std::future::pending().await;
-                }
-                Vec::new()
-            }
-            // A new leader may have an operator's choice in its log, but not in its view yet.
-            None if control.is_leader() && control.catch_up().await => due(),
-            None => Vec::new(),
-        };
-        if steps.is_empty() {
-            sleep(POLL).await;
-            continue;
-        }
-        failures += 1;
-        for step in steps {
-            match control.propose(step, PROPOSE_TIMEOUT).await {
-                Ok(_) => failures = 0,
-                Err(error) => debug!(%error, "cannot take a step of the upgrade yet"),
-            }
-        }
-        sleep(PAUSE.nth(failures)).await;
+    if due().is_empty() {
+        return None;
     }
+    // A new leader may have an operator's choice in its log, but not in its view yet.
+    let leads = control.is_leader() && control.catch_up().await;
+    Some(if leads { due() } else { Vec::new() })
 }
 
 /// Waits until a recovered cluster accepts changes, for a limited time. Its status names any further delay.
@@ -125,7 +135,7 @@ fn leader_steps(view: &View) -> Vec<Command> {
     let mut steps: Vec<Command> = unnumbered
         .map(|node| update(node.id, NodeChange::default()))
         .collect();
-    if steps.is_empty() && view.cluster.is_some() && view.encryption().mode.is_none() {
+    if view.cluster.is_some() && view.encryption().mode.is_none() {
         // The nodes test ESP with each other before any packet depends on it.
         steps.push(Command::SetEncryption(EncryptionChange::Mode(
             EncryptionMode::Auto,

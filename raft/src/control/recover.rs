@@ -299,7 +299,7 @@ impl Inner {
         let done = begin_anew((dir, &store), end, place, seen).await;
         close(Some(store)).await;
         let discarded = done?;
-        identity_files::save(&identity, dir)?;
+        identity_files::save(identity, dir)?;
         local.managers = vec![(identity.node, place.addr)];
         local::save(dir, &local)?;
         local::finish_joining(dir)?;

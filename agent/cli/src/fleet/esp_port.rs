@@ -72,7 +72,7 @@ async fn local_problem(host: &Host<'_>) -> Option<Finding> {
         let mut findings = host.before.findings.iter();
         let blocked = findings.find(|finding| finding.cause == Cause::EspBlocked)?;
         let remedy = format!("{}; {ALTERNATIVE}", blocked.remedy);
-        return Some(host.problem("encryption", blocked.message.clone(), &remedy));
+        return Some(host.problem("encryption", blocked.message.clone(), remedy));
     }
     let step = Step::Survey {
         address: None,
@@ -88,7 +88,7 @@ async fn local_problem(host: &Host<'_>) -> Option<Finding> {
     Some(host.problem(
         "encryption",
         message,
-        &format!("stop that program, {ALTERNATIVE}"),
+        format!("stop that program, {ALTERNATIVE}"),
     ))
 }
 
@@ -165,8 +165,11 @@ fn closed_pairs(ends: &[End<'_>]) -> Vec<Finding> {
 mod tests {
     use super::*;
 
-    /// Each host is its name, whether it runs ESP, and the hosts and ports that have answered it.
-    fn closed(hosts: [(&str, bool, &[(u8, u16)]); 3]) -> Vec<String> {
+    /// The numbers and ports of the hosts that have answered.
+    type Answers = &'static [(u8, u16)];
+
+    /// Each host is its name, whether it runs ESP, and its answers.
+    fn closed(hosts: [(&str, bool, Answers); 3]) -> Vec<String> {
         let address = |number| IpAddr::from([192, 0, 2, number]);
         let ends = (1..)
             .zip(hosts)

@@ -63,7 +63,7 @@ pub(super) fn outdated(report: &HostReport) -> Option<Finding> {
         return None;
     }
     let message = format!(
-        "the agent of {} is older than weft {OLDEST_PEER_RELEASE}",
+        "these nodes are older than weft {OLDEST_PEER_RELEASE}: {}",
         some_of(&names)
     );
     Some(problem("protocol", message, UPGRADE_STEP))
@@ -225,7 +225,7 @@ mod tests {
         reports[0].nodes[1].protocol = 13;
         reports[0].nodes[1].name = "h2".into();
         let refusal = outdated(&reports[0]).unwrap();
-        assert_eq!(refusal.message, "the agent of h2 is older than weft 0.5.0");
+        assert_eq!(refusal.message, "these nodes are older than weft 0.5.0: h2");
         assert!(refusal.remedy.contains("reboot each host"));
     }
 

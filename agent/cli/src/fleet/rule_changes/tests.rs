@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
-use weft_model::{Node, Protocol, samples};
+use weft_model::workload::{Tracking, VolumeKey, VolumeRecord, VolumeUse};
+use weft_model::{Node, NodeId, Protocol, samples};
 use weft_raft::control::state_of_backup;
 
 use super::*;
@@ -10,26 +11,55 @@ fn messages(changes: &RuleChanges) -> Vec<String> {
     findings.map(|finding| finding.message).collect()
 }
 
+const OLD: &[u8] = include_bytes!("../../../../../raft/testdata/protocol-13/cluster.backup");
+const NEW: &[u8] = include_bytes!("../../../../../raft/testdata/protocol-14/cluster.backup");
+
+/// Returns the changes of a sample in which the service `shop_web` has used this volume or path.
+fn changes_with(backup: &[u8], volume: &str, found: Option<Found>) -> RuleChanges {
+    let state = state_of_backup(backup).unwrap();
+    let mut workloads = Workloads::clone(state.workloads());
+    let key = VolumeKey {
+        volume: volume.to_owned(),
+        service: "shop_web".to_owned(),
+        slot: None,
+    };
+    let used = VolumeUse {
+        node: NodeId::MIN,
+        node_name: "h1".to_owned(),
+        address: [198, 18, 0, 1].into(),
+        engine: None,
+        slot: 1,
+        label: String::new(),
+        left: None,
+        is_doubtful: false,
+        data: Tracking {
+            identity: found,
+            ..Tracking::default()
+        },
+    };
+    let record = VolumeRecord {
+        used: Some(used),
+        claim: None,
+    };
+    workloads.volumes.insert(key, Arc::new(record));
+    RuleChanges::of(state.view(), &workloads)
+}
+
 #[test]
 fn only_old_objects_are_listed() {
-    let changes = |backup: &[u8]| {
-        let state = state_of_backup(backup).unwrap();
-        RuleChanges::of(state.view(), state.workloads())
-    };
-    let new = changes(include_bytes!(
-        "../../../../../raft/testdata/protocol-14/cluster.backup"
-    ));
-    assert_eq!(new, RuleChanges::default());
-    let old = changes(include_bytes!(
-        "../../../../../raft/testdata/protocol-13/cluster.backup"
-    ));
+    assert_eq!(changes_with(NEW, "/srv/db", None), RuleChanges::default());
+    let old = changes_with(OLD, "/srv/db", None);
     assert_eq!((old.policies.len(), old.labelled.len()), (1, 1), "{old:?}");
-    assert!(
-        messages(&old)
-            .iter()
-            .all(|it| it.contains("will be enforced"))
-    );
+    assert!(messages(&old)[0].starts_with("service shop_web will stay with its data"));
     assert!(!old.needs_esp);
+}
+
+#[test]
+fn local_volumes_have_held_their_service_already() {
+    let is_listed = |volume, found| !changes_with(OLD, volume, found).services.is_empty();
+    assert!(is_listed("nas", Some(Found::Shared)));
+    assert!(!is_listed("data", None));
+    assert!(!is_listed("/run/app.sock", Some(Found::NoData)));
 }
 
 #[test]
