@@ -48,7 +48,8 @@ until ($stop) {
     print {$socket} "GET / HTTP/1.0\r\n\r\n" if $socket;
     my $answer = $socket ? join("", <$socket>) : "";
     $sent++;
-    $failed++ unless $answer =~ /ok$/;
+    # The signal can interrupt the last request.
+    $failed++ unless $stop || $answer =~ /ok$/;
     select(undef, undef, undef, 0.02);
 }
 print "$sent requests, $failed failed\n";

@@ -14,6 +14,7 @@ import floating
 import guides
 import https
 import known_faults
+import old_objects
 import migration
 import moves
 import package
@@ -204,6 +205,7 @@ OWN_HOSTS = {
     "fast_path": fast.run,
     "floating_ip": floating.run,
     "known_faults": known_faults.run,
+    "old_objects": old_objects.run,
 }
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
 

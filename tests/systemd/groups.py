@@ -4,7 +4,7 @@ import cases
 
 ALL = {
     "hosts": ["docker", "tutorial"],
-    "previous": ["running_tasks", "earlier", "known_faults"],
+    "previous": ["running_tasks", "earlier", "known_faults", "old_objects"],
     "guides": ["firewall", "backups", "https", "sites"],
     "swarm": ["migration", "data"],
     "upkeep": ["moves", "patching"],
