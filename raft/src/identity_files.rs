@@ -19,7 +19,7 @@ pub(crate) const KEY_FILE: &str = "node.key";
 /// Names of the files from [`save`], the certificate first.
 pub(crate) const FILES: [&str; 3] = [CERT_FILE, KEY_FILE, CA_FILE];
 
-/// Reads the files from [`save`]; `None` if there are none, or if saving was interrupted.
+/// Reads the node's identity from `dir`; `None` if it has none, or if saving was interrupted.
 pub fn load(dir: &Path) -> Result<Option<Identity>, IdentityError> {
     load_locked(dir, None)
 }
