@@ -187,7 +187,7 @@ impl Advice {
         }
     }
 
-    /// Takes a message apart. Without a `remedy`, as from releases up to 0.3.0, its first semicolon ends the reason.
+    /// Takes a message apart. Without a `remedy`, its first semicolon ends the reason.
     pub fn of_message(cause: Cause, message: &str, remedy: Option<&str>) -> Self {
         let Some(remedy) = remedy else {
             let (reason, remedy) = message.split_once(SEPARATOR).unwrap_or((message, ""));
@@ -216,22 +216,6 @@ impl fmt::Display for Advice {
     }
 }
 
-impl Cause {
-    /// Recognises the refusals of releases up to 0.3.0, and of clusters that still use their protocol.
-    pub(crate) fn of_earlier_conflict(message: &str) -> Self {
-        let has = |words: &[&str]| words.iter().any(|words| message.contains(words));
-        if has(&["already exists", "` is already taken"]) {
-            Self::NameTaken
-        } else if has(&["dockerd listens", "docker-proxy listens"]) {
-            Self::PortInUseByDocker
-        } else if has(&["take over the port with --force"]) {
-            Self::PortInUse
-        } else {
-            Self::Other
-        }
-    }
-}
-
 /// Lists the first names for a message, and counts the others.
 pub fn some_of<T: AsRef<str>>(names: &BTreeSet<T>) -> String {
     const NAMES_MAX: usize = 3;
@@ -257,18 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn earlier_messages_are_decoded() {
+    fn first_semicolon_ends_a_reason_without_remedy() {
         let parts = |message| Advice::of_message(Cause::Other, message, None);
         assert_eq!(parts("a; b; c"), Advice::new(Cause::Other, "a", "b; c"));
         assert_eq!(parts("a").to_string(), "a");
-        let port = "listens on port 80/tcp on h1; publish another port, or take over the port with --force";
-        for (message, cause) in [
-            (format!("dockerd {port}"), Cause::PortInUseByDocker),
-            (format!("nginx {port}"), Cause::PortInUse),
-            ("service name `a` is already taken".into(), Cause::NameTaken),
-            ("service id a is already taken".into(), Cause::Other),
-        ] {
-            assert_eq!(Cause::of_earlier_conflict(&message), cause, "{message}");
-        }
     }
 }

@@ -172,7 +172,6 @@ impl From<Refusal> for ApiError {
         let cause = match (&refusal.explanation, refusal.kind) {
             (Some(explanation), _) => explanation.cause,
             (None, RefusalKind::Outdated) => Cause::Outdated,
-            (None, RefusalKind::Conflict) => Cause::of_earlier_conflict(&refusal.message),
             (None, _) => Cause::Other,
         };
         Self {
