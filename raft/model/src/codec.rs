@@ -107,14 +107,26 @@ impl CodecError {
 /// # Errors
 /// [`CodecError::TooLarge`] past [`MAX_LEN`], [`CodecError::Unencodable`].
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError> {
-    encode_within(value, MAX_LEN)
+    encode_from(value, OLDEST_VERSION)
+}
+
+/// Like [`encode`], but an agent that lacks the version `oldest` cannot decode the result.
+///
+/// # Errors
+/// Like [`encode`].
+pub fn encode_from<T: Serialize + ?Sized>(value: &T, oldest: u16) -> Result<Vec<u8>, CodecError> {
+    encode_within(
+        value,
+        oldest.clamp(OLDEST_VERSION, newest_version()),
+        MAX_LEN,
+    )
 }
 
 pub(crate) fn encode_within<T: Serialize + ?Sized>(
     value: &T,
+    mut version: u16,
     limit: usize,
 ) -> Result<Vec<u8>, CodecError> {
-    let mut version = OLDEST_VERSION;
     loop {
         let mut sink = Sink {
             bytes: version.to_be_bytes().to_vec(),

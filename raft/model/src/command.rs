@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::network::{HostSpec, NetworkChange, NetworkSpec, SubnetSpec};
 pub use self::outcome::{CommandResult, Object, Outcome, Refusal, RefusalKind};
 use crate::codec::{self, OLDEST_VERSION, since};
+use crate::protocol::RequiredProtocol;
 use crate::replay::{
     ADDRESS_RANGES, ENCRYPTED_PORTS, FLOATING_IPS, GROWING_NETWORKS, HISTORIES, HOST_PORTS,
     POD_NETWORKS, POLICIES, REPLICAS, REQUESTS, SITES, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
@@ -181,6 +182,8 @@ pub enum Command {
     SetEncryption(#[serde(serialize_with = "since::always::<14, _, _>")] EncryptionChange),
     /// Creates a host's endpoint on a network for pods, or updates its namespace.
     AttachHost(#[serde(serialize_with = "since::always::<14, _, _>")] Box<HostSpec>),
+    /// Sets [`Cluster::required_protocol`], and keeps older agents from reading the log from here on.
+    RequireProtocol(RequiredProtocol),
 }
 
 impl Command {
@@ -215,6 +218,7 @@ impl Command {
         let forced = |ports: &[PublishedPort]| ports.iter().any(|port| port.force);
         let needs_host_ports = match self {
             Self::SetUnlockKey(_) => return 8,
+            Self::RequireProtocol(required) => return required.get(),
             Self::SetEncryption(_) => return SITES,
             Self::AttachHost(_) => return POD_NETWORKS,
             Self::CreateNetwork(spec) if spec.driver.is_for_pods() => return POD_NETWORKS,

@@ -314,6 +314,7 @@ fn commands() -> Vec<Command> {
             node: endpoint_spec(1, 1, "").node,
             attachment: endpoint_spec(1, 1, "").attachment,
         })),
+        Command::RequireProtocol(crate::protocol::RequiredProtocol::of(15).unwrap()),
     ]
 }
 
@@ -351,6 +352,7 @@ fn name(command: &Command) -> &'static str {
         Command::RemoveFloatingIp(_) => "RemoveFloatingIp",
         Command::SetEncryption(_) => "SetEncryption",
         Command::AttachHost(_) => "AttachHost",
+        Command::RequireProtocol(_) => "RequireProtocol",
     }
 }
 
@@ -579,9 +581,12 @@ fn oversized_message_is_not_decoded() {
 fn oversized_value_is_not_encoded() {
     let text = "x".repeat(100);
     // Two bytes of version, one of length.
-    assert_eq!(encode_within(&text, 103).unwrap().len(), 103);
+    assert_eq!(
+        encode_within(&text, OLDEST_VERSION, 103).unwrap().len(),
+        103
+    );
     assert!(matches!(
-        encode_within(&text, 102),
+        encode_within(&text, OLDEST_VERSION, 102),
         Err(CodecError::TooLarge {
             len: 103,
             limit: 102

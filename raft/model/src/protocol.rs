@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::cause::{Advice, Cause, some_of};
+use crate::codec::since;
 use crate::rows::{Node, View};
 
 /// Protocol of the oldest release whose agents work together with this one. Older data is upgraded first.
@@ -31,7 +34,35 @@ impl Feature {
     }
 }
 
+/// A protocol that every reader of the cluster's data must support.
+///
+/// A protocol can change a rule of the state machine without changing an encoding. An older agent would then read the
+/// log, and compute another state from it. It cannot decode this value, so it refuses such data instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RequiredProtocol(#[serde(serialize_with = "since::itself")] u16);
+
+impl RequiredProtocol {
+    /// The protocol that has introduced this type.
+    const FIRST: u16 = 15;
+
+    /// Returns the requirement of a cluster with this protocol; `None` if that protocol cannot express one.
+    pub fn of(protocol: u16) -> Option<Self> {
+        (protocol >= Self::FIRST).then_some(Self(protocol))
+    }
+
+    /// Returns the protocol.
+    pub fn get(self) -> u16 {
+        self.0
+    }
+}
+
 impl View {
+    /// Returns the requirement that the leader must record, because the cluster's protocol has risen.
+    pub fn unrecorded_protocol(&self) -> Option<RequiredProtocol> {
+        let cluster = self.cluster.as_ref()?;
+        RequiredProtocol::of(cluster.protocol).filter(|due| cluster.required_protocol < Some(*due))
+    }
+
     /// Whether all nodes support a feature.
     pub fn has(&self, feature: Feature) -> bool {
         self.is_at(feature.protocol())

@@ -110,6 +110,7 @@ pub fn view() -> View {
         protocol: NEWEST_VERSION,
         autolock: None,
         encryption: Default::default(),
+        required_protocol: None,
     };
     let mut changes = vec![
         Change::Cluster(cluster),

@@ -125,6 +125,7 @@ pub(super) fn command(
         Command::RotateCa(_)
         | Command::SetUnlockKey(_)
         | Command::SetEncryption(_)
+        | Command::RequireProtocol(_)
         | Command::PutPolicy(_)
         | Command::RemovePolicy(_)
         | Command::PutFloatingIp(_)

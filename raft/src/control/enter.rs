@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 use weft_model::cause::{Advice, Cause};
 use weft_model::command::{Command, InitCluster, NodeSpec, Proposal, Secrets, UnlockSecret};
+use weft_model::protocol::RequiredProtocol;
 use weft_model::state::State;
 use weft_model::{
     Cluster, ClusterEncryption, ClusterId, EncryptionMode, NetworkId, NodeSite, Role, View, codec,
@@ -293,6 +294,7 @@ impl Inner {
                     is_wanted: request.encryption == EncryptionMode::Always,
                     ..ClusterEncryption::default()
                 },
+                required_protocol: RequiredProtocol::of(codec::newest_version()),
             },
             secrets: Secrets {
                 ca_key: authority.key_der().to_vec(),

@@ -77,10 +77,28 @@ where
     T: Serialize,
     S: Serializer,
 {
+    require(V, value, serializer)
+}
+
+/// Serializes the number of a version in that version, so that no older agent can read it.
+///
+/// # Errors
+/// In an older version.
+pub fn itself<S: Serializer>(version: &u16, serializer: S) -> Result<S::Ok, S::Error> {
+    require(*version, version, serializer)
+}
+
+fn require<T: Serialize, S: Serializer>(
+    needed: u16,
+    value: &T,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     let (version, _) = VERSION.get();
-    if version < V {
-        VERSION.set((version, V));
-        return Err(S::Error::custom(format_args!("it requires protocol {V}")));
+    if version < needed {
+        VERSION.set((version, needed));
+        return Err(S::Error::custom(format_args!(
+            "it requires protocol {needed}"
+        )));
     }
     value.serialize(serializer)
 }

@@ -36,6 +36,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::since;
+use crate::protocol::RequiredProtocol;
 
 pub use backup::BackupFile;
 pub use ca_digest::CaDigest;
@@ -117,6 +118,12 @@ pub struct Cluster {
         deserialize_with = "since::read::<14, _, _>"
     )]
     pub encryption: ClusterEncryption,
+    /// Keeps older agents from reading the state. It follows `protocol` with the leader's next entry.
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub required_protocol: Option<RequiredProtocol>,
 }
 
 /// A replaced CA, trusted until every node has a certificate from the new one.

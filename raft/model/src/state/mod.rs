@@ -227,6 +227,7 @@ impl State {
             Command::SetUnlockKey(key) => self.set_unlock_key(index, cluster, *key),
             Command::PutPolicy(policy) => self.put_policy(index, policy),
             Command::SetEncryption(change) => self.set_encryption(index, cluster, *change),
+            Command::RequireProtocol(required) => Ok(protocol::require(cluster, *required)),
             Command::RemovePolicy(id) => self.remove_policy(*id),
             Command::PutFloatingIp(row) => self.put_floating_ip(index, row),
             Command::RemoveFloatingIp(address) => self.remove_floating_ip(*address),

@@ -3,8 +3,18 @@
 use std::collections::BTreeMap;
 
 use super::refuse::conflict;
-use super::{Change, Cluster, Node, State};
-use crate::command::Refusal;
+use super::{Change, Cluster, CommandDecision, Node, State};
+use crate::command::{Object, Refusal};
+use crate::protocol::RequiredProtocol;
+
+/// Records a requirement, unless the cluster has a later one.
+pub(super) fn require(cluster: &Cluster, required: RequiredProtocol) -> CommandDecision {
+    let changed = Change::Cluster(Cluster {
+        required_protocol: cluster.required_protocol.max(Some(required)),
+        ..cluster.clone()
+    });
+    CommandDecision::new(Object::None, vec![changed])
+}
 
 impl State {
     /// Rejects a node whose agent does not support the cluster's protocol version.

@@ -85,6 +85,7 @@ pub fn init_cluster() -> InitCluster {
             protocol: PROTOCOL,
             autolock: None,
             encryption: Default::default(),
+            required_protocol: None,
         },
         secrets: Secrets {
             ca_key: vec![0x30, 0x81],
