@@ -135,6 +135,7 @@ fn leader_steps(view: &View) -> Vec<Command> {
     let mut steps: Vec<Command> = unnumbered
         .map(|node| update(node.id, NodeChange::default()))
         .collect();
+    steps.extend(view.unrecorded_protocol().map(Command::RequireProtocol));
     if view.cluster.is_some() && view.encryption().mode.is_none() {
         // The nodes test ESP with each other before any packet depends on it.
         steps.push(Command::SetEncryption(EncryptionChange::Mode(

@@ -94,3 +94,25 @@ fn choice_of_the_operator_stays() {
     lead(&mut state);
     assert_eq!(state.view().encryption().mode, Some(EncryptionMode::Never));
 }
+
+fn version_of(encoded: Result<Vec<u8>, codec::CodecError>) -> u16 {
+    let bytes = encoded.unwrap();
+    u16::from_be_bytes([bytes[0], bytes[1]])
+}
+
+#[test]
+fn previous_release_cannot_read_a_raised_cluster() {
+    let mut state = old_cluster(OLDEST_PEER, "198.18.0.4");
+    (1..=3).for_each(|number| report(&mut state, number));
+    lead(&mut state);
+    assert_eq!(version_of(codec::encode(&state)), OLDEST_PEER);
+
+    report(&mut state, 4);
+    let steps = leader_steps(state.view());
+    assert_eq!(version_of(codec::encode(&steps)), codec::NEWEST_VERSION);
+    lead(&mut state);
+    assert_eq!(
+        version_of(codec::encode(state.view())),
+        codec::NEWEST_VERSION
+    );
+}
