@@ -77,6 +77,14 @@ pub(super) struct ManagerHealth {
     pub(super) rtt: Option<Duration>,
 }
 
+impl ManagerHealth {
+    const ABSTAINING: Self = Self {
+        abstains: true,
+        reachable: false,
+        rtt: None,
+    };
+}
+
 impl Peers {
     pub(super) fn of(&self, node: NodeId) -> Option<ManagerHealth> {
         match &*self.told.borrow() {
@@ -224,11 +232,10 @@ impl ActiveMembership {
             Response::Probe(state) if state.leader.is_some() => self.set_leader_hint(state.leader),
             Response::Probe(_) => {}
             Response::Failed(Failure::Unauthorised(_)) => self.sightings.unknown_to.note(node),
-            Response::Failed(Failure::Other(_)) => {
-                return Some(ManagerHealth {
-                    abstains: true,
-                    ..ManagerHealth::default()
-                });
+            Response::Failed(Failure::Other(_)) => return Some(ManagerHealth::ABSTAINING),
+            Response::Failed(Failure::Undecodable(_)) => {
+                self.sightings.outdated.note(node);
+                return Some(ManagerHealth::ABSTAINING);
             }
             _ => return None,
         }

@@ -47,6 +47,8 @@ pub(super) struct Sightings {
     pub(super) stranger: Sighting<SocketAddr>,
     /// A manager that did not answer a request for the leader.
     pub(super) unreached: Sighting<NodeId>,
+    /// A manager whose agent lacks the cluster's protocol.
+    pub(super) outdated: Sighting<NodeId>,
     /// A manager that answered only another port in the last check.
     pub(super) stale_flow: Mutex<Option<NodeId>>,
 }
@@ -73,6 +75,7 @@ impl ActiveMembership {
         }
         problems.splice(..0, self.own_problems());
         problems.extend(self.stranger_problem());
+        problems.extend(self.outdated_manager_problem());
         problems.extend(lock(&self.unsaved_certificate).iter().map(|reason| {
             Subject::Disk.fault(
                 Cause::DiskFailing,
@@ -149,6 +152,18 @@ impl ActiveMembership {
                  joined, and may assign the addresses of its containers again"
             ),
             "run 'weft leave --force' here, join again, and restart the containers",
+        ))
+    }
+
+    fn outdated_manager_problem(&self) -> Option<Fault> {
+        let manager = self.sightings.outdated.recent(&self.timing);
+        let manager =
+            manager.filter(|node| self.peers.of(*node).is_some_and(|health| health.abstains))?;
+        let manager = self.node_called(manager);
+        Some(Subject::Version.fault(
+            Cause::Version,
+            format!("the agent of manager {manager} is older than the cluster, so it does not count towards the quorum"),
+            format!("install the version of weft that the other hosts use on {manager}"),
         ))
     }
 

@@ -453,7 +453,17 @@ impl ActiveMembership {
             to: addr,
             reason: error.to_string(),
         };
-        let body = codec::encode(request).map_err(malformed)?;
+        let body = match request {
+            // A manager that cannot read the cluster's log must not count as reachable.
+            Request::Probe if self.group().is_some() => {
+                let protocol = self
+                    .hub
+                    .with_view(|view| Some(view.cluster.as_ref()?.protocol));
+                codec::encode_from(request, protocol.unwrap_or(codec::OLDEST_VERSION))
+            }
+            _ => codec::encode(request),
+        };
+        let body = body.map_err(malformed)?;
         let answer = self.transport.call(addr, Some(node), body, timeout).await?;
         let answer = codec::decode(&answer).map_err(malformed)?;
         if matches!(answer, Response::Failed(Failure::Removed)) {
