@@ -27,7 +27,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
 use nix::unistd::geteuid;
-use weft_api::client::block_on;
+use weft_api::client::{Client, block_on};
 use weft_api::exit::CliError;
 use weft_base::terminal::warn;
 
@@ -54,6 +54,7 @@ pub(crate) fn install(args: InstallArgs) -> Result<ExitCode, CliError> {
     check_host("install", "apt install ./weft_VERSION.deb")?;
     let _lock = InstallLock::acquire()?;
     if args.revert {
+        check_previous_protocol()?;
         restore_previous(None)?;
         say(&format_args!(
             "Restored the previous {}",
@@ -100,6 +101,25 @@ pub(crate) fn install(args: InstallArgs) -> Result<ExitCode, CliError> {
     }
     lines.iter().try_for_each(|line| say(line))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses to return to a program that could not read the cluster's state.
+///
+/// Without an answer from the agent, the return may be the repair that the host needs, so it proceeds.
+fn check_previous_protocol() -> Result<(), CliError> {
+    let previous = Program::at(layout::previous(layout::program()), None);
+    let (Ok(previous), Ok(config)) = (previous, settings::config()) else {
+        return Ok(());
+    };
+    let nodes = block_on(Client::new(&config.socket).nodes())?.unwrap_or_default();
+    match nodes.iter().map(|node| node.protocol).min() {
+        Some(protocol) if protocol > previous.protocol => Err(CliError::failed(format!(
+            "the previous program, weft {}, supports protocols up to {}, and the cluster has moved on to \
+             {protocol}; keep this version, or leave the cluster first",
+            previous.version, previous.protocol
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that this host can have the service, and that no package manager maintains it.
