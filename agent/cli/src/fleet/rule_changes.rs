@@ -114,18 +114,14 @@ impl RuleChanges {
             );
         }
         let enforced = "will be enforced on Docker's bridges, and 'hosts' will include nodes at published ports";
+        let remedy = "read its records in 'weft flows', and extend its lists if necessary";
         for policy in &self.policies {
-            add(
-                format!("policy {policy} {enforced}"),
-                format!(
-                    "read its records in 'weft flows'; 'weft policy update {policy} --audit' postpones it"
-                ),
-            );
+            add(format!("policy {policy} {enforced}"), remedy.to_owned());
         }
         for service in &self.labelled {
             add(
                 format!("the policy in the labels of service {service} {enforced}"),
-                "read its records in 'weft flows', and extend its lists if necessary".to_owned(),
+                remedy.to_owned(),
             );
         }
         findings
