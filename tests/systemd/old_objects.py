@@ -53,6 +53,9 @@ def run(weft: Path) -> None:
     require_clear_packets(h2, False)
     fresh.report(f"upgraded and encrypted: {end_traffic(h1, ping)}")
 
+    package.refused(h3, "weft install --revert", "weft 0.5.0, supports protocols up to 14")
+    fresh.report("the return to the previous program is refused")
+
 
 def copy_release(fresh: Fresh, version: str) -> str:
     """Gives the operator the program of a release. Returns its command."""

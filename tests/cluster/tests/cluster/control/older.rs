@@ -6,11 +6,15 @@ use weft_cluster_tests::eventually;
 use weft_cluster_tests::weft::Release::{Current, Older, Previous};
 
 use super::create_eventually;
-use super::previous::reaches_by_name;
+use super::previous::{does_not_count, reaches_by_name};
 use crate::encryption::ports::publish;
 use crate::encryption::secret::may_make_devices;
 
-cases![agent_waits_and_changes_nothing, join_is_refused];
+cases![
+    agent_waits_and_changes_nothing,
+    join_is_refused,
+    returning_manager_does_not_count
+];
 
 const STEP: &str = "reboot each host";
 
@@ -93,4 +97,22 @@ fn join_is_refused() -> Result<()> {
         cluster.weft(4, "token worker -q")?.trim()
     );
     cluster.refused(3, &join, 1, &["0.4.0", "install the version"])
+}
+
+fn returning_manager_does_not_count() -> Result<()> {
+    let cluster = Cluster::with(&options(3)?.without_cluster().without_agents())?;
+    (1..=3).try_for_each(|host| cluster.start_release(host, Older))?;
+    cluster.form(3, 3)?;
+    for host in 1..=3 {
+        cluster.host(host)?.stop_agent()?;
+    }
+    (1..=2).try_for_each(|host| cluster.start_release(host, Current))?;
+    create_eventually(&cluster, 1, "new")?;
+
+    cluster.start_release(3, Older)?;
+    does_not_count(&cluster, "h3")?;
+
+    cluster.change_release(3, Current)?;
+    cluster.host(2)?.stop_agent()?;
+    create_eventually(&cluster, 3, "newer")
 }

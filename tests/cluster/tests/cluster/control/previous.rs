@@ -1,7 +1,7 @@
 //! Managers of the previous release's real program, in one Raft group with those of this version.
 
 use anyhow::{Result, ensure};
-use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
+use weft_cluster_tests::cluster::{Cluster, OUTSIDE, options};
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::weft::Release::{Current, Previous};
 
@@ -16,6 +16,7 @@ cases![
     earlier_leader_is_elected_and_sends_a_snapshot,
     current_leader_is_elected_and_sends_a_snapshot,
     held_cluster_goes_back_under_traffic,
+    raised_cluster_refuses_previous_agents,
 ];
 
 /// No case waits for these timeouts, so each new leader results from a hand-over.
@@ -138,4 +139,47 @@ fn held_cluster_goes_back_under_traffic() -> Result<()> {
     loads
         .into_iter()
         .try_for_each(|load| load.finish()?.none_failed())
+}
+
+fn raised_cluster_refuses_previous_agents() -> Result<()> {
+    let cluster = Cluster::with(&options(4)?.without_cluster().without_agents())?;
+    (1..=4).try_for_each(|host| cluster.start_release(host, Previous))?;
+    cluster.form(3, 4)?;
+    (1..=4).try_for_each(|host| cluster.change_release(host, Current))?;
+    // 0.5.0 can decode this command, but would refuse it, and so compute another state.
+    let wide = "service create wide --publish 10000-12000:10000-12000 --network web";
+    create_eventually(&cluster, 1, "web")?;
+    eventually("the range is accepted", || cluster.weft(1, wide))?;
+    cluster.settle(1)?;
+
+    for host in [3, 4] {
+        cluster.change_release(host, Previous)?;
+        eventually(&format!("h{host} names the cause"), || {
+            let problems = cluster.json(host, "status")?["problems"].to_string();
+            ensure!(problems.contains("protocol 15"), "{problems}");
+            Ok(())
+        })?;
+    }
+    does_not_count(&cluster, "h3")?;
+
+    for host in [3, 4] {
+        cluster.change_release(host, Current)?;
+        eventually("the service is there", || {
+            cluster.weft(host, "service inspect wide")
+        })?;
+    }
+    cluster.settle(1)
+}
+
+/// Waits until h1 reports one of three managers as too old for the quorum.
+pub(super) fn does_not_count(cluster: &Cluster, manager: &str) -> Result<()> {
+    eventually(&format!("{manager} does not count"), || {
+        let status = cluster.json(1, "status")?;
+        let named = format!("manager {manager} is older than the cluster");
+        ensure!(
+            status["managers"]["reachable"] == 2 && status["problems"].to_string().contains(&named),
+            "{status}"
+        );
+        Ok(())
+    })
 }
