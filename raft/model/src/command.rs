@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 pub use self::network::{HostSpec, NetworkChange, NetworkSpec, SubnetSpec};
 pub use self::outcome::{CommandResult, Object, Outcome, Refusal, RefusalKind};
 use crate::codec::{self, OLDEST_VERSION, since};
-use crate::protocol::RequiredProtocol;
 use crate::replay::{
     ADDRESS_RANGES, ENCRYPTED_PORTS, FLOATING_IPS, GROWING_NETWORKS, HISTORIES, HOST_PORTS,
     POD_NETWORKS, POLICIES, REPLICAS, REQUESTS, SITES, SWARM_REPORTS, TASKS, WRITTEN_NAMES,
@@ -28,8 +27,8 @@ use crate::rows::{
     Affinity, Attachment, Availability, BackendState, CaDigest, Cluster, EncryptionMode,
     EncryptionReadiness, EncryptionStage, EndpointId, EndpointKind, EndpointMode, FloatingIp,
     HealthCheck, Hold, Labels, Listener, MacAddr, NetworkId, NodeCertificate, NodeId, NodeLinks,
-    NodeSite, NodeStatus, Notice, Policy, PolicyId, PublishedPort, Revision, Role, Scheduler,
-    ServiceId, ServiceNetwork, SwarmNames, TaskPorts,
+    NodeSite, NodeStatus, Notice, Policy, PolicyId, PublishedPort, RequiredProtocol, Revision,
+    Role, Scheduler, ServiceId, ServiceNetwork, SwarmNames, TaskPorts,
 };
 #[cfg(doc)]
 use crate::rows::{Endpoint, Node, Service};

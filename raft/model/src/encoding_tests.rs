@@ -314,7 +314,7 @@ fn commands() -> Vec<Command> {
             node: endpoint_spec(1, 1, "").node,
             attachment: endpoint_spec(1, 1, "").attachment,
         })),
-        Command::RequireProtocol(crate::protocol::RequiredProtocol::of(15).unwrap()),
+        Command::RequireProtocol(crate::rows::RequiredProtocol::of(15).unwrap()),
     ]
 }
 

@@ -2,11 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use crate::cause::{Advice, Cause, some_of};
-use crate::codec::since;
-use crate::rows::{Node, View};
+use crate::rows::{Node, RequiredProtocol, View};
 
 /// Protocol of the oldest release whose agents work together with this one. Older data is upgraded first.
 pub const OLDEST_PEER: u16 = 14;
@@ -31,28 +28,6 @@ impl Feature {
         match self {
             Self::SilentReleases | Self::PortRanges => 15,
         }
-    }
-}
-
-/// A protocol that every reader of the cluster's data must support.
-///
-/// A protocol can change a rule of the state machine without changing an encoding. An older agent would then read the
-/// log, and compute another state from it. It cannot decode this value, so it refuses such data instead.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct RequiredProtocol(#[serde(serialize_with = "since::itself")] u16);
-
-impl RequiredProtocol {
-    /// The protocol that has introduced this type.
-    const FIRST: u16 = 15;
-
-    /// Returns the requirement of a cluster with this protocol; `None` if that protocol cannot express one.
-    pub fn of(protocol: u16) -> Option<Self> {
-        (protocol >= Self::FIRST).then_some(Self(protocol))
-    }
-
-    /// Returns the protocol.
-    pub fn get(self) -> u16 {
-        self.0
     }
 }
 

@@ -9,10 +9,10 @@ use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 use weft_model::cause::{Advice, Cause};
 use weft_model::command::{Command, InitCluster, NodeSpec, Proposal, Secrets, UnlockSecret};
-use weft_model::protocol::RequiredProtocol;
 use weft_model::state::State;
 use weft_model::{
-    Cluster, ClusterEncryption, ClusterId, EncryptionMode, NetworkId, NodeSite, Role, View, codec,
+    Cluster, ClusterEncryption, ClusterId, EncryptionMode, NetworkId, NodeSite, RequiredProtocol,
+    Role, View, codec,
 };
 use weft_transport::identity::{Authority, Identity, NodeKey};
 use weft_transport::{BindError, Transport};

@@ -21,6 +21,7 @@ mod node;
 mod numbers;
 mod policy;
 mod port_range;
+mod required_protocol;
 mod retired;
 mod route;
 mod service;
@@ -36,7 +37,6 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::since;
-use crate::protocol::RequiredProtocol;
 
 pub use backup::BackupFile;
 pub use ca_digest::CaDigest;
@@ -64,6 +64,7 @@ pub use policy::{
     Policy, PolicyRules, shown_labels,
 };
 pub use port_range::PortRange;
+pub use required_protocol::RequiredProtocol;
 pub use retired::{LABEL_RETIRED, retired_name};
 pub use route::Route;
 pub use service::{

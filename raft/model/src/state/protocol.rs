@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::refuse::conflict;
 use super::{Change, Cluster, CommandDecision, Node, State};
 use crate::command::{Object, Refusal};
-use crate::protocol::RequiredProtocol;
+use crate::rows::RequiredProtocol;
 
 /// Records a requirement, unless the cluster has a later one.
 pub(super) fn require(cluster: &Cluster, required: RequiredProtocol) -> CommandDecision {
