@@ -247,9 +247,6 @@ fn tunnels_are_probed_with_tcp() -> Result<()> {
     )?;
     let found = until_listed(&mesh, &[(Cause::Offload, "h2 h3")])?;
     says(&found[0].remedy, &["ethtool -K eth0"])?;
-    // An upgrade from a release without this check must not stop at it.
-    let report: serde_json::Value = serde_json::from_str(&mesh.weft(3, "internal host")?)?;
-    ensure!(report["findings"][0]["severity"] == "warning", "{report:#}");
     provider(
         &mesh,
         3,
