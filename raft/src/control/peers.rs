@@ -73,16 +73,10 @@ impl Drop for StatusGuard<'_> {
 pub(super) struct ManagerHealth {
     /// Whether it has responded that it cannot vote.
     pub(super) abstains: bool,
+    /// Whether it abstains because its agent lacks the cluster's protocol.
+    pub(super) is_outdated: bool,
     pub(super) reachable: bool,
     pub(super) rtt: Option<Duration>,
-}
-
-impl ManagerHealth {
-    const ABSTAINING: Self = Self {
-        abstains: true,
-        reachable: false,
-        rtt: None,
-    };
 }
 
 impl Peers {
@@ -232,15 +226,18 @@ impl ActiveMembership {
             Response::Probe(state) if state.leader.is_some() => self.set_leader_hint(state.leader),
             Response::Probe(_) => {}
             Response::Failed(Failure::Unauthorised(_)) => self.sightings.unknown_to.note(node),
-            Response::Failed(Failure::Other(_)) => return Some(ManagerHealth::ABSTAINING),
-            Response::Failed(Failure::Undecodable(_)) => {
-                self.sightings.outdated.note(node);
-                return Some(ManagerHealth::ABSTAINING);
+            Response::Failed(failure @ (Failure::Other(_) | Failure::Undecodable(_))) => {
+                return Some(ManagerHealth {
+                    abstains: true,
+                    is_outdated: matches!(failure, Failure::Undecodable(_)),
+                    ..ManagerHealth::default()
+                });
             }
             _ => return None,
         }
         Some(ManagerHealth {
             abstains: false,
+            is_outdated: false,
             reachable: true,
             rtt: Some(rtt),
         })

@@ -47,8 +47,6 @@ pub(super) struct Sightings {
     pub(super) stranger: Sighting<SocketAddr>,
     /// A manager that did not answer a request for the leader.
     pub(super) unreached: Sighting<NodeId>,
-    /// A manager whose agent lacks the cluster's protocol.
-    pub(super) outdated: Sighting<NodeId>,
     /// A manager that answered only another port in the last check.
     pub(super) stale_flow: Mutex<Option<NodeId>>,
 }
@@ -156,14 +154,17 @@ impl ActiveMembership {
     }
 
     fn outdated_manager_problem(&self) -> Option<Fault> {
-        let manager = self.sightings.outdated.recent(&self.timing);
-        let manager =
-            manager.filter(|node| self.peers.of(*node).is_some_and(|health| health.abstains))?;
+        let mut managers = self.managers().into_iter().map(|(node, _)| node);
+        let manager = managers.find(|node| {
+            self.peers
+                .of(*node)
+                .is_some_and(|health| health.is_outdated)
+        })?;
         let manager = self.node_called(manager);
         Some(Subject::Version.fault(
             Cause::Version,
             format!("the agent of manager {manager} is older than the cluster, so it does not count towards the quorum"),
-            format!("install the version of weft that the other hosts use on {manager}"),
+            format!("{} on {manager}", crate::store::SAME_VERSION),
         ))
     }
 
