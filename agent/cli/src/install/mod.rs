@@ -115,7 +115,7 @@ fn check_previous_protocol() -> Result<(), CliError> {
     match nodes.iter().map(|node| node.protocol).min() {
         Some(protocol) if protocol > previous.protocol => Err(CliError::failed(format!(
             "the previous program, weft {}, supports protocols up to {}, and the cluster has moved on to \
-             {protocol}; keep this version, or leave the cluster first",
+             {protocol}; keep this version",
             previous.version, previous.protocol
         ))),
         _ => Ok(()),
