@@ -1,4 +1,4 @@
-//! Compares the interfaces of the previous release with the code: what it offered must keep working.
+//! Checks that the previous release's commands, settings, metrics and API still work.
 
 use std::collections::BTreeSet;
 

@@ -16,7 +16,11 @@ pub(crate) fn due(shared: &Shared) -> Vec<WorkloadCommand> {
 /// Returns the commands that record the names of pinned images.
 fn releases(shared: &Shared) -> Vec<WorkloadCommand> {
     let all = shared.backend.workloads().unwrap_or_default();
-    if all.definitions.values().all(|it| it.pin.is_none()) {
+    if all
+        .definitions
+        .values()
+        .all(|definition| definition.pin.is_none())
+    {
         return Vec::new();
     }
     weft_tasks::release::conversions(&all, &shared.versions(&all))
@@ -24,18 +28,17 @@ fn releases(shared: &Shared) -> Vec<WorkloadCommand> {
 
 /// Returns the commands that let selectors find old workloads.
 fn descriptions(shared: &Shared) -> Vec<WorkloadCommand> {
-    let undescribed = shared.plugin().with_view(|view| {
+    let undescribed: Vec<_> = shared.plugin().with_view(|view| {
         let services = view.services.values();
         let services = services.filter(|row| {
             row.labels.contains_key(LABEL_WORKLOAD) && !row.labels.contains_key(LABEL_DIGEST)
         });
-        Vec::from_iter(services.map(|row| (row.id, row.revision)))
+        services.map(|row| (row.id, row.revision)).collect()
     });
-    let Some(workloads) = shared
-        .backend
-        .workloads()
-        .filter(|_| !undescribed.is_empty())
-    else {
+    if undescribed.is_empty() {
+        return Vec::new();
+    }
+    let Some(workloads) = shared.backend.workloads() else {
         return Vec::new();
     };
     let versions = shared.versions(&workloads);

@@ -210,7 +210,7 @@ impl GatewayEnforcer {
             .owners
             .values()
             .flatten()
-            .any(|it| it.container.guard.audits())
+            .any(|owner| owner.container.guard.audits())
         {
             connections::revise(rules, ledger)?;
         }

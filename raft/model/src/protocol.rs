@@ -102,7 +102,8 @@ mod tests {
                 };
                 view.nodes.insert(node.id, Arc::new(node));
             }
-            view.cluster.as_mut().unwrap().protocol = nodes.iter().map(|it| it.0).min().unwrap();
+            view.cluster.as_mut().unwrap().protocol =
+                nodes.iter().map(|node| node.0).min().unwrap();
             let reason = view.upgrade_delay()?.reason;
             Some(reason.split_once("upgrade of ").unwrap().1.to_owned())
         };

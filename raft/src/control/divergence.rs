@@ -30,7 +30,7 @@ impl ActiveMembership {
     ) -> Result<Response, CallError> {
         let timeout = self.timing.contact();
         let is_leader = self.leader().is_some_and(|leader| leader.node == node);
-        let group = self.group().filter(|_| is_leader);
+        let group = if is_leader { self.group() } else { None };
         let checkpoint = group.as_ref().and_then(|group| group.checkpoint());
         let Some((group, position)) = group.zip(checkpoint) else {
             return self.ask(addr, node, &Request::Probe, timeout).await;

@@ -166,7 +166,7 @@ impl ActiveMembership {
         }
     }
 
-    /// Returns the position of a subscription, unless outdated nodes run: they must keep their watch to be named.
+    /// Returns the position of a subscription; `None` until old data is upgraded, because old agents would drop the watch.
     fn position_frame(&self, items: &Subscription) -> Option<ManagerFrame> {
         let group = self.group().filter(|_| self.is_upgraded())?;
         let position = group.replica().position(items.position()?);

@@ -24,7 +24,10 @@ pub(super) async fn warning(engine: &Engine, spec: &ContainerSpec) -> Option<Str
 
 /// Returns as many paths of a container's anonymous volumes as a warning can name.
 pub(super) fn anonymous(container: &Container) -> Vec<String> {
-    let mounts = container.mounts.iter().filter(|it| is_anonymous(&it.name));
+    let mounts = container
+        .mounts
+        .iter()
+        .filter(|mount| is_anonymous(&mount.name));
     let (mut paths, mut bytes) = (Vec::from_iter(mounts.map(|it| it.destination.clone())), 0);
     // Docker's order changes.
     paths.sort();

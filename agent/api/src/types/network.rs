@@ -128,7 +128,10 @@ impl Network {
             ingress: row.ingress,
             encrypted_by_cluster: row.driver.has_tunnels() && view.encryption().is_complete(),
             allow_overlap: row.allow_overlap,
-            grows: view.cluster.as_ref().is_some_and(|it| row.may_grow(it)),
+            grows: view
+                .cluster
+                .as_ref()
+                .is_some_and(|cluster| row.may_grow(cluster)),
             labels: row.labels.clone(),
             error: None,
             warnings: Vec::new(),

@@ -19,7 +19,7 @@ pub struct ClusterEncryption {
     pub changing: bool,
     /// Whether the encryption connects hosts that share no private network.
     pub connects_sites: bool,
-    /// What holds the change up.
+    /// The reason why the change is delayed.
     pub warning: Option<Warning>,
 }
 

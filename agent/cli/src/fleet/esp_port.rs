@@ -191,11 +191,11 @@ mod tests {
             });
         let problems = closed_pairs(&ends.collect::<Vec<_>>()).into_iter();
         problems
-            .map(|it| {
+            .map(|problem| {
                 format!(
                     "{} {}",
-                    it.node.unwrap(),
-                    it.message.split_once(" and ").unwrap().1
+                    problem.node.unwrap(),
+                    problem.message.split_once(" and ").unwrap().1
                 )
             })
             .collect()

@@ -164,8 +164,9 @@ impl<'a> Host<'a> {
         let warnings: Vec<Advice> = self.perform(&self.installation(protocol)).await?;
         self.warnings
             .borrow_mut()
-            .extend(warnings.into_iter().map(|it| {
-                Finding::new(Severity::Warning, "install", it.reason, it.remedy).of(&self.name)
+            .extend(warnings.into_iter().map(|advice| {
+                Finding::new(Severity::Warning, "install", advice.reason, advice.remedy)
+                    .of(&self.name)
             }));
         Ok(())
     }

@@ -14,7 +14,7 @@ use weft_tasks::options::RESCHEDULE;
 use weft_tasks::version::Version;
 use weft_tasks::volumes::is_path;
 
-/// What behaves differently after the upgrade, by name.
+/// Names of the objects that behave differently after the upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RuleChanges {
     /// Services that leave their bound directories, or may get a second writer on shared storage.

@@ -19,7 +19,7 @@ impl FileTiming {
         let detection = chosen(self.detection).unwrap_or(default.detection);
         let election_max = chosen(self.election_max)
             .unwrap_or(detection.clamp(SHORTEST_ELECTION_MAX, default.election_max));
-        let shortest = heartbeat.map_or(SHORTEST_ELECTION_MIN, |it| it * 2);
+        let shortest = heartbeat.map_or(SHORTEST_ELECTION_MIN, |interval| interval * 2);
         let election_min = chosen(self.election_min).unwrap_or(
             (election_max * 2 / 3)
                 .max(shortest)

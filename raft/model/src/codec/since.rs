@@ -80,7 +80,7 @@ where
     require(V, value, serializer)
 }
 
-/// Serializes the number of a version in that version, so that no older agent can read it.
+/// Serializes a version number such that only agents with that version can read it: 15 requires version 15.
 ///
 /// # Errors
 /// In an older version.
