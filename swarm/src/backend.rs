@@ -17,6 +17,9 @@ use weft_model::{Endpoint, EndpointId, NodeId};
 /// Frames of a stream between nodes. An error breaks the stream.
 pub type Frames = BoxStream<'static, Result<Vec<u8>, String>>;
 
+/// Tells whether a node has been down for so long that a drain no longer waits for its return.
+pub type IsLost<'a> = &'a (dyn Fn(NodeId) -> bool + Sync);
+
 /// Progress of a node that leaves its cluster or shuts down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Departure {
@@ -43,8 +46,8 @@ pub trait SwarmBackend: PluginBackend {
     fn submit(&self, command: WorkloadCommand) -> ApiFuture<'_, Vec<String>>;
     /// Records facts about this host in its node's row.
     fn report_node(&self, node: NodeId, change: NodeChange) -> ApiFuture<'_, ()>;
-    /// Takes an endpoint out of its service, and waits for its connections.
-    fn drain<'a>(&'a self, row: &'a Endpoint) -> ApiFuture<'a, ()>;
+    /// Takes an endpoint out of its service, waits for all nodes that are not lost, and then for its connections.
+    fn drain<'a>(&'a self, row: &'a Endpoint, is_lost: IsLost<'a>) -> ApiFuture<'a, ()>;
     /// Takes endpoints of any node out of their services, without waiting.
     fn withdraw(&self, endpoints: &[EndpointId]) -> ApiFuture<'_, ()>;
     /// Returns the MTU of endpoints whose tunnels cross an underlay with this MTU.

@@ -46,7 +46,7 @@ use weft_model::workload::WorkloadCommand;
 use self::executor::VolumeWorker;
 use self::shared::Shared;
 
-pub use self::backend::{Departure, Frames, SwarmBackend};
+pub use self::backend::{Departure, Frames, IsLost, SwarmBackend};
 pub use self::images::remove_images;
 pub use self::storage::Storage;
 

@@ -17,7 +17,7 @@ use weft_model::protocol::Feature;
 use weft_model::workload::{Task, Workloads};
 use weft_model::{LABEL_LISTENS, LABEL_TASK, Labels, NodeId, TaskId, View, WatchItem};
 use weft_tasks::image_use::ImageUse;
-use weft_tasks::plan::Input;
+use weft_tasks::plan::{Input, LOST_AFTER};
 use weft_tasks::version::Versions;
 
 use crate::activity::Activity;
@@ -156,6 +156,11 @@ impl Shared {
             return Err("it is down".to_owned());
         }
         Ok(())
+    }
+
+    /// Whether a node has been down for so long that its tasks move.
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        lock(&self.down).get(&node) >= Some(&LOST_AFTER)
     }
 
     /// Shows a warning about these containers in the status, in place of the last one with this key.

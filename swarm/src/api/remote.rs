@@ -7,7 +7,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 use weft_base::files;
-use weft_base::mutex::lock;
 use weft_base::session::{Marker, hung_up};
 use weft_model::NodeId;
 use weft_model::topic::Topic;
@@ -52,8 +51,7 @@ async fn lost(shared: Arc<Shared>, node: NodeId) {
     // It has just answered, even if it still counts as lost.
     sleep(LOST_AFTER).await;
     let mut changed = shared.changed.subscribe();
-    let is_lost =
-        || shared.check_up(node).is_err() && lock(&shared.down).get(&node) >= Some(&LOST_AFTER);
+    let is_lost = || shared.check_up(node).is_err() && shared.is_lost(node);
     while !is_lost() && changed.changed().await.is_ok() {}
 }
 

@@ -10,14 +10,13 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 use weft_api::name::to_alias;
 use weft_api::plugin::is_refusal;
-use weft_base::mutex::lock;
 use weft_docker::{TaskOption, task_network};
 use weft_engine::objects::{Connection, Container};
 use weft_model::command::EndpointChange;
 use weft_model::name::SHORT_ID;
 use weft_model::workload::{Definition, Task};
 use weft_model::{
-    BackendState, Endpoint, Hold, LABEL_LISTED, LABEL_TASK, Labels, NetworkId, TaskId,
+    BackendState, Endpoint, Hold, LABEL_LISTED, LABEL_TASK, Labels, NetworkId, NodeId, TaskId,
 };
 use weft_tasks::plan::LOST_AFTER;
 use weft_tasks::spec::Spec;
@@ -205,7 +204,8 @@ pub(super) async fn drain(shared: &Shared, task: &Task) -> Step {
     let Some(network) = own.first().map(|row| row.network) else {
         return Ok(());
     };
-    let drain_all = || try_join_all(own.iter().map(|row| shared.backend.drain(row)));
+    let is_lost = |node| shared.is_lost(node);
+    let drained = try_join_all(own.iter().map(|row| shared.backend.drain(row, &is_lost)));
     let has_others = shared.plugin().with_index(|view, index| {
         let is_other = |row: &Endpoint| {
             row.service == Some(task.service)
@@ -215,33 +215,26 @@ pub(super) async fn drain(shared: &Shared, task: &Task) -> Step {
         index.endpoints(network).any(is_other) || view.endpoints.values().any(|row| is_other(row))
     });
     if !has_others {
-        let _ = timeout(LAST_DRAIN, drain_all()).await;
+        let _ = timeout(LAST_DRAIN, drained).await;
         return Ok(());
     }
     await_agents(shared).await;
-    drain_all().await.map_err(transient)?;
-    if await_agents(shared).await {
-        drain_all().await.map_err(transient)?;
-    }
-    Ok(())
+    drained.await.map(drop).map_err(transient)
 }
 
-/// Waits for agents that may only be restarting: their kernels keep sending requests here. Returns whether there were any.
-async fn await_agents(shared: &Shared) -> bool {
+/// Waits for agents that may only be restarting. The task keeps serving meanwhile, since their tasks may be gone.
+async fn await_agents(shared: &Shared) {
     let is_awaited = || {
-        let down = lock(&shared.down).clone();
-        shared.plugin().with_view(|view| {
-            view.nodes
-                .keys()
-                .any(|id| view.is_down(*id) && down.get(id).is_none_or(|time| *time < LOST_AFTER))
-        })
+        let down: Vec<NodeId> = shared.plugin().with_view(|view| {
+            let nodes = view.nodes.keys().copied();
+            nodes.filter(|node| view.is_down(*node)).collect()
+        });
+        down.into_iter().any(|node| !shared.is_lost(node))
     };
-    let was_awaited = is_awaited();
     let _ = timeout(LOST_AFTER, async {
         while is_awaited() {
             sleep(POLL).await;
         }
     })
     .await;
-    was_awaited
 }

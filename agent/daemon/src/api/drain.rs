@@ -6,18 +6,14 @@
 use std::time::Duration;
 
 use tracing::{debug, info};
-use weft_api::WaitFor;
 use weft_api::types::ApiError;
 use weft_model::command::{Command, EndpointChange};
 use weft_model::{BackendState, Endpoint, EndpointMode, Hold, Revision};
 use weft_node::service_plane::server_flows::{BackendContainer, Clients};
+use weft_swarm::IsLost;
 
+use super::confirmation::confirm;
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
-use super::wait;
-
-/// Maximum wait until all ready nodes have stopped sending new flows. A node that takes longer does not delay
-/// the removal.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval between checks for remaining flows.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,13 +29,22 @@ const IDLE_CHECKS: u32 = 3;
 /// # Errors
 /// If the cluster state cannot be updated. Nothing has changed then.
 pub(super) async fn drain(daemon: &Daemon, row: &Endpoint) -> Result<(), ApiError> {
+    // A command or a runtime waits for the result, so nodes that are down do not delay it.
+    drain_endpoint(daemon, row, &|_| true).await
+}
+
+async fn drain_endpoint(
+    daemon: &Daemon,
+    row: &Endpoint,
+    is_lost: IsLost<'_>,
+) -> Result<(), ApiError> {
     let Some(grace) = grace(daemon, row) else {
         return Ok(());
     };
     let draining = Command::SetBackends(vec![(row.id, BackendState::Draining)]);
     let told = daemon.control.propose(draining, PROPOSE_TIMEOUT).await?;
     tokio::select! {
-        () = wait_for_drain(daemon, row, told.revision, grace) => {}
+        () = wait_for_drain(daemon, row, told.revision, grace, is_lost) => {}
         () = no_member(daemon, row) => {}
     }
     Ok(())
@@ -50,8 +55,12 @@ pub(super) async fn drain(daemon: &Daemon, row: &Endpoint) -> Result<(), ApiErro
 ///
 /// # Errors
 /// If the cluster state cannot be updated.
-pub(super) async fn drain_task(daemon: &Daemon, row: &Endpoint) -> Result<(), ApiError> {
-    drain(daemon, row).await?;
+pub(super) async fn drain_task(
+    daemon: &Daemon,
+    row: &Endpoint,
+    is_lost: IsLost<'_>,
+) -> Result<(), ApiError> {
+    drain_endpoint(daemon, row, is_lost).await?;
     let exists = daemon
         .control
         .with_view(|view| view.endpoints.contains_key(&row.id));
@@ -71,7 +80,7 @@ pub(super) async fn drain_task(daemon: &Daemon, row: &Endpoint) -> Result<(), Ap
         change: Box::new(change),
     };
     let told = daemon.control.propose(stopping, PROPOSE_TIMEOUT).await?;
-    confirm(daemon, row, told.revision).await;
+    confirm(daemon, row, told.revision, is_lost).await;
     Ok(())
 }
 
@@ -85,19 +94,18 @@ fn grace(daemon: &Daemon, row: &Endpoint) -> Option<Duration> {
     })
 }
 
-async fn wait_for_drain(daemon: &Daemon, row: &Endpoint, revision: Revision, grace: Duration) {
+async fn wait_for_drain(
+    daemon: &Daemon,
+    row: &Endpoint,
+    revision: Revision,
+    grace: Duration,
+    is_lost: IsLost<'_>,
+) {
     info!(endpoint = %row.id, ?grace, "draining");
-    confirm(daemon, row, revision).await;
+    confirm(daemon, row, revision, is_lost).await;
     tokio::select! {
         () = tokio::time::sleep(grace) => debug!(endpoint = %row.id, "drain timeout expired"),
         () = idle(daemon, row) => debug!(endpoint = %row.id, "no connections left"),
-    }
-}
-
-async fn confirm(daemon: &Daemon, row: &Endpoint, revision: Revision) {
-    let confirmed = wait::wait(daemon, WaitFor::Revision(revision), CONFIRM_TIMEOUT).await;
-    if let Err(error) = confirmed {
-        info!(endpoint = %row.id, %error, "some nodes have not confirmed the draining");
     }
 }
 

@@ -4,6 +4,7 @@
 mod attach;
 mod backend;
 pub(crate) mod calls;
+mod confirmation;
 pub(crate) mod daemon;
 pub(super) mod diagnosis;
 mod drain;

@@ -12,7 +12,7 @@ use weft_model::command::{Command, NodeChange, ServiceSpec};
 use weft_model::topic::Topic;
 use weft_model::workload::{WorkloadCommand, Workloads};
 use weft_model::{BackendState, Endpoint, EndpointId, NodeId, Role};
-use weft_swarm::{Departure, Frames, SwarmBackend};
+use weft_swarm::{Departure, Frames, IsLost, SwarmBackend};
 use weft_transport::FrameStream;
 
 use super::daemon::Daemon;
@@ -65,8 +65,8 @@ impl SwarmBackend for Daemon {
         })
     }
 
-    fn drain<'a>(&'a self, row: &'a Endpoint) -> ApiFuture<'a, ()> {
-        Box::pin(drain::drain_task(self, row))
+    fn drain<'a>(&'a self, row: &'a Endpoint, is_lost: IsLost<'a>) -> ApiFuture<'a, ()> {
+        Box::pin(drain::drain_task(self, row, is_lost))
     }
 
     fn withdraw(&self, endpoints: &[EndpointId]) -> ApiFuture<'_, ()> {

@@ -15,9 +15,9 @@ use super::daemon::Daemon;
 pub(super) type AppliedMap = BTreeMap<NodeId, Revision>;
 
 /// Interval between requests to the leader.
-const ASK_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of a request.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until the kernels of this node and of all ready nodes have applied a change.
 pub(super) async fn wait(
@@ -46,11 +46,7 @@ pub(super) async fn wait(
     };
     let deadline = Instant::now() + timeout;
     loop {
-        let mut asked = daemon.control.applied(ASK_TIMEOUT.min(timeout)).await;
-        if let Ok(applied) = &mut asked {
-            // After a restart, this node is not ready for the leader yet.
-            applied.insert(this, daemon.kernel.borrow().applied);
-        }
+        let asked = applied(daemon, ASK_TIMEOUT.min(timeout)).await;
         let behind = match &asked {
             Ok(applied) => outdated_nodes(applied, wanted),
             Err(_) => Vec::new(),
@@ -61,7 +57,7 @@ pub(super) async fn wait(
         }
         if Instant::now() >= deadline {
             return match (asked, failure) {
-                (Err(error), _) => Err(error.into()),
+                (Err(error), _) => Err(error),
                 (Ok(_), Some(why)) if behind.is_empty() => {
                     Err(ApiError::new(ErrorCode::TimedOut, why))
                 }
@@ -70,6 +66,14 @@ pub(super) async fn wait(
         }
         tokio::time::sleep(ASK_INTERVAL).await;
     }
+}
+
+/// Asks the leader for the revisions that the kernels of the ready nodes have applied.
+pub(super) async fn applied(daemon: &Daemon, timeout: Duration) -> Result<AppliedMap, ApiError> {
+    let mut applied = daemon.control.applied(timeout).await?;
+    // After a restart, this node is not ready for the leader yet.
+    applied.insert(daemon.this()?, daemon.kernel.borrow().applied);
+    Ok(applied)
 }
 
 /// State to wait for.
