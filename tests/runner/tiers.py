@@ -14,6 +14,7 @@ TIERS = {
     BASIC: "unit and kernel tests, and the main path of each network feature",
     "extended": "Docker, other runtimes, firewalls, failures, the web page and slow unit tests",
     "upgrade": "the programs and the data of releases, with this version",
+    "docker": "the longest cases with Docker: images, storage, placement, real programs and failures",
     "topologies": "further kinds of NAT, changing addresses, congested links and refused joins",
     "repeats": "the longest random tests, and cluster cases again with and without the fast path",
 }
