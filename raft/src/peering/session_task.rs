@@ -339,10 +339,11 @@ impl SessionPeer {
             };
             TaskResult::Ended(node, number, why)
         };
-        tasks.spawn(ending.boxed());
         self.told = None;
         self.session = Some(session.clone());
+        // The outbox drops the messages of an unknown session, and the task may receive one at once.
         outbox.up(session);
+        tasks.spawn(ending.boxed());
         Ok(())
     }
 
