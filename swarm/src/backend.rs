@@ -17,7 +17,7 @@ use weft_model::{Endpoint, EndpointId, NodeId};
 /// Frames of a stream between nodes. An error breaks the stream.
 pub type Frames = BoxStream<'static, Result<Vec<u8>, String>>;
 
-/// Tells whether a node has been down for so long that a drain no longer waits for its return.
+/// Predicate for lost nodes. A drain waits for a node that is down, unless the node is lost.
 pub type IsLost<'a> = &'a (dyn Fn(NodeId) -> bool + Sync);
 
 /// Progress of a node that leaves its cluster or shuts down.

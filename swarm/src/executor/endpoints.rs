@@ -222,7 +222,8 @@ pub(super) async fn drain(shared: &Shared, task: &Task) -> Step {
     drained.await.map(drop).map_err(transient)
 }
 
-/// Waits for agents that may only be restarting. The task keeps serving meanwhile, since their tasks may be gone.
+/// Waits until each node that is down is ready again or lost. The drain starts afterwards, because the service's other
+/// tasks may be on those nodes.
 async fn await_agents(shared: &Shared) {
     let is_awaited = || {
         let down: Vec<NodeId> = shared.plugin().with_view(|view| {

@@ -82,8 +82,8 @@ impl Confirmation {
         }
     }
 
-    /// Evaluates the leader's answer, which lists only ready nodes. Both conditions are read from that one answer: a
-    /// node could otherwise be down for the first check, and ready for the second.
+    /// Evaluates the leader's answer, which lists only ready nodes. Liveness and revisions must come from one answer.
+    /// With two, a restarting node could be down when revisions are checked, and ready when liveness is checked.
     fn poll(&mut self, applied: Option<&AppliedMap>, awaited: &[NodeId], now: Instant) -> Progress {
         let progress = match applied {
             None => Progress::Behind,
