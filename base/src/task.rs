@@ -1,6 +1,7 @@
 //! Starts tasks on the runtime, and reports the failures of those that a process cannot do without.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::fmt;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -10,13 +11,41 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, oneshot};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 /// Number of failures that a subscriber may be behind.
 const BACKLOG: usize = 64;
 
 static FAILURES: LazyLock<broadcast::Sender<TaskFailure>> =
     LazyLock::new(|| broadcast::Sender::new(BACKLOG));
+
+thread_local! {
+    static IS_IN_PLACE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes this thread do its blocking work itself from now on. A simulation needs that, because other threads would
+/// finish their work in a different order in each run.
+pub fn block_this_thread() {
+    IS_IN_PLACE.set(true);
+}
+
+/// Whether [`block_this_thread`] applies to this thread.
+pub fn is_in_place() -> bool {
+    IS_IN_PLACE.get()
+}
+
+/// Runs a blocking function like [`tokio::task::spawn_blocking`], unless [`block_this_thread`] applies.
+///
+/// # Errors
+/// If the function has panicked on another thread, or the runtime is shutting down.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    if is_in_place() {
+        return Ok(work());
+    }
+    tokio::task::spawn_blocking(work).await
+}
 
 /// Starts a task like [`tokio::spawn`], with its future boxed: this compiles the runtime's task code once per
 /// output type instead of once per task.

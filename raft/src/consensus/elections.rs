@@ -1,10 +1,9 @@
 //! Wakes the tasks that wait for another leader.
 
-use std::time::Instant;
-
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::group::Raft;
 use crate::log::{RaftId, TypeConfig, Vote};

@@ -1,7 +1,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
@@ -12,6 +11,7 @@ use openraft::{
     Instant as _, RaftMetrics, RaftNetworkFactory as _, RaftNetworkV2 as _, ReadPolicy,
 };
 use tokio::sync::watch;
+use tokio::time::Instant;
 use weft_model::command::{Outcome, Proposal};
 use weft_model::timing::Timing;
 use weft_model::{NodeId, Revision, codec};

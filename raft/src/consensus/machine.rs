@@ -1,13 +1,14 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use weft_base::mutex;
 use weft_model::state::State;
 use weft_model::{Revision, codec};
@@ -218,7 +219,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: Bytes) -> io::Result<()> {
         let encoded = data.clone();
-        let state = tokio::task::spawn_blocking(move || codec::decode::<State>(&encoded))
+        let state = weft_base::task::blocking(move || codec::decode::<State>(&encoded))
             .await
             .map_err(io::Error::other)?
             .map_err(io::Error::other)?;
@@ -264,7 +265,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotWriter {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let state = std::mem::take(&mut self.state);
-        let data = tokio::task::spawn_blocking(move || codec::encode(&state))
+        let data = weft_base::task::blocking(move || codec::encode(&state))
             .await
             .map_err(io::Error::other)?
             .map_err(io::Error::other)?;

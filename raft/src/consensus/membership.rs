@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::network::RPCOption;
 use openraft::{ChangeMembers, Instant as _, RaftNetworkFactory as _, RaftNetworkV2 as _};
+use tokio::time::Instant;
 use weft_base::mutex;
 use weft_model::{Node, Role};
 

@@ -10,10 +10,11 @@
 //! restore the quorum. So weft times the pause too.
 
 use std::hash::{BuildHasher, RandomState};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Config, Instant as _, SnapshotPolicy};
+use tokio::time::Instant;
 use weft_model::timing::Timing;
 
 use super::{Compaction, RaftGroup};
@@ -31,6 +32,7 @@ impl RaftGroup {
     /// Sends heartbeats while this manager leads, and starts an election when its leader falls silent.
     pub(crate) async fn keep_time(&self) {
         let started = Instant::now();
+        let keys = RandomState::new();
         // Start of the silence that has already caused an election.
         let mut handled = None;
         let mut elections = self.elections.clone();
@@ -42,7 +44,9 @@ impl RaftGroup {
                 (self.timing().heartbeat, false)
             } else {
                 let since = self.replica().last_contact().unwrap_or(started);
-                match election_timeout(self.timing(), since).checked_sub(since.elapsed()) {
+                // Each silence has one timeout, however often this loop looks at it.
+                let draw = keys.hash_one(since.saturating_duration_since(started));
+                match election_timeout(self.timing(), draw).checked_sub(since.elapsed()) {
                     Some(left) => (left, false),
                     None => {
                         if handled.replace(since) != Some(since) && server.vote.committed {
@@ -114,10 +118,9 @@ fn is_in_pause(timing: &Timing, without_quorum: Duration) -> bool {
     overdue.div_duration_f64(timing.election_min * PAUSE_LEASES) % 2.0 < 1.0
 }
 
-/// Draws the election timeout for a silence that began at `since`; the same one at every call.
-fn election_timeout(timing: &Timing, since: Instant) -> Duration {
-    static KEYS: std::sync::LazyLock<RandomState> = std::sync::LazyLock::new(RandomState::new);
-    let share = (KEYS.hash_one(since) % 1000) as f64 / 1000.0;
+/// Returns the election timeout for a random number.
+fn election_timeout(timing: &Timing, draw: u64) -> Duration {
+    let share = (draw % 1000) as f64 / 1000.0;
     let spread = timing.election_max.saturating_sub(timing.election_min);
     timing.election_min + spread.mul_f64(share)
 }

@@ -10,8 +10,6 @@ use super::running::ActiveMembership;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Timeout of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
-/// Timeout of a DNS lookup.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of addresses to try per name.
 const MAX_RESOLVED: usize = 4;
 
@@ -99,10 +97,10 @@ impl ActiveMembership {
         let Some(name) = self.name_of(node) else {
             return Vec::new();
         };
-        let found = tokio::net::lookup_host((name.as_str(), port));
-        match tokio::time::timeout(RESOLVE_TIMEOUT, found).await {
-            Ok(Ok(found)) => found.take(MAX_RESOLVED).collect(),
-            _ => Vec::new(),
-        }
+        let found = self.transport.host().resolve(&name).await.into_iter();
+        found
+            .take(MAX_RESOLVED)
+            .map(|ip| SocketAddr::new(ip, port))
+            .collect()
     }
 }

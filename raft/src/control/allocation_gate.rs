@@ -8,8 +8,9 @@ mod lost_networks;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use weft_model::command::{Command, NetworkChange, Proposal};
 use weft_model::workload::WorkloadCommand;
 use weft_model::{NodeId, NodeStatus};

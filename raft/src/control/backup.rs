@@ -144,7 +144,7 @@ impl Inner {
             last,
             state,
         };
-        let written = tokio::task::spawn_blocking(move || backup.write()).await;
+        let written = weft_base::task::blocking(move || backup.write()).await;
         let bytes = written.map_err(|error| BackupError::Unwritten(error.to_string()))??;
         Ok(BackupFile {
             bytes,

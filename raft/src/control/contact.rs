@@ -1,8 +1,9 @@
 //! Contact with the leader: whether this node has one, and whether a manager is fit to serve followers.
 
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use weft_model::{NodeId, Revision};
 
 use super::running::{ActiveMembership, hastens_return, lock};
@@ -114,7 +115,7 @@ impl ActiveMembership {
         }
         let (confirm, timeout) = (Request::Confirm(()), self.timing.detection);
         let answer = if self.bypassed(&confirm).is_some() {
-            let deadline = tokio::time::Instant::now() + timeout;
+            let deadline = Instant::now() + timeout;
             self.ask_leader(&confirm, deadline).await.ok()?
         } else {
             let leader = self.leader()?;

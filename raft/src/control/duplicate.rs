@@ -2,11 +2,10 @@
 //! at the node's address is the original. A copy that starts elsewhere stays out of the cluster, and
 //! both report the conflict.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use nix::ifaddrs::getifaddrs;
 use tokio::time::Instant;
 use weft_model::cause::Cause;
 use weft_model::fault::{Fault, Subject};
@@ -87,7 +86,8 @@ pub(super) async fn find_original(
 ) -> Option<SocketAddr> {
     let known = local.advertise;
     let began = Instant::now();
-    while !is_own(known.ip()) {
+    let has_route = |to| transport.host().source_towards(to).is_some();
+    while !transport.host().has_address(known.ip()) {
         if has_route(known) {
             let probe = codec::encode(&Request::Probe).ok()?;
             let answer = transport.call_once(known, node, probe, ANSWER).await;
@@ -100,22 +100,6 @@ pub(super) async fn find_original(
         tokio::time::sleep(LOOK).await;
     }
     None
-}
-
-pub(super) fn is_own(ip: IpAddr) -> bool {
-    let Ok(mut links) = getifaddrs() else {
-        return false;
-    };
-    links.any(|link| {
-        let address = link.address.as_ref();
-        let v4 = address.and_then(|address| Some(IpAddr::from(address.as_sockaddr_in()?.ip())));
-        let v6 = address.and_then(|address| Some(IpAddr::from(address.as_sockaddr_in6()?.ip())));
-        v4.or(v6) == Some(ip.to_canonical())
-    })
-}
-
-fn has_route(to: SocketAddr) -> bool {
-    weft_base::route::source_towards(to).is_some()
 }
 
 #[cfg(test)]

@@ -104,8 +104,7 @@ impl Inner {
     /// Opens the control port at its previous address, or at all addresses if the host's addresses have
     /// changed.
     fn bind_again(&self, listen: SocketAddr, identity: &Identity) -> Result<Transport, BindError> {
-        let limits = self.config.limits.clone();
-        match Transport::bind_as(listen, limits.clone(), identity.key()) {
+        match self.config.bind(listen, identity.key()) {
             Err(BindError::NotLocal { addr }) => {
                 let all = addr
                     .is_ipv4()
@@ -116,7 +115,8 @@ impl Inner {
                     "this host no longer has the configured listen address; listening on all \
                      addresses"
                 );
-                Transport::bind_as(SocketAddr::new(all, addr.port()), limits, identity.key())
+                self.config
+                    .bind(SocketAddr::new(all, addr.port()), identity.key())
             }
             bound => bound,
         }
@@ -129,7 +129,7 @@ impl Inner {
         let claim = self
             .claim()
             .ok_or_else(|| OpenError::Raft("the agent is shutting down".to_owned()))?;
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = weft_base::task::blocking(move || {
             Store::open(&dir, node, cluster, claim, padlock.as_deref())
         })
         .await;
@@ -191,7 +191,7 @@ impl Inner {
         let dir = &self.config.data_dir;
         local::note_removal(dir, None)?;
         let key = NodeKey::generate()?;
-        let transport = Transport::bind_as(request.listen, self.config.limits.clone(), &key)?;
+        let transport = self.config.bind(request.listen, &key)?;
         let made = self.make_cluster(request, key, &transport).await;
         match made {
             Ok((identity, local, group)) => {

@@ -4,8 +4,9 @@ mod updates;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use weft_base::backoff::Backoff;
 use weft_model::{NodeId, Revision, View, codec};
 use weft_transport::{FrameSender, PeerActivity};

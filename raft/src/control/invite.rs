@@ -10,7 +10,6 @@ use weft_model::limits::NODE_CANDIDATES;
 use weft_model::{Node, NodeId, Role, View, is_public};
 use weft_transport::identity::{Authority, IdentityError};
 
-use super::duplicate::is_own;
 use super::public_address::mirror;
 use super::running::ActiveMembership;
 use crate::wire::approach::{
@@ -104,8 +103,9 @@ impl ActiveMembership {
         from: SocketAddr,
         entry: SocketAddr,
     ) -> bool {
-        let is_untranslated =
-            source == Some(from.ip()) && entry == self.addr() && is_own(entry.ip());
+        let is_untranslated = source == Some(from.ip())
+            && entry == self.addr()
+            && self.transport.host().has_address(entry.ip());
         let is_private = ![from.ip(), entry.ip(), ask.data_path_addr]
             .into_iter()
             .any(is_public);

@@ -46,7 +46,7 @@ impl Inner {
         let dir = &self.config.data_dir;
         local::note_removal(dir, None)?;
         let key = local::begin_joining(dir)?;
-        let bound = Transport::bind_as(request.listen, self.config.limits.clone(), &key);
+        let bound = self.config.bind(request.listen, &key);
         let transport = match bound {
             Ok(transport) => transport,
             Err(error) => {

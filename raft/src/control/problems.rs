@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use weft_model::cause::{Cause, some_of};
 use weft_model::fault::{Fault, SYNCHRONISE, Subject};
 use weft_model::timing::Timing;

@@ -8,7 +8,6 @@ use weft_model::command::{Command, NodeChange};
 use weft_model::{NodeId, View, codec, is_public};
 use weft_transport::Transport;
 
-use super::duplicate::is_own;
 use super::running::ActiveMembership;
 use crate::wire::{Request, Response};
 
@@ -57,7 +56,10 @@ impl ActiveMembership {
                 continue;
             }
             match mirror(&self.transport, node, at).await {
-                Some(source) if is_public(source.ip()) && !is_own(source.ip()) => {
+                Some(source)
+                    if is_public(source.ip())
+                        && !self.transport.host().has_address(source.ip()) =>
+                {
                     self.report_public_address(Some(source)).await
                 }
                 _ => turn += 1,

@@ -223,8 +223,7 @@ impl Inner {
         }
         let backup = Backup::read(file)?;
         let identity = Arc::new(certified(&backup)?);
-        let limits = self.config.limits.clone();
-        let transport = Transport::bind_as(wanted.listen, limits, identity.key())?;
+        let transport = self.config.bind(wanted.listen, identity.key())?;
         let local = addresses(&transport, wanted.advertise, wanted.listen);
         transport.set_identity(Arc::clone(&identity))?;
         let survey = self
@@ -409,7 +408,7 @@ async fn begin_anew(
         last_log_id: Some(id),
         last_membership: StoredMembership::new(Some(id), members),
     };
-    let encoded = tokio::task::spawn_blocking(move || codec::encode(&state)).await;
+    let encoded = weft_base::task::blocking(move || codec::encode(&state)).await;
     let data = Bytes::from(encoded.map_err(std::io::Error::other)??);
     let vote = Vote::new(term.max(last.leader_id.term) + 1, raft_id);
     store.replace(&described, data, vote).await?;

@@ -4,9 +4,10 @@ mod verdicts;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use weft_model::command::{Command, Proposal};
 use weft_model::{NodeId, NodeStatus, Revision};
 

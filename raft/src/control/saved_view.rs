@@ -5,9 +5,10 @@
 
 use std::io;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use tokio::time::sleep;
 use weft_model::{Change, View, codec};
 
@@ -117,7 +118,7 @@ impl ActiveMembership {
         };
         // One writer at a time, also if the task that started the last one was cancelled.
         let writing = self.lineage.writing.clone().lock_owned().await;
-        let written = tokio::task::spawn_blocking(move || {
+        let written = weft_base::task::blocking(move || {
             let _writing = writing;
             saved.write(&path)
         });

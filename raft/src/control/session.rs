@@ -203,7 +203,7 @@ impl ActiveMembership {
             }
         };
         // Encoding a large view takes a while and must not block other tasks.
-        let encoded = tokio::task::spawn_blocking(move || codec::encode(&*view)).await;
+        let encoded = weft_base::task::blocking(move || codec::encode(&*view)).await;
         let bytes = match encoded {
             Ok(Ok(bytes)) => bytes,
             Ok(Err(error)) => {

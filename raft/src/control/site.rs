@@ -12,7 +12,6 @@ use weft_model::command::NodeChange;
 use weft_model::protocol::Feature;
 use weft_model::{Node, NodeId, View, is_public};
 
-use super::duplicate::is_own;
 use super::public_address::mirror;
 use super::running::ActiveMembership;
 
@@ -99,7 +98,8 @@ impl ActiveMembership {
             .with_view(|view| view.nodes.get(&manager).cloned())?;
         let meet = async |at: SocketAddr| {
             let source = mirror(&self.transport, manager, at).await?.ip();
-            let is_own = tokio::task::spawn_blocking(move || is_own(source));
+            let host = self.transport.host().clone();
+            let is_own = weft_base::task::blocking(move || host.has_address(source));
             Some(Meeting::of(&row, at.ip(), source, is_own.await.ok()?))
         };
         let at = self.transport.locator().direct(manager)?;

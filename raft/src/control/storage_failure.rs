@@ -220,7 +220,7 @@ impl Inner {
     async fn reopen(&self, running: &ActiveMembership) -> Result<RaftGroup, StorageFailure> {
         let dir = self.config.data_dir.clone();
         let place = dir.display().to_string();
-        let room = tokio::task::spawn_blocking(move || files::try_room(&dir)).await;
+        let room = weft_base::task::blocking(move || files::try_room(&dir)).await;
         let room = room.unwrap_or_else(|error| Err(std::io::Error::other(error)));
         room.map_err(|error| {
             StorageFailure::passing(&format!("cannot write to {place}: {error}"))

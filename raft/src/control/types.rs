@@ -1,13 +1,16 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use ipnet::{IpNet, Ipv4Net};
 use weft_model::fault::Fault;
 use weft_model::timing::Timing;
 use weft_model::{Availability, ClusterId, EncryptionMode, NodeId, Revision, Role};
-use weft_transport::identity::JoinToken;
-use weft_transport::{TransportCounters, TransportLimits};
+use weft_transport::identity::{JoinToken, NodeKey};
+use weft_transport::{
+    BindError, HostNetwork, SystemNetwork, Transport, TransportCounters, TransportLimits,
+};
 
 use crate::consensus::{Compaction, StoreStatus};
 use crate::watch::WatchLimits;
@@ -32,6 +35,8 @@ pub struct ControlConfig {
     pub watch: WatchLimits,
     /// Log compaction settings.
     pub compaction: Compaction,
+    /// The host's sockets, routes and DNS.
+    pub host: Arc<dyn HostNetwork>,
 }
 
 impl ControlConfig {
@@ -46,7 +51,13 @@ impl ControlConfig {
             limits: TransportLimits::default(),
             watch: WatchLimits::default(),
             compaction: Compaction::default(),
+            host: Arc::new(SystemNetwork),
         }
+    }
+
+    /// Opens the control port of the node with this key.
+    pub(super) fn bind(&self, listen: SocketAddr, key: &NodeKey) -> Result<Transport, BindError> {
+        Transport::bind_as(self.host.clone(), listen, self.limits.clone(), key)
     }
 }
 

@@ -188,7 +188,7 @@ impl ActiveMembership {
     /// Encrypts or decrypts the key files to match the current state.
     pub(super) async fn settle_lock(&self) -> io::Result<()> {
         let (vault, wanted) = (Arc::clone(&self.vault), self.wanted_lock());
-        let settled = tokio::task::spawn_blocking(move || vault.settle(wanted)).await;
+        let settled = weft_base::task::blocking(move || vault.settle(wanted)).await;
         settled.map_err(io::Error::other)?
     }
 

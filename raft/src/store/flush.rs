@@ -1,8 +1,9 @@
 //! Measures how long the disk takes to flush.
 
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use weft_base::mutex;
 
 /// Flushes per transaction, because of redb's two-phase commit.

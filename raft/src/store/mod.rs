@@ -240,7 +240,7 @@ impl Store {
             queue,
             failure,
             meter,
-            thread: Mutex::new(Some(thread)),
+            thread: Mutex::new(thread),
         })
     }
 

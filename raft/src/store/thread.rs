@@ -7,14 +7,16 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::storage::IOFlushed;
 use redb::{Database, Durability, ReadableDatabase, WriteTransaction};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::Instant;
 use weft_base::lock::DirLock;
+use weft_base::mutex::lock;
 
 use super::flush::FlushMeter;
 use super::seal::Sealer;
@@ -82,8 +84,34 @@ pub(super) enum StoreJob {
 /// Sends jobs to the thread.
 #[derive(Clone, Debug)]
 pub(super) struct StoreQueue {
-    jobs: Sender<(StoreJob, Option<OwnedSemaphorePermit>)>,
+    jobs: Jobs,
     room: Arc<Semaphore>,
+}
+
+/// Where jobs run.
+#[derive(Clone, Debug)]
+enum Jobs {
+    Thread(Sender<Queued>),
+    /// On the caller's thread, for a simulation. The writer is gone once it has stopped.
+    InPlace(Arc<Mutex<Option<Writer>>>),
+}
+
+impl Jobs {
+    fn send(&self, job: Queued) -> io::Result<()> {
+        match self {
+            Self::Thread(sender) => sender.send(job).map_err(|_| stopped()),
+            Self::InPlace(slot) => {
+                let mut slot = lock(slot);
+                let mut writer = slot.take().ok_or_else(stopped)?;
+                if writer.work_off(&mut [job].into()) {
+                    writer.finish();
+                } else {
+                    *slot = Some(writer);
+                }
+                Ok(())
+            }
+        }
+    }
 }
 
 impl StoreQueue {
@@ -93,7 +121,7 @@ impl StoreQueue {
             .acquire_owned()
             .await
             .map_err(|_| stopped())?;
-        self.jobs.send((job, Some(permit))).map_err(|_| stopped())
+        self.jobs.send((job, Some(permit)))
     }
 
     /// Queues a job and waits for its answer.
@@ -123,8 +151,7 @@ pub(super) fn spawn(
     (database, sealer, claim): (Database, Sealer, Arc<DirLock>),
     failed: Arc<OnceLock<String>>,
     meter: FlushMeter,
-) -> io::Result<(StoreQueue, JoinHandle<()>)> {
-    let (sender, receiver) = channel();
+) -> io::Result<(StoreQueue, Option<JoinHandle<()>>)> {
     let writer = Writer {
         database,
         sealer,
@@ -134,18 +161,22 @@ pub(super) fn spawn(
         failed,
         meter,
     };
+    let room = Arc::new(Semaphore::new(QUEUE));
+    if weft_base::task::is_in_place() {
+        let jobs = Jobs::InPlace(Arc::new(Mutex::new(Some(writer))));
+        return Ok((StoreQueue { jobs, room }, None));
+    }
+    let (sender, receiver) = channel();
     let thread = std::thread::Builder::new()
         .name("weft-store".to_owned())
         .spawn(move || writer.run(&receiver))?;
-    let queue = StoreQueue {
-        jobs: sender,
-        room: Arc::new(Semaphore::new(QUEUE)),
-    };
-    Ok((queue, thread))
+    let jobs = Jobs::Thread(sender);
+    Ok((StoreQueue { jobs, room }, Some(thread)))
 }
 
 type Queued = (StoreJob, Option<OwnedSemaphorePermit>);
 
+#[derive(Debug)]
 struct Writer {
     database: Database,
     sealer: Sealer,

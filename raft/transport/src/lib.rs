@@ -4,6 +4,7 @@
 //!
 //! # Modules
 //!
+//! - `host` is the interface to the host's sockets, routes and DNS, which a simulation can replace.
 //! - `identity` implements the certificate authority, certificates and join tokens. A node's ID is a digest of its
 //!   public key.
 //! - `quic` implements calls and streams over QUIC with mutual TLS, and their quotas.
@@ -18,7 +19,9 @@
 //! Raft. In large clusters, the connections of workers run on separate threads (`quic::overflow`).
 #![forbid(unsafe_code)]
 
+mod host;
 pub mod identity;
 mod quic;
 
+pub use host::{HostNetwork, SystemNetwork};
 pub use quic::*;

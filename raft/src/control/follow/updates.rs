@@ -1,8 +1,8 @@
 //! Applies the frames of one watch session.
 
 use std::sync::Arc;
-use std::time::Instant;
 
+use tokio::time::Instant;
 use weft_model::codec::{self, CodecError};
 use weft_model::{Change, NodeId, Revision, View};
 use weft_transport::{FrameReceiver, StreamError};

@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use weft_base::route::source_towards;
 use weft_model::cause::{Advice, Cause, some_of};
 use weft_model::limits::ESP_PORT;
 use weft_model::{LABEL_RELAY, NodeId, NodeSite, codec, is_public};
@@ -16,7 +15,6 @@ use weft_transport::identity::{Identity, NodeKey, PeerIdentity};
 use weft_transport::{FrameStream, Handler, Transport};
 
 use super::ASK_TIMEOUT;
-use crate::control::duplicate::is_own;
 use crate::control::public_address::mirror;
 use crate::control::{JoinError, JoinRequest};
 use crate::wire::approach::{ApproachStep, INTRODUCTIONS_MAX, Invitation, MemberAddresses};
@@ -97,7 +95,10 @@ impl Survey<'_> {
         let has_same_version = own.is_ipv4() == manager.vtep.is_ipv4();
         if self.request.may_move
             && (at.ip() == manager.vtep || !has_same_version)
-            && let Some(source) = source_towards((manager.vtep, at.port()).into())
+            && let Some(source) = self
+                .transport
+                .host()
+                .source_towards((manager.vtep, at.port()).into())
             && source != own
         {
             return Err(JoinError::OtherSource(source));
@@ -137,6 +138,7 @@ impl Survey<'_> {
 
     /// Evaluates an answer at `at`. `source` is this host's address as the member has seen it.
     fn record(&mut self, member: &MemberAddresses, at: SocketAddr, source: Option<SocketAddr>) {
+        let is_own = |ip| self.transport.host().has_address(ip);
         let is_direct = at.ip() == member.vtep || at == member.advertised && !member.is_forwarded;
         let has_private_source = source.is_some_and(|it| is_own(it.ip()) && !is_public(it.ip()));
         let is_private = ![at.ip(), member.vtep, self.ask.data_path_addr]

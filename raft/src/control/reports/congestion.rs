@@ -4,7 +4,9 @@
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// Late reports within the detection time that a few lossy links do not explain.
 const LATE_REPORTS: usize = 10;

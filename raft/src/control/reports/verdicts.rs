@@ -1,8 +1,9 @@
 //! Decides from their reports which nodes are down or ready again.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use weft_model::{NodeId, NodeStatus, Role, View};
 
 use super::congestion::Congestion;

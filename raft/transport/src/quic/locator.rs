@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 use weft_base::mutex::lock;
-use weft_base::route::source_towards;
 use weft_model::{NodeId, PathEnds, is_public, limits};
 
 use super::is_placeholder;
+use crate::HostNetwork;
 
 /// Returns the addresses that a node may have, besides the one that callers name.
 type Directory = Arc<dyn Fn(NodeId) -> Vec<SocketAddr> + Send + Sync>;
@@ -17,6 +17,7 @@ type Directory = Arc<dyn Fn(NodeId) -> Vec<SocketAddr> + Send + Sync>;
 /// The addresses of other nodes. A certificate verifies each, so a wrong one only costs a dial. None of this is
 /// replicated, because paths must heal without a quorum.
 pub struct Locator {
+    host: Arc<dyn HostNetwork>,
     listen: IpAddr,
     directory: Mutex<Directory>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
@@ -64,8 +65,9 @@ impl Rank {
 }
 
 impl Locator {
-    pub(super) fn new(listen: IpAddr) -> Self {
+    pub(super) fn new(host: Arc<dyn HostNetwork>, listen: IpAddr) -> Self {
         Self {
+            host,
             listen,
             directory: Mutex::new(Arc::new(|_| Vec::new())),
             contacts: Mutex::default(),
@@ -110,7 +112,7 @@ impl Locator {
     /// Returns the addresses of a dial to `remote`; `None` without a route.
     pub fn ends(&self, remote: SocketAddr) -> Option<PathEnds> {
         let local = if self.listen.is_unspecified() {
-            source_towards(remote)?
+            self.host.source_towards(remote)?
         } else {
             self.listen
         };

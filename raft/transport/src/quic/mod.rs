@@ -44,6 +44,7 @@ use weft_model::topic::Topic;
 use weft_model::{CaDigest, NodeId};
 
 use crate::identity::{Identity, IdentityError, NodeKey, PeerIdentity};
+use crate::{HostNetwork, SystemNetwork};
 use counters::Counters;
 use frame::StreamKind;
 use pool::Pool;
@@ -113,21 +114,23 @@ pub struct Transport {
 impl Transport {
     /// Opens the port. Must be called inside a tokio runtime.
     pub fn bind(listen: SocketAddr, limits: TransportLimits) -> Result<Self, BindError> {
-        Self::open_port(listen, limits, None)
+        Self::open_port(Arc::new(SystemNetwork), listen, limits, None)
     }
 
-    /// Like [`Self::bind`], and peers of the agent's previous run learn immediately that their
+    /// Like [`Self::bind`], on this network. Peers of the agent's previous run learn immediately that their
     /// connections are gone (QUIC stateless reset, RFC 9000 section 10.3): the reset key is derived
     /// from the node's key.
     pub fn bind_as(
+        host: Arc<dyn HostNetwork>,
         listen: SocketAddr,
         limits: TransportLimits,
         key: &NodeKey,
     ) -> Result<Self, BindError> {
-        Self::open_port(listen, limits, Some(key))
+        Self::open_port(host, listen, limits, Some(key))
     }
 
     fn open_port(
+        host: Arc<dyn HostNetwork>,
         listen: SocketAddr,
         limits: TransportLimits,
         key: Option<&NodeKey>,
@@ -137,9 +140,9 @@ impl Transport {
             source,
         };
         let (limits, counters) = (Arc::new(limits), Arc::new(Counters::default()));
-        let socket = socket::open(listen, limits.socket_buffer)?;
+        let socket = socket::open(&*host, listen, limits.socket_buffer)?;
         let local_addr = SocketAddr::new(listen.ip(), socket.local_addr().map_err(failed)?.port());
-        let socket = CountedSocket::new(socket, &TokioRuntime, &counters).map_err(failed)?;
+        let socket = CountedSocket::new(socket, &counters).map_err(failed)?;
         let socket = Arc::new(socket);
         let endpoint = Endpoint::new_with_abstract_socket(
             tls::endpoint_config(key),
@@ -152,7 +155,12 @@ impl Transport {
             closed: Arc::default(),
             endpoint: endpoint.map_err(failed)?,
             socket,
-            server: Arc::new(Server::new(&limits, &counters, Locator::new(listen.ip()))),
+            server: Arc::new(Server::new(
+                &limits,
+                &counters,
+                Locator::new(host.clone(), listen.ip()),
+            )),
+            host,
             pool: Pool::new(limits.max_peers),
             bulk: bulk::BulkPool::default(),
             relays: Mutex::default(),
@@ -169,6 +177,11 @@ impl Transport {
     /// Returns the local address, with the actual port number if port 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
         self.core.local_addr
+    }
+
+    /// Returns the network on which the port is open.
+    pub fn host(&self) -> &Arc<dyn HostNetwork> {
+        &self.core.host
     }
 
     /// Returns the addresses of other nodes. A call to an expected node tries all of them.

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Shared};
 use quinn::Connection;
+use tokio::time::Instant;
 use weft_base::mutex;
 use weft_model::NodeId;
 

@@ -130,9 +130,8 @@ impl Transport {
     /// Whether a manager answers a dial from a temporary port. The dial names no node, so the manager does not keep that port.
     pub async fn answers_another_port(&self, at: SocketAddr) -> bool {
         let any_port = SocketAddr::new(self.local_addr().ip(), 0);
-        let (Some(identity), Ok(other)) =
-            (self.identity(), Self::bind(any_port, self.limits().clone()))
-        else {
+        let other = Self::open_port(self.host().clone(), any_port, self.limits().clone(), None);
+        let (Some(identity), Ok(other)) = (self.identity(), other) else {
             return false;
         };
         let (pin, deadline) = (identity.ca_digest(), other.core.handshake_deadline());

@@ -20,8 +20,10 @@ use super::server::Server;
 use super::socket::CountedSocket;
 use super::tls::{self, ConnectionPurpose, Credentials};
 use super::{CallError, Relays, TransportLimits, code, is_placeholder};
+use crate::HostNetwork;
 
 pub(super) struct Core {
+    pub(super) host: Arc<dyn HostNetwork>,
     pub(super) local_addr: SocketAddr,
     pub(super) endpoint: Endpoint,
     /// Whether this agent has closed the endpoint.

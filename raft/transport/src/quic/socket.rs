@@ -1,54 +1,34 @@
-//! UDP socket for QUIC, with weft's socket options, traffic counters and explicit close.
+//! UDP socket for QUIC, with traffic counters and explicit close.
 
 use std::io::{self, ErrorKind, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::task::{Context, Poll, ready};
 
-use nix::sys::socket::{setsockopt, sockopt};
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, Runtime, UdpPoller};
-use socket2::{Domain, Protocol, Type};
+use quinn::{AsyncUdpSocket, UdpPoller};
 
 use super::BindError;
 use super::counters::Counters;
 use super::detour::{Detours, is_placeholder};
+use crate::HostNetwork;
 
-/// Binds `listen`. An unspecified address accepts both IP versions, if the host permits that. `buffer` is the requested size of both
-/// buffers in bytes.
-pub(super) fn open(listen: SocketAddr, buffer: usize) -> Result<UdpSocket, BindError> {
-    let both = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), listen.port());
-    if listen.ip() == Ipv4Addr::UNSPECIFIED
-        && let Ok(socket) = try_open(both, buffer)
-    {
-        return Ok(socket);
-    }
-    try_open(listen, buffer).map_err(|source| match source.kind() {
-        ErrorKind::AddrInUse => BindError::InUse { addr: listen },
-        ErrorKind::AddrNotAvailable => BindError::NotLocal { addr: listen },
-        _ => BindError::Io {
-            addr: listen,
-            source,
-        },
-    })
-}
-
-fn try_open(listen: SocketAddr, buffer: usize) -> io::Result<UdpSocket> {
-    let domain = Domain::for_address(listen);
-    let socket = socket2::Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
-    if let IpAddr::V6(ip) = listen.ip() {
-        socket.set_only_v6(!ip.is_unspecified())?;
-    }
-    // Without CAP_NET_ADMIN, the kernel grants at most `net.core.rmem_max` and `wmem_max`.
-    if setsockopt(&socket, sockopt::RcvBufForce, &buffer).is_err() {
-        socket.set_recv_buffer_size(buffer)?;
-    }
-    if setsockopt(&socket, sockopt::SndBufForce, &buffer).is_err() {
-        socket.set_send_buffer_size(buffer)?;
-    }
-    socket.bind(&listen.into())?;
-    Ok(socket.into())
+/// Binds `listen`, with buffers of this many bytes.
+pub(super) fn open(
+    host: &dyn HostNetwork,
+    listen: SocketAddr,
+    buffer: usize,
+) -> Result<Arc<dyn AsyncUdpSocket>, BindError> {
+    host.bind(listen, buffer)
+        .map_err(|source| match source.kind() {
+            ErrorKind::AddrInUse => BindError::InUse { addr: listen },
+            ErrorKind::AddrNotAvailable => BindError::NotLocal { addr: listen },
+            _ => BindError::Io {
+                addr: listen,
+                source,
+            },
+        })
 }
 
 /// The socket that quinn uses. [`Self::shut`] frees the port even while closed connections still refer to the
@@ -64,11 +44,9 @@ pub(super) struct CountedSocket {
 
 impl CountedSocket {
     pub(super) fn new(
-        socket: UdpSocket,
-        runtime: &dyn Runtime,
+        inner: Arc<dyn AsyncUdpSocket>,
         counters: &Arc<Counters>,
     ) -> io::Result<Self> {
-        let inner = runtime.wrap_udp_socket(socket)?;
         Ok(Self {
             local_addr: inner.local_addr()?,
             may_fragment: inner.may_fragment(),
@@ -221,7 +199,10 @@ impl UdpPoller for Poller {
 
 #[cfg(test)]
 mod tests {
+    use std::net::UdpSocket;
+
     use super::*;
+    use crate::SystemNetwork;
 
     #[test]
     fn missing_fixed_bit_is_not_quic() {
@@ -243,10 +224,10 @@ mod tests {
     fn address_in_use_is_named() {
         let held = UdpSocket::bind("127.0.0.1:0").unwrap();
         let addr = held.local_addr().unwrap();
-        let error = open(addr, 1 << 16).unwrap_err().to_string();
+        let error = open(&SystemNetwork, addr, 1 << 16).unwrap_err().to_string();
         assert!(error.contains(&addr.to_string()), "{error}");
         assert!(error.contains("in use by another program"), "{error}");
-        let error = open("192.0.2.1:0".parse().unwrap(), 1 << 16).unwrap_err();
+        let error = open(&SystemNetwork, "192.0.2.1:0".parse().unwrap(), 1 << 16).unwrap_err();
         assert!(matches!(error, BindError::NotLocal { .. }), "{error}");
     }
 }

@@ -144,7 +144,9 @@ async fn killed_server_resets_connections() {
         idle_timeout: SOON * 6,
         ..patient()
     };
-    let bind = |to| Transport::bind_as(to, limits.clone(), identity.key()).unwrap();
+    let bind = |to| {
+        Transport::bind_as(Arc::new(SystemNetwork), to, limits.clone(), identity.key()).unwrap()
+    };
     let first = bind(loopback());
     first.set_identity(identity.clone()).unwrap();
     first.serve(Arc::new(Echo::default()));

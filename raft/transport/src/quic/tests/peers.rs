@@ -155,7 +155,8 @@ async fn killed_agent_resets_peer_sessions() {
     let authority = authority();
     let identity = member(&authority, Role::Manager);
     let bind = |to| {
-        let transport = Transport::bind_as(to, patient(), identity.key()).unwrap();
+        let transport =
+            Transport::bind_as(Arc::new(SystemNetwork), to, patient(), identity.key()).unwrap();
         transport.set_identity(identity.clone()).unwrap();
         transport.serve(Arc::new(Keeping::default()));
         transport
