@@ -158,6 +158,7 @@ impl Machine {
         let index = entry.log_id.index;
         let mut inner = self.replica.write();
         inner.applied = Some(entry.log_id);
+        let former = inner.state.view().revision;
         let (reply, changes) = match &entry.payload {
             EntryPayload::Blank => {
                 inner.state.advance(index);
@@ -176,7 +177,13 @@ impl Machine {
         let applied = &mut *inner;
         applied.positions.push(&applied.state);
         drop(inner);
-        self.hub.publish(index, changes.into());
+        if self.hub.revision() < former {
+            // The hub has ignored entries while it had a worker's part of the state, so these changes would not fit.
+            self.hub
+                .reset(self.replica.with(|state| state.view().clone()));
+        } else {
+            self.hub.publish(index, changes.into());
+        }
         reply
     }
 }
@@ -276,5 +283,48 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotWriter {
             meta: self.meta.clone(),
             snapshot: data,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::vote::leader_id_adv::LeaderId;
+    use weft_model::View;
+    use weft_model::command::Command;
+    use weft_model::state::testing::{init_cluster, network_spec, node_id, proposal};
+
+    use super::*;
+    use crate::log::Payload;
+    use crate::store::Store;
+    use crate::store::tests::{claim, header};
+    use crate::watch::WatchLimits;
+
+    #[tokio::test]
+    async fn promoted_worker_misses_no_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::create(dir.path(), header(), claim(dir.path())).unwrap();
+        let hub = WatchHub::new(View::default(), WatchLimits::default());
+        let machine = Machine::new(Replica::default(), hub.clone(), store.snapshots());
+        let apply = |index, command| {
+            machine.apply_one(&Entry {
+                log_id: LogId::new(
+                    LeaderId {
+                        term: 1,
+                        node_id: 1,
+                    },
+                    index,
+                ),
+                payload: EntryPayload::Normal(Payload(Arc::new(proposal(index, command)))),
+            });
+            machine.replica.with(|state| state.view().clone())
+        };
+        let create = |number, name| Command::CreateNetwork(Box::new(network_spec(number, name)));
+        let first = apply(1, Command::Init(Box::new(init_cluster())));
+        hub.reset_part(first.clone(), node_id(1));
+        apply(2, create(7, "missed"));
+        // Another manager's complete view arrives late.
+        hub.reset(first);
+        let last = apply(3, create(8, "next"));
+        assert_eq!(*hub.view(), last);
     }
 }

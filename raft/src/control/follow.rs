@@ -85,9 +85,13 @@ impl ActiveMembership {
             () = caught_up => {}
             () = self.keep_following(own) => {}
         }
-        if self.hub.is_part() {
+        // The hub ignores the replica's entries while it has only a part of the state.
+        let applied = || group.replica().with(|state| state.view().revision);
+        while self.hub.is_part() || self.hub.revision() < applied() {
             let whole = group.replica().with(|state| state.view().clone());
-            self.hub.reset(whole);
+            if !self.hub.reset(whole) {
+                break;
+            }
         }
     }
 
