@@ -256,11 +256,17 @@ impl ActiveMembership {
     }
 
     fn timing_problem(&self, flushes: &FlushTimes) -> Option<Fault> {
-        let managers = self.managers();
-        let links = self.transport.links().into_iter();
-        let links = links.filter(|link| managers.iter().any(|(node, _)| *node == link.node));
-        let farthest = links.max_by_key(|link| link.rtt);
-        let round_trip = farthest.map(|link| (link.rtt, self.node_called(link.node)));
+        let links = self.transport.links();
+        // Lost acknowledgements inflate one estimate for some seconds, but a long path shows in all.
+        let shortest = |(node, _): (NodeId, _)| {
+            let estimates = links.iter().filter(|link| link.node == node);
+            let estimate = estimates.map(|link| link.rtt).min()?;
+            let health = self.peers.of(node).filter(|health| health.reachable);
+            let probed = health.and_then(|health| health.rtt);
+            Some((probed.map_or(estimate, |rtt| rtt.min(estimate)), node))
+        };
+        let farthest = self.managers().into_iter().filter_map(shortest).max();
+        let round_trip = farthest.map(|(rtt, node)| (rtt, self.node_called(node)));
         // Without a leader there are few writes to measure.
         let flush = if self.is_led() {
             flushes.sustained
