@@ -46,15 +46,15 @@ impl RaftGroup {
                 let since = self.replica().last_contact().unwrap_or(started);
                 // Each silence has one timeout, however often this loop looks at it.
                 let draw = keys.hash_one(since.saturating_duration_since(started));
-                match election_timeout(self.timing(), draw).checked_sub(since.elapsed()) {
-                    Some(left) => (left, false),
-                    None => {
-                        if handled.replace(since) != Some(since) && server.vote.committed {
-                            // Fails only if openraft has stopped, which `failed` reports.
-                            let _ = self.raft.trigger().elect(true).await;
-                        }
-                        (self.timing().heartbeat, true)
+                let left = election_timeout(self.timing(), draw).saturating_sub(since.elapsed());
+                if left.is_zero() {
+                    if handled.replace(since) != Some(since) && server.vote.committed {
+                        // Fails only if openraft has stopped, which `failed` reports.
+                        let _ = self.raft.trigger().elect(true).await;
                     }
+                    (self.timing().heartbeat, true)
+                } else {
+                    (left, false)
                 }
             };
             // After a start, the other managers first get the time to report a longer log.
