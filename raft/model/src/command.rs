@@ -237,6 +237,12 @@ impl Command {
             Self::KeepSettings(_) | Self::DiscardSettings(_) => {
                 return Feature::KeptSettings.protocol();
             }
+            Self::SetEncryption(EncryptionChange::Port(_)) => return Feature::EspPort.protocol(),
+            Self::UpdateNode { change, .. }
+                if change.dns_name.is_some() || change.is_isolated.is_some() =>
+            {
+                return Feature::MovedNodes.protocol();
+            }
             Self::SetEncryption(_) => return SITES,
             Self::AttachHost(_) => return POD_NETWORKS,
             Self::CreateNetwork(spec) if spec.driver.is_for_pods() => return POD_NETWORKS,
@@ -313,6 +319,8 @@ pub enum EncryptionChange {
     Begin,
     /// Ends a test that `Begin` has started, and that has not succeeded.
     Cancel,
+    /// Moves ESP to another UDP port.
+    Port(#[serde(serialize_with = "since::always::<15, _, _>")] u16),
 }
 
 /// Replacement CA for [`Command::RotateCa`].
@@ -507,6 +515,18 @@ pub struct NodeChange {
         deserialize_with = "since::read::<15, _, _>"
     )]
     pub is_remote: bool,
+    /// See [`Node::dns_name`].
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub dns_name: Option<Option<String>>,
+    /// See [`Node::is_isolated`].
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub is_isolated: Option<bool>,
 }
 
 /// Endpoint to create.

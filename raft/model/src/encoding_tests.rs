@@ -113,6 +113,8 @@ fn commands() -> Vec<Command> {
                 swarm: None,
                 public_addr: Default::default(),
                 readiness: Default::default(),
+                dns_name: None,
+                is_isolated: None,
                 is_remote: false,
             }),
         },

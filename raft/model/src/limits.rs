@@ -114,10 +114,9 @@ pub const BOOT_ID_BYTES: usize = 64;
 /// Longest certificate or key, DER.
 pub const DER_BYTES: usize = 16_384;
 
-/// Ports that VXLAN may use.
+/// Ports that VXLAN and ESP may use.
 pub const DATA_PATH_PORTS: RangeInclusive<u16> = 1024..=49_151;
-/// UDP port of ESP (RFC 3948 section 2). Neither the data-path port nor the following one, which
-/// carries the traffic inside ESP, may be this port.
+/// Default UDP port of ESP (RFC 3948 section 2).
 pub const ESP_PORT: u16 = 4500;
 /// MTU of endpoints in bytes: from the size that every IPv4 host must accept (RFC 791) to the largest IP
 /// packet minus the 50 bytes of VXLAN.

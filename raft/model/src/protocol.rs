@@ -28,8 +28,11 @@ pub enum Feature {
     PortRanges,
     /// Workers need Docker's `Attachable`, and a manager to join a service with tasks or to get labels.
     ConfinedWorkers,
-    /// A member reports that it has moved to another site.
+    /// A member reports its move to another site, its DNS name, and that all its tunnels fail. It may take an address
+    /// that another member has lost.
     MovedNodes,
+    /// The port of ESP is a setting, and a joining host tests it.
+    EspPort,
     /// A failed transfer has a typed cause, and an import needs its client until the data is replaced.
     GuardedTransfers,
     /// Replicas whose spec has only a tag agree on one image.
@@ -54,6 +57,7 @@ impl Feature {
             | Self::TaskImages
             | Self::GrowingIngress
             | Self::LargeServices
+            | Self::EspPort
             | Self::MovedNodes => 15,
         }
     }

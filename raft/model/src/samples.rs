@@ -41,6 +41,8 @@ pub fn node(number: u8, mtu: u32) -> Node {
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
         readiness: Default::default(),
+        dns_name: None,
+        is_isolated: false,
         site: Default::default(),
     }
 }
@@ -112,6 +114,7 @@ pub fn view() -> View {
         encryption: Default::default(),
         required_protocol: None,
         kept: Vec::new(),
+        custom_esp_port: None,
     };
     let mut changes = vec![
         Change::Cluster(cluster),

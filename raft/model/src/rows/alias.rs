@@ -5,7 +5,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::Node;
+use super::{Node, NodeId, View};
+use crate::protocol::Feature;
 
 /// The aliases of the number 0: in the reserved range (RFC 1112 section 4), and among weft's unique local addresses.
 const FIRST4: Ipv4Addr = Ipv4Addr::new(240, 119, 0, 0);
@@ -26,6 +27,17 @@ impl Node {
         self.site.alias.unwrap_or(self.data_path_addr)
     }
 
+    /// Whether other hosts name its tunnels by this address. Every host has the loopback addresses.
+    pub(crate) fn is_named(&self, end: IpAddr) -> bool {
+        !end.is_loopback() && self.test_addr().to_canonical() == end
+    }
+
+    /// Whether it has reported that no interface has its VTEP any more.
+    pub fn has_lost_vtep(&self) -> bool {
+        self.interfaces.contains_key(&self.data_path_addr)
+            && !self.addresses.contains(&self.data_path_addr)
+    }
+
     /// Returns the address that this host's forwarding entries, associations and guards have for a node.
     pub fn vtep_of(&self, peer: &Self) -> IpAddr {
         let (own, real) = (self.data_path_addr, peer.data_path_addr);
@@ -38,5 +50,22 @@ impl Node {
             return peer.alias_like(own).unwrap_or(real);
         }
         real
+    }
+}
+
+impl View {
+    /// Returns the other node whose tunnels keep `node` from using the address `end`.
+    ///
+    /// A node that is down does not count, because its host may have been reinstalled. Neither does one that has lost
+    /// the address, or two hosts that exchange their DHCP leases would wait for each other.
+    pub fn vtep_holder(&self, node: NodeId, end: IpAddr) -> Option<&Node> {
+        let has_released = |other: &Node| self.has(Feature::MovedNodes) && other.has_lost_vtep();
+        let mut nodes = self.nodes.values().map(AsRef::as_ref);
+        nodes.find(|other| {
+            other.id != node
+                && other.is_named(end)
+                && !self.is_down(other.id)
+                && !has_released(other)
+        })
     }
 }

@@ -7,7 +7,10 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Network, NodeId, Protocol, PublishMode, PublishedPort, Revision, Service, View};
+use super::{
+    Cluster, Listener, Network, Node, NodeId, Protocol, PublishMode, PublishedPort, Revision,
+    Service, View,
+};
 use crate::cause::{Advice, Cause, some_of};
 use crate::limits::ESP_PORT;
 
@@ -109,7 +112,37 @@ pub enum EncryptionObstacle {
     Firewall,
 }
 
+/// A program that listens on a node.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeListener<'a> {
+    node: &'a Node,
+    listener: &'a Listener,
+}
+
+impl fmt::Display for NodeListener<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "on node {}, {}", self.node.name, self.listener)
+    }
+}
+
 impl View {
+    /// Returns the UDP port of ESP on every node.
+    pub fn esp_port(&self) -> u16 {
+        self.cluster.as_ref().map_or(ESP_PORT, Cluster::esp_port)
+    }
+
+    /// Returns a program that has this UDP port on the VTEP of a node.
+    pub fn udp_listener(&self, port: u16) -> Option<NodeListener<'_>> {
+        self.nodes.values().find_map(|node| {
+            let listener = node.listeners.iter().find(|listener| {
+                listener.protocol == Protocol::Udp
+                    && listener.port == port
+                    && listener.ip.is_none_or(|ip| ip == node.data_path_addr)
+            })?;
+            Some(NodeListener { node, listener })
+        })
+    }
+
     /// Returns the encryption of the whole cluster.
     pub fn encryption(&self) -> ClusterEncryption {
         self.cluster
@@ -139,7 +172,7 @@ impl View {
 
     /// Returns a service that publishes the port of ESP, or of the tunnels inside it, on a VTEP. Only old data has one.
     pub fn encryption_port_holder(&self) -> Option<(&Service, u16)> {
-        let needed = [ESP_PORT, self.cluster.as_ref()?.inner_port()];
+        let needed = [self.esp_port(), self.cluster.as_ref()?.inner_port()];
         let is_vtep = |ip| self.nodes.values().any(|node| node.data_path_addr == ip);
         let is_in_the_way = |port: &&PublishedPort| {
             port.protocol == Protocol::Udp
@@ -202,7 +235,7 @@ impl View {
             }
         }
         let (protocol, port) = if cluster.encryption.is_wanted {
-            ("ESP", ESP_PORT)
+            ("ESP", cluster.esp_port())
         } else {
             ("plain VXLAN", cluster.data_path_port)
         };

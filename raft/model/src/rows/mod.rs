@@ -135,6 +135,12 @@ pub struct Cluster {
         deserialize_with = "since::read::<15, _, _>"
     )]
     pub kept: Vec<Arc<KeptGroup>>,
+    /// UDP port of ESP on every node, unless it is the default. See [`View::esp_port`].
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub custom_esp_port: Option<u16>,
 }
 
 /// A replaced CA, trusted until every node has a certificate from the new one.
@@ -148,6 +154,11 @@ pub struct FormerCa {
 }
 
 impl Cluster {
+    /// Returns the UDP port of ESP on every node.
+    pub fn esp_port(&self) -> u16 {
+        self.custom_esp_port.unwrap_or(crate::limits::ESP_PORT)
+    }
+
     /// Inner UDP port of ESP packets: the data-path port plus one. It never appears on the underlay.
     pub fn inner_port(&self) -> u16 {
         // Data-path ports end at 49151.

@@ -136,6 +136,18 @@ pub struct Node {
         deserialize_with = "since::read::<14, _, _>"
     )]
     pub readiness: EncryptionReadiness,
+    /// The DNS name that the operator has given instead of the address in `addr`.
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub dns_name: Option<String>,
+    /// Whether all its tunnels fail, as its agent reports.
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub is_isolated: bool,
 }
 
 /// Program that listens on a host port.

@@ -1,7 +1,6 @@
 //! Assigns the numbers and aliases of nodes.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::refuse::{conflict, in_use, invalid};
@@ -9,7 +8,7 @@ use super::{Change, Node, State};
 use crate::command::Refusal;
 use crate::limits;
 use crate::replay::SITES;
-use crate::rows::{LABEL_RELAY, Labels, NodeStatus, Revision};
+use crate::rows::{LABEL_RELAY, Labels, Revision};
 
 impl State {
     /// Gives a node the lowest free number, unless it has one. Nodes of old data get theirs with their next update.
@@ -64,11 +63,9 @@ impl State {
     }
 
     /// Checks that no other node uses the VTEP address: the other nodes could not distinguish the two.
-    /// Nodes that are down do not count, because their host may have been reinstalled.
     fn check_tunnel_end(&self, node: &Node) -> Result<(), Refusal> {
         let end = node.test_addr().to_canonical();
-        let mut twins = self.others(node).filter(|other| is_twin(other, end));
-        match twins.find(|other| other.status != NodeStatus::Down) {
+        match self.view.vtep_holder(node.id, end) {
             None => Ok(()),
             Some(holder) => Err(in_use(format_args!(
                 "data-path address {end} is in use by node {}, which is up; choose an address of \
@@ -80,7 +77,7 @@ impl State {
 
     fn twin(&self, node: &Node) -> Option<&Node> {
         let end = node.data_path_addr.to_canonical();
-        self.others(node).find(|other| is_twin(other, end))
+        self.others(node).find(|other| other.is_named(end))
     }
 
     /// A cluster from before 0.5.0 may have both versions without aliases, so one node with the same version is enough.
@@ -94,11 +91,6 @@ impl State {
         let (id, all) = (node.id, self.view.nodes.values());
         all.map(AsRef::as_ref).filter(move |other| other.id != id)
     }
-}
-
-/// Every host has the loopback addresses.
-fn is_twin(node: &Node, end: IpAddr) -> bool {
-    !end.is_loopback() && node.test_addr().to_canonical() == end
 }
 
 /// Refuses a misspelt exclusion, which would cost the operator money.

@@ -113,13 +113,22 @@ pub(super) fn in_range<T: PartialOrd + std::fmt::Display>(
     }
 }
 
-/// Rejects a data-path port that conflicts with ESP.
-pub(super) fn not_esp(port: u16) -> Result<(), Refusal> {
-    let which = match limits::ESP_PORT.checked_sub(port) {
+/// Rejects a port of ESP that is out of range, or that the VXLAN devices use.
+pub(super) fn esp_port(cluster: &Cluster) -> Result<(), Refusal> {
+    let esp = cluster.esp_port();
+    in_range("ESP port", esp, &limits::DATA_PATH_PORTS, "")?;
+    let port = cluster.data_path_port;
+    let which = match esp.checked_sub(port) {
         Some(0) => "it",
         Some(1) => "the next port, which encrypted networks use,",
         _ => return Ok(()),
     };
+    if cluster.custom_esp_port.is_some() {
+        return Err(invalid(format_args!(
+            "ESP port {esp} is refused: VXLAN uses the data path port {port} and the next one; choose another, \
+             such as 4501"
+        )));
+    }
     Err(invalid(format_args!(
         "data path port {port} is refused: {which} is reserved for ESP in UDP; choose another, \
          such as 4789"
@@ -127,15 +136,16 @@ pub(super) fn not_esp(port: u16) -> Result<(), Refusal> {
 }
 
 /// Rejects a control port that the tunnels use, where control packets would be dropped or taken for frames.
-pub(super) fn apart_from_tunnels(addr: SocketAddr, data_path: u16) -> Result<(), Refusal> {
-    let inner = data_path.saturating_add(1);
-    if ![data_path, inner, limits::ESP_PORT].contains(&addr.port()) {
+pub(super) fn apart_from_tunnels(addr: SocketAddr, cluster: &Cluster) -> Result<(), Refusal> {
+    let data_path = cluster.data_path_port;
+    let inner = cluster.inner_port();
+    let esp = cluster.esp_port();
+    if ![data_path, inner, esp].contains(&addr.port()) {
         return Ok(());
     }
     Err(invalid(format_args!(
-        "control address {addr} is refused: ports {data_path}, {inner} and {} are reserved for \
-         tunnels; use another port, or choose another data path port at init, such as 4789",
-        limits::ESP_PORT
+        "control address {addr} is refused: ports {data_path}, {inner} and {esp} are reserved for \
+         tunnels; use another port, or choose another data path port at init, such as 4789"
     )))
 }
 

@@ -30,7 +30,7 @@ impl State {
             )));
         }
         check_cluster(&init.cluster)?;
-        check::apart_from_tunnels(init.node.addr, init.cluster.data_path_port)?;
+        check::apart_from_tunnels(init.node.addr, &init.cluster)?;
         check_secrets(&init.secrets)?;
         let mut cluster = init.cluster.clone();
         cluster.protocol = init.node.protocol;
@@ -139,7 +139,7 @@ fn check_cluster(cluster: &Cluster) -> Result<(), Refusal> {
         &limits::DATA_PATH_PORTS,
         "",
     )?;
-    check::not_esp(cluster.data_path_port)?;
+    check::esp_port(cluster)?;
     check::in_range(
         "certificate expiry",
         cluster.cert_expiry_s,

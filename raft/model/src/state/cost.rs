@@ -15,13 +15,14 @@ use crate::rows::{
 
 // Overhead of a row: map entry, reference counts and the allocator's rounding.
 const ROW: usize = 128;
-// Managers of all versions must compute the same cost, so fields added in protocol 9 count only if used.
+// Managers of all versions must compute the same cost, so fields added in protocols 9 and 15 count only if used.
 const NODE: usize = size_of::<Node>()
     - size_of::<(
         Vec<Listener>,
         Revision,
         Vec<Ipv4Net>,
         BTreeMap<IpAddr, String>,
+        Option<String>,
     )>();
 // Variants added later must not change the cost of an endpoint either.
 const _: () = assert!(size_of::<EndpointKind>() == size_of::<(Vec<String>, bool)>());
@@ -67,6 +68,7 @@ pub(super) fn of_node(node: &Node) -> usize {
     ROW + NODE
         + node.name.len()
         + node.version.len()
+        + node.dns_name.as_ref().map_or(0, String::len)
         + size_of_val(node.host_routes.as_slice())
         + size_of_val(node.addresses.as_slice())
         + size_of_val(node.surroundings.as_slice())

@@ -1,10 +1,13 @@
 //! Moves the encryption of the whole cluster through its stages, each time that all nodes have reported the former one.
 
-use super::{CommandDecision, State};
+use super::ports::reserved_port;
+use super::refuse::conflict;
+use super::{CommandDecision, State, check};
 use crate::command::{EncryptionChange, Object, Refusal};
+use crate::limits::ESP_PORT;
 use crate::rows::{
     Change, Cluster, ClusterEncryption, EncryptionMode, EncryptionReadiness, EncryptionStage,
-    Revision,
+    Protocol, Revision,
 };
 
 impl State {
@@ -17,6 +20,7 @@ impl State {
         let mut next = cluster.clone();
         let encryption = &mut next.encryption;
         match change {
+            EncryptionChange::Port(port) => return self.set_esp_port(cluster, port),
             EncryptionChange::Mode(mode) => {
                 if encryption.mode.is_some() && self.keeps_encrypting(None) {
                     // The nodes are at this stage, although a restore has taken it from the row.
@@ -44,6 +48,33 @@ impl State {
         }
         changes.insert(0, Change::Cluster(next));
         Ok(CommandDecision::new(Object::None, changes))
+    }
+
+    fn set_esp_port(&self, cluster: &Cluster, port: u16) -> Result<CommandDecision, Refusal> {
+        if port == cluster.esp_port() {
+            return Ok(CommandDecision::new(Object::None, Vec::new()));
+        }
+        let next = Cluster {
+            custom_esp_port: (port != ESP_PORT).then_some(port),
+            ..cluster.clone()
+        };
+        check::esp_port(&next)?;
+        let published = self.index.published.holder(Protocol::Udp, port);
+        let user = if let Some(purpose) = reserved_port(&self.view, port) {
+            format!("weft's own {purpose} uses it")
+        } else if let Some(service) = published {
+            format!("service {} publishes it", self.service_name(service))
+        } else if let Some(found) = self.view.udp_listener(port) {
+            found.to_string()
+        } else {
+            return Ok(CommandDecision::new(
+                Object::None,
+                vec![Change::Cluster(next)],
+            ));
+        };
+        Err(conflict(format_args!(
+            "ESP port {port} is refused: {user}; choose another port"
+        )))
     }
 
     pub(super) fn wants_encryption(&self, mode: EncryptionMode) -> bool {

@@ -10,6 +10,7 @@ use super::{Change, CommandDecision, Node, Object, Revision, State, check, cost,
 use crate::command::{NodeChange, NodeSpec, Refusal};
 use crate::limits;
 use crate::replay::{HOST_PORTS, SITES};
+use crate::rows::name::{ALIAS_FORM, is_alias};
 use crate::rows::{
     EndpointId, Labels, Listener, NodeId, NodeSite, NodeStatus, Notice, Protocol, Role, SwarmNames,
 };
@@ -124,6 +125,8 @@ impl State {
             port_encryption: Default::default(),
             task_ports: Default::default(),
             readiness: Default::default(),
+            dns_name: None,
+            is_isolated: false,
         };
         self.assign_number(&mut node);
         check_facts(&node)?;
@@ -235,6 +238,11 @@ impl State {
             check::node_name(name)?;
             node.name = self.free_node_name(id, name);
         }
+        if let Some(name) = &change.dns_name {
+            name.as_deref().map_or(Ok(()), check_dns_name)?;
+            node.dns_name.clone_from(name);
+        }
+        node.is_isolated = change.is_isolated.unwrap_or(node.is_isolated);
         node.certificate = change.certificate.or(node.certificate);
         node.port_encryption = change.port_encryption.unwrap_or(node.port_encryption);
         node.site.public_addr = change.public_addr.unwrap_or(node.site.public_addr);
@@ -305,7 +313,7 @@ impl State {
         let Some(cluster) = &self.view.cluster else {
             return Ok(());
         };
-        check::apart_from_tunnels(addr, cluster.data_path_port)?;
+        check::apart_from_tunnels(addr, cluster)?;
         let port = addr.port();
         let holder = self.index.published.holder(Protocol::Udp, port);
         match holder.filter(|_| self.is_at(HOST_PORTS)) {
@@ -365,6 +373,17 @@ fn check_facts(node: &Node) -> Result<(), Refusal> {
     check_notices(&node.notices)?;
     check_listeners(&node.listeners)?;
     check_paths(&node.paths)
+}
+
+/// Checks a node's DNS name, because it is shown in a command that operators paste.
+fn check_dns_name(name: &str) -> Result<(), Refusal> {
+    if is_alias(name.strip_suffix('.').unwrap_or(name)) {
+        return Ok(());
+    }
+    Err(invalid(format_args!(
+        "invalid DNS name {}; use {ALIAS_FORM}",
+        Quoted(name)
+    )))
 }
 
 /// Checks a Swarm's names, because they are shown to operators of other hosts.

@@ -21,7 +21,7 @@ pub fn reserved_port(view: &View, port: u16) -> Option<&'static str> {
     let tunnels = view.cluster.as_ref().map(|cluster| cluster.data_path_port);
     if tunnels == Some(port) {
         Some("tunnels")
-    } else if port == limits::ESP_PORT || tunnels.and_then(|port| port.checked_add(1)) == Some(port)
+    } else if port == view.esp_port() || tunnels.and_then(|port| port.checked_add(1)) == Some(port)
     {
         Some("encrypted tunnels")
     } else if view.nodes.values().any(|node| node.addr.port() == port) {

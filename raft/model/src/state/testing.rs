@@ -87,6 +87,7 @@ pub fn init_cluster() -> InitCluster {
             encryption: Default::default(),
             required_protocol: None,
             kept: Vec::new(),
+            custom_esp_port: None,
         },
         secrets: Secrets {
             ca_key: vec![0x30, 0x81],

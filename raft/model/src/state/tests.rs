@@ -22,6 +22,7 @@ mod ingress;
 mod ingress_growth;
 mod kept;
 mod mode;
+mod moves;
 mod names;
 mod network;
 mod node;
