@@ -29,7 +29,8 @@
 //! - `calls` carries calls and streams between agents, and `circuits` carries them for nodes that need a relay.
 //! - `join` adds this host to a cluster, and `invite` is the cluster's side of a join from another site. Together they
 //!   test the paths of the new host, and `site` repeats that test for an existing node.
-//! - `public_address` learns the address that NAT gives this node (ADR 0030).
+//! - `port_check` tests the port of ESP in a join, and `knocks` admits a host through the managers' NAT.
+//! - `public_address` learns the address that NAT gives this node (ADR 0030), and `dns_names` follows DNS names.
 //! - `recover` restores a cluster, and `lineage`, `reclaim` and `split` handle the consequences (ADR 0014).
 #![forbid(unsafe_code)]
 

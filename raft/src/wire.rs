@@ -99,6 +99,8 @@ pub(crate) enum Request {
     Locate(#[serde(serialize_with = "since::always::<14, _, _>")] Vec<NodeId>),
     /// Asks a member to which of these nodes it would relay.
     Reach(#[serde(serialize_with = "since::always::<14, _, _>")] Vec<NodeId>),
+    /// Asks a member to test the port of ESP with the caller, with this cookie.
+    CheckPort(#[serde(serialize_with = "since::always::<15, _, _>")] [u8; 16]),
 }
 
 impl Request {
@@ -178,6 +180,8 @@ pub(crate) enum Response {
     Source(Option<SocketAddr>),
     /// To [`Request::Reach`] and [`ApproachStep::FindRelays`].
     Reached(Vec<NodeId>),
+    /// To [`Request::CheckPort`]: whether the member has got an answer; `None` if it could not take part.
+    PortChecked(Option<bool>),
 }
 
 /// Reason for a failed request.

@@ -10,8 +10,6 @@ use super::running::ActiveMembership;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Timeout of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
-/// Maximum number of addresses to try per name.
-const MAX_RESOLVED: usize = 4;
 
 impl ActiveMembership {
     /// Lets dials try the further addresses of a node: those in its row, and the saved ones.
@@ -41,7 +39,7 @@ impl ActiveMembership {
         })
     }
 
-    /// Searches for unreachable managers at the addresses of their names.
+    /// Searches for unreachable managers at the addresses of their names, and at this node's former address.
     pub(super) async fn keep_searching(&self) {
         loop {
             tokio::time::sleep(PERIOD).await;
@@ -72,7 +70,12 @@ impl ActiveMembership {
     }
 
     async fn search(&self, node: NodeId, told: SocketAddr) {
-        let mut places = self.resolve(node, told.port()).await;
+        let mut places = self.resolve_manager(node, told.port()).await;
+        // If two hosts have exchanged their leases, each dials itself, and the other has its former address.
+        let former = SocketAddr::new(self.lock_local().advertise.ip(), told.port());
+        if self.transport.locator().is_likely(former) {
+            places.push(former);
+        }
         places.retain(|place| *place != told);
         let limit = self.timing.scaled(PROBE_TIMEOUT);
         if let Some(found) = self.transport.find(node, told, &places, limit).await {
@@ -90,17 +93,5 @@ impl ActiveMembership {
             .find(node, told.unwrap_or(at), &[at], limit)
             .await
             .is_some()
-    }
-
-    /// Resolves the node's name, which is its host name unless the operator chose another.
-    async fn resolve(&self, node: NodeId, port: u16) -> Vec<SocketAddr> {
-        let Some(name) = self.name_of(node) else {
-            return Vec::new();
-        };
-        let found = self.transport.host().resolve(&name).await.into_iter();
-        found
-            .take(MAX_RESOLVED)
-            .map(|ip| SocketAddr::new(ip, port))
-            .collect()
     }
 }

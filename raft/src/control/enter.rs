@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 use weft_model::cause::{Advice, Cause};
 use weft_model::command::{Command, InitCluster, NodeSpec, Proposal, Secrets, UnlockSecret};
+use weft_model::limits::ESP_PORT;
 use weft_model::state::State;
 use weft_model::{
     Cluster, ClusterEncryption, ClusterId, EncryptionMode, NetworkId, NodeSite, RequiredProtocol,
@@ -296,6 +297,7 @@ impl Inner {
                 },
                 required_protocol: RequiredProtocol::of(codec::newest_version()),
                 kept: Vec::new(),
+                custom_esp_port: request.esp_port.filter(|port| *port != ESP_PORT),
             },
             secrets: Secrets {
                 ca_key: authority.key_der().to_vec(),
@@ -392,6 +394,8 @@ pub(super) fn addresses(transport: &Transport, advertise: SocketAddr, listen: So
         names: BTreeMap::new(),
         others: BTreeMap::new(),
         relays: BTreeMap::new(),
+        dns_names: BTreeMap::new(),
+        joined_at: Vec::new(),
     }
 }
 

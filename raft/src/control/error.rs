@@ -151,6 +151,28 @@ pub enum JoinError {
     /// This host reaches the manager's tunnel address from another address than it has offered. Nothing has changed.
     #[error("this host reaches the cluster from {0}; advertise that address")]
     OtherSource(std::net::IpAddr),
+    /// Another program has the port of ESP on this host. Nothing has changed.
+    #[error("the cluster encrypts on port {port}/udp, which another program uses on this host")]
+    EspPortTaken {
+        /// The address of this host's tunnels.
+        vtep: std::net::IpAddr,
+        /// The port.
+        port: u16,
+    },
+    /// No member answers on the port of ESP. Nothing has changed.
+    #[error(
+        "the cluster encrypts on port {port}/udp, but no test packet passes there between this host and a member"
+    )]
+    EspPortClosed {
+        /// The port.
+        port: u16,
+    },
+    /// No manager has knocked.
+    #[error("no invitation from a manager has arrived on port {port}/udp")]
+    NotInvited {
+        /// The control port.
+        port: u16,
+    },
     /// No manager responded.
     #[error("no manager responded at {remotes}: {reason}")]
     Unreachable {

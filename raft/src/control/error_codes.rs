@@ -85,8 +85,23 @@ impl From<JoinError> for ApiError {
             }
             JoinError::NoLeader(_) => ErrorCode::NoLeader,
             JoinError::Unreachable { .. } => {
-                let remedy = "check the address, and allow its port over UDP in all firewalls on the way (Swarm's TCP port is not enough)";
+                let remedy = "check the address, and allow its port over UDP in all firewalls on the way (Swarm's TCP port is not enough). \
+                              If all managers are behind NAT, run 'weft token worker --invite ADDRESS' on one, with this host's public address";
                 let advice = Advice::new(Cause::ManagersUnreachable, error.to_string(), remedy);
+                return Self::advised(ErrorCode::Failed, advice);
+            }
+            JoinError::NotInvited { .. } => {
+                let remedy = "run 'weft token worker --invite ADDRESS' on a manager with this host's public address, \
+                              and allow the port in this host's firewalls";
+                let advice = Advice::new(Cause::ManagersUnreachable, error.to_string(), remedy);
+                return Self::advised(ErrorCode::Failed, advice);
+            }
+            JoinError::EspPortClosed { port } => {
+                let remedy = format!(
+                    "allow or forward {port}/udp like the control port, or select another port with \
+                     'weft encryption --port PORT' on a manager"
+                );
+                let advice = Advice::new(Cause::EspBlocked, error.to_string(), remedy);
                 return Self::advised(ErrorCode::Failed, advice);
             }
             _ => ErrorCode::Failed,

@@ -105,7 +105,8 @@ impl Inner {
         let hub = WatchHub::new(View::default(), self.config.watch);
         hub.set_node(running.node);
         let into = hub.clone();
-        let task = running.spawn_for_now(|it| async move { it.follow_all(&into).await });
+        let task =
+            running.spawn_for_now("full watch", |it| async move { it.follow_all(&into).await });
         let follower = Arc::new(Follower { hub, task });
         *current = Arc::downgrade(&follower);
         Ok(follower)

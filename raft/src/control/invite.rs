@@ -4,16 +4,17 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use weft_model::cause::Advice;
+use weft_model::cause::{Advice, Cause};
 use weft_model::command::{Command, EncryptionChange, Refusal, Secrets};
 use weft_model::limits::NODE_CANDIDATES;
+use weft_model::protocol::Feature;
 use weft_model::{Node, NodeId, Role, View, is_public};
 use weft_transport::identity::{Authority, IdentityError};
 
 use super::public_address::mirror;
 use super::running::ActiveMembership;
 use crate::wire::approach::{
-    ApproachStep, INTRODUCTIONS_MAX, Invitation, Meeting, MemberAddresses,
+    ApproachStep, EspDemand, INTRODUCTIONS_MAX, Invitation, Meeting, MemberAddresses,
 };
 use crate::wire::{Blob, Failure, Issued, JoinAsk, Request, Response};
 
@@ -40,7 +41,8 @@ impl ActiveMembership {
         if self.hub.revision() == 0 {
             return self.not_leader();
         }
-        if is_neighbour {
+        // A neighbour needs no tests, except that of the port of ESP.
+        if is_neighbour && !self.hub.with_view(tests_esp_port) {
             return self.take_join(ask).await;
         }
         let Some(group) = self.group() else {
@@ -86,6 +88,9 @@ impl ActiveMembership {
             ApproachStep::Finish => {
                 if let Err(refusal) = group.replica().with(|state| state.check_admission(&spec)) {
                     return Response::Failed(Failure::Refused(refusal));
+                }
+                if let Some(advice) = self.hub.with_view(|view| taken_esp_port(view, &ask)) {
+                    return Response::Failed(Failure::Refused(advice.into()));
                 }
                 if self.hub.with_view(|view| needs_changeover(view, &ask)) {
                     return self.change_over().await;
@@ -145,6 +150,10 @@ impl ActiveMembership {
                 .collect(),
             protects_sites: view.encryption().protects_sites(),
             spans_sites: view.spans_sites(),
+            esp: view.has(Feature::EspPort).then(|| EspDemand {
+                port: view.esp_port(),
+                is_wanted: view.encryption().is_wanted,
+            }),
         })
     }
 
@@ -228,9 +237,37 @@ impl ActiveMembership {
     }
 }
 
+/// Whether even a host on the members' private network must test the port of ESP.
+fn tests_esp_port(view: &View) -> bool {
+    view.has(Feature::EspPort) && view.encryption().is_wanted
+}
+
+/// Whether a cluster must be encrypted with this host, because they are not on one private network.
+fn needs_protection(view: &View, ask: &JoinAsk) -> bool {
+    let is_remote = ask.site.is_remote || is_public(ask.data_path_addr) || view.spans_sites();
+    is_remote && view.encryption().protects_sites()
+}
+
 /// Whether admitting a host would interrupt the traffic between members. A single member has none.
 fn needs_changeover(view: &View, ask: &JoinAsk) -> bool {
-    let is_remote = ask.site.is_remote || is_public(ask.data_path_addr) || view.spans_sites();
+    needs_protection(view, ask) && !view.encryption().is_complete() && view.nodes.len() > 1
+}
+
+/// Names a program that keeps the only member from opening the port of ESP. Several members test that in their
+/// change-over.
+fn taken_esp_port(view: &View, ask: &JoinAsk) -> Option<Advice> {
+    let has_public_vtep = view.nodes.values().any(|node| node.is_remote());
     let encryption = view.encryption();
-    is_remote && encryption.protects_sites() && !encryption.is_complete() && view.nodes.len() > 1
+    let needs_port = encryption.is_wanted
+        || needs_protection(view, ask)
+        || has_public_vtep && encryption.protects_sites();
+    if view.nodes.len() > 1 || !needs_port {
+        return None;
+    }
+    let listener = view.udp_listener(view.esp_port())?;
+    Some(Advice::new(
+        Cause::PortInUse,
+        format!("the cluster needs its port for encryption, but {listener}"),
+        "select another port with 'weft encryption --port PORT' on that node, and repeat the command",
+    ))
 }

@@ -14,7 +14,7 @@ use weft_model::limits::NODE_CANDIDATES;
 use weft_model::{ClusterId, NodeId, Revision, codec};
 use weft_transport::identity::{IdentityError, NodeKey};
 
-use super::OpenError;
+use super::{DnsTarget, OpenError};
 use crate::identity_files;
 use crate::store::{Padlock, Store, StoreError, files};
 
@@ -57,6 +57,18 @@ pub(super) struct Local {
         deserialize_with = "since::read::<14, _, _>"
     )]
     pub(super) relays: BTreeMap<NodeId, SocketAddr>,
+    /// The DNS names that managers advertise.
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub(super) dns_names: BTreeMap<NodeId, String>,
+    /// The DNS names that the operator has given to `weft join`, the newest first. Any manager may answer there.
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub(super) joined_at: Vec<DnsTarget>,
 }
 
 impl Local {

@@ -15,6 +15,7 @@ mod circuits;
 mod contact;
 mod counters;
 mod divergence;
+mod dns_names;
 mod duplicate;
 mod enter;
 mod error;
@@ -24,11 +25,13 @@ mod full_view;
 mod inquiry;
 mod invite;
 mod join;
+mod knocks;
 mod leave;
 mod lineage;
 mod local;
 mod membership;
 mod peers;
+mod port_check;
 mod problems;
 mod public_address;
 mod reclaim;
@@ -88,6 +91,7 @@ pub use calls::{NodeCallError, NodeHandler, StreamTask};
 pub use enter::DEFAULT_POOL;
 pub use error::{InitError, JoinError, LeaveError, OpenError, ProposeError, RenewError, TimedOut};
 pub use full_view::{Everything, ViewExtent};
+pub use knocks::INVITATION;
 pub use leave::Removal;
 pub use lineage::ViewCheck;
 pub use reclaim::Unregistered;
@@ -96,8 +100,8 @@ pub use state_copy::StateCopy;
 pub use storage_failure::RejoinError;
 pub use stored::DataDir;
 pub use types::{
-    ControlConfig, ControlStatus, InitRequest, JoinRequest, Member, NodeFacts, PeerStatus,
-    RequestCounters,
+    ControlConfig, ControlStatus, DnsTarget, InitRequest, JoinRequest, Member, NodeFacts,
+    PeerStatus, RequestCounters,
 };
 pub use unlock::UnlockError;
 pub use weft_base::lock::LockError;

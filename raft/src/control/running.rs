@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::Instant;
 use weft_base::task::{endless, essential};
 use weft_model::timing::Timing;
 use weft_model::{ClusterId, NodeId, Revision, Role, View, codec};
@@ -20,6 +21,7 @@ use super::duplicate::NodeCopies;
 use super::lineage::Lineage;
 use super::local::{self, Local};
 use super::peers::Peers;
+use super::port_check::PORT_CHECKS_AT_ONCE;
 use super::problems::Sightings;
 use super::reclaim::Claims;
 use super::reports::Reports;
@@ -65,6 +67,10 @@ pub(crate) struct ActiveMembership {
     pub(super) unsaved_certificate: Mutex<Option<String>>,
     /// Limits the number of views sent concurrently to followers.
     pub(super) views: Semaphore,
+    /// Limits the tests of the port of ESP that joining hosts request.
+    pub(super) port_checks: Semaphore,
+    /// The hosts that this manager invites, each with the end of its invitation.
+    pub(super) invited: Mutex<BTreeMap<SocketAddr, Instant>>,
     pub(super) counters: Arc<RejectedRequests>,
     data_dir: PathBuf,
     local: Mutex<Local>,
@@ -137,6 +143,8 @@ impl ActiveMembership {
             view_file: config.view_file.clone(),
             unsaved_certificate: Mutex::default(),
             views: Semaphore::new(VIEWS_AT_ONCE),
+            port_checks: Semaphore::new(PORT_CHECKS_AT_ONCE),
+            invited: Mutex::default(),
             counters,
             data_dir: config.data_dir.clone(),
             local: Mutex::new(parts.local),
@@ -188,6 +196,9 @@ impl ActiveMembership {
             "manager search",
             |it| async move { it.keep_searching().await },
         );
+        self.spawn("DNS name", |member| async move {
+            member.keep_advertised_name().await
+        });
         self.spawn(
             "port check",
             |it| async move { it.keep_checking_port().await },
@@ -315,9 +326,10 @@ impl ActiveMembership {
         lock(&self.tasks).spawn(endless(name, task));
     }
 
-    /// Spawns the watch of the full view, which ends with the membership at the latest.
+    /// Spawns a task that ends with the membership at the latest.
     pub(super) fn spawn_for_now<F>(
         self: &Arc<Self>,
+        name: &'static str,
         task: impl FnOnce(Arc<Self>) -> F,
     ) -> AbortHandle
     where
@@ -327,7 +339,7 @@ impl ActiveMembership {
         let mut tasks = lock(&self.tasks);
         // Free the entries of finished tasks.
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(essential("full watch", task))
+        tasks.spawn(essential(name, task))
     }
 
     /// Stops all tasks; the port and the store are free afterwards.
@@ -420,8 +432,10 @@ impl ActiveMembership {
             .map(|(node, _)| (*node, self.lasting_addresses(*node)))
             .collect();
         let relays = self.lasting_relays();
+        let dns_names = self.dns_names_of_managers();
         let mut local = self.lock_local();
         let mut known = Local {
+            dns_names,
             relays,
             advertise,
             managers,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use ipnet::{IpNet, Ipv4Net};
+use serde::{Deserialize, Serialize};
 use weft_model::fault::Fault;
 use weft_model::timing::Timing;
 use weft_model::{Availability, ClusterId, EncryptionMode, NodeId, Revision, Role};
@@ -99,6 +100,8 @@ pub struct InitRequest {
     pub facts: NodeFacts,
     /// UDP port of every node's VXLAN device.
     pub data_path_port: u16,
+    /// UDP port of ESP on every node; `None` for the default.
+    pub esp_port: Option<u16>,
     /// Address pools for subnets; empty selects 10.0.0.0/8.
     pub pools: Vec<Ipv4Net>,
     /// Prefix length of a subnet from `pools`.
@@ -130,6 +133,15 @@ pub struct JoinRequest {
     pub may_move: bool,
     /// Availability of this node.
     pub availability: Availability,
+}
+
+/// A DNS name and a port at which a manager has answered.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DnsTarget {
+    /// The name.
+    pub name: String,
+    /// UDP port.
+    pub port: u16,
 }
 
 /// Status of the control plane, as seen by this node.

@@ -240,6 +240,8 @@ fn row(id: NodeId, addr: SocketAddr) -> Node {
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
         readiness: Default::default(),
+        dns_name: None,
+        is_isolated: false,
         site: Default::default(),
     }
 }

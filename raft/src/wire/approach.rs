@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use weft_model::NodeId;
+use weft_model::codec::since;
 
 use super::Issued;
 
@@ -47,6 +48,20 @@ pub(crate) struct Invitation {
     pub(crate) protects_sites: bool,
     /// Whether the cluster has several sites already.
     pub(crate) spans_sites: bool,
+    /// `None` while some member cannot test the port.
+    #[serde(
+        serialize_with = "since::write::<15, _, _>",
+        deserialize_with = "since::read::<15, _, _>"
+    )]
+    pub(crate) esp: Option<EspDemand>,
+}
+
+/// What a cluster needs for ESP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EspDemand {
+    pub(crate) port: u16,
+    /// Whether the cluster encrypts all networks even without a host at another site.
+    pub(crate) is_wanted: bool,
 }
 
 /// A member as a joining host knows it.

@@ -1,5 +1,7 @@
 //! The host's network: sockets, routes, addresses and DNS. A simulation replaces it with a network in memory.
 
+mod port_check;
+
 use std::fmt::Debug;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -13,6 +15,8 @@ use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use socket2::{Domain, Protocol, Type};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
+
+pub use self::port_check::PortCheck;
 
 /// Timeout of a DNS lookup.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,6 +38,10 @@ pub trait HostNetwork: Debug + Send + Sync {
 
     /// Returns the addresses of a DNS name; none if the lookup fails.
     fn resolve<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Vec<IpAddr>>;
+
+    /// Returns whether this host gets an answer in a test of a UDP port, which the other host runs at the same time.
+    /// It fails if this host cannot take part.
+    fn check_port(&self, check: PortCheck) -> BoxFuture<'_, io::Result<bool>>;
 }
 
 /// The network namespace of this process.
@@ -75,6 +83,10 @@ impl HostNetwork for SystemNetwork {
                 Ok(Err(_)) | Err(_) => Vec::new(),
             }
         })
+    }
+
+    fn check_port(&self, check: PortCheck) -> BoxFuture<'_, io::Result<bool>> {
+        Box::pin(check.run())
     }
 }
 

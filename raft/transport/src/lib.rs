@@ -13,7 +13,7 @@
 //!
 //! To dial a node, `quic::locator` orders its addresses, and `quic::race` tries them one shortly after the other. The
 //! dial then tries a `quic::detour`, which leads through a relay (`quic::circuit`) or through the ESP tunnel between
-//! the two nodes (ADR 0032).
+//! the two nodes (ADR 0032). A host that cannot dial a manager behind NAT waits for its `quic::knock`.
 //!
 //! Logs, captures, images and sessions use separate connections (`quic::bulk`), so that an unread stream cannot block
 //! Raft. In large clusters, the connections of workers run on separate threads (`quic::overflow`).
@@ -23,5 +23,5 @@ mod host;
 pub mod identity;
 mod quic;
 
-pub use host::{HostNetwork, SystemNetwork};
+pub use host::{HostNetwork, PortCheck, SystemNetwork};
 pub use quic::*;

@@ -15,6 +15,7 @@ use weft_transport::identity::{Identity, NodeKey, PeerIdentity};
 use weft_transport::{FrameStream, Handler, Transport};
 
 use super::ASK_TIMEOUT;
+use crate::control::port_check::EspPortTest;
 use crate::control::public_address::mirror;
 use crate::control::{JoinError, JoinRequest};
 use crate::wire::approach::{ApproachStep, INTRODUCTIONS_MAX, Invitation, MemberAddresses};
@@ -82,7 +83,28 @@ impl Survey<'_> {
         if self.invitation.protects_sites && (self.site.is_remote || self.invitation.spans_sites) {
             self.meet_all(unmet).await?;
         }
+        self.check_esp_port().await?;
         Ok(self.site)
+    }
+
+    /// Tests the port of ESP, if the cluster will encrypt all networks.
+    async fn check_esp_port(&self) -> Result<(), JoinError> {
+        let invitation = &self.invitation;
+        let is_apart = self.site.is_remote || invitation.spans_sites;
+        let Some(esp) = invitation.esp else {
+            return Ok(());
+        };
+        if !(esp.is_wanted || is_apart && invitation.protects_sites) {
+            return Ok(());
+        }
+        let test = EspPortTest {
+            transport: self.transport,
+            vtep: self.ask.data_path_addr,
+            port: esp.port,
+        };
+        let members = invitation.members.keys().copied();
+        let others: Vec<NodeId> = members.filter(|node| *node != invitation.manager).collect();
+        test.run(invitation.manager, &others).await
     }
 
     /// Checks that this host's tunnels would use the right address, given where the manager has answered.
@@ -268,7 +290,8 @@ impl Survey<'_> {
                 .map(|it| format!("{} ({})", it.name, it.advertised.ip()))
                 .collect(),
         );
-        let ports = format!("{}/udp and {ESP_PORT}/udp", self.ask.addr.port());
+        let esp_port = self.invitation.esp.map_or(ESP_PORT, |esp| esp.port);
+        let ports = format!("{}/udp and {esp_port}/udp", self.ask.addr.port());
         let reason = format!(
             "this host and {names} cannot reach each other in either direction, and no member relays between them"
         );

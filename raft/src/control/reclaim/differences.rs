@@ -167,6 +167,7 @@ impl<'a> Comparison<'a> {
             protocol: _,
             autolock: _,
             required_protocol: _,
+            custom_esp_port: _,
         } = cluster;
         (encryption.since > self.common).then_some(KeptSetting::Encryption {
             mode: encryption.mode?,

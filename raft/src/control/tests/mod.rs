@@ -166,6 +166,7 @@ fn init_request() -> InitRequest {
         advertise: LOOPBACK,
         facts: facts(),
         data_path_port: 4789,
+        esp_port: None,
         pools: Vec::new(),
         pool_mask_length: 24,
         cert_expiry: Duration::from_secs(90 * 86_400),

@@ -15,6 +15,7 @@ mod error;
 mod frame;
 mod inbound;
 mod io;
+mod knock;
 mod limits;
 mod locator;
 mod overflow;

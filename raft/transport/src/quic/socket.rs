@@ -68,7 +68,7 @@ impl CountedSocket {
     }
 
     /// quinn maps IPv4 addresses on an IPv6 socket, and expects answers from there.
-    fn as_own_version(&self, addr: SocketAddr) -> SocketAddr {
+    pub(super) fn as_own_version(&self, addr: SocketAddr) -> SocketAddr {
         match addr.ip() {
             IpAddr::V4(ip) if self.local_addr.is_ipv6() => {
                 (ip.to_ipv6_mapped(), addr.port()).into()
