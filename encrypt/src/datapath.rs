@@ -22,7 +22,7 @@ pub use crate::forwarding::RemoteSpec;
 pub use port::{PortSpec, PortState, Remotes};
 pub use route::PeerRoute;
 
-/// UDP port of ESP in UDP (RFC 3948 section 2).
+/// Default UDP port of ESP in UDP (RFC 3948 section 2).
 pub const ESP_PORT: u16 = 4500;
 
 /// Specification of one node's data path.
@@ -30,7 +30,7 @@ pub const ESP_PORT: u16 = 4500;
 pub struct PathSpec {
     /// This node's VTEP address: source of sent ESP, and destination of accepted ESP.
     pub local: IpAddr,
-    /// UDP port of ESP in both directions, [`ESP_PORT`].
+    /// UDP port of ESP in both directions.
     pub esp_port: u16,
     /// Destination port of the VXLAN datagrams to encrypt. No datagram to it may appear on the underlay.
     pub inner_port: u16,

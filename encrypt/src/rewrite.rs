@@ -1,7 +1,18 @@
 //! Expressions of nftables that replace a field of a datagram by the first register.
 
 use weft_netns::Family;
-use weft_netns::nft::{ChecksumUpdate, Expr, PayloadBase, Register, Rule};
+use weft_netns::nft::{ChecksumUpdate, Expr, PayloadBase, Register, Rule, priority};
+
+/// Priority in the output hook at which ESP gets the peer's address on the wire, and at which it then gets this host's.
+/// Both precede connection tracking and all usual filters.
+pub(crate) const PRIORITY_TO_WIRE: i32 = priority::RAW - 2;
+pub(crate) const PRIORITY_FROM_VTEP: i32 = PRIORITY_TO_WIRE + 1;
+/// Priority that follows all usual filters.
+pub(crate) const PRIORITY_FILTERED: i32 = 30_000;
+/// Priority in the input hook at which ESP gets this host's VTEP, and at which it then gets the peer's name. Routing,
+/// the reverse path filter and the host's firewall have then judged the real addresses.
+pub(crate) const PRIORITY_TO_VTEP: i32 = PRIORITY_FILTERED + 1;
+pub(crate) const PRIORITY_FROM_WIRE: i32 = PRIORITY_TO_VTEP + 1;
 
 /// Offsets of the addresses and the checksum in an IPv4 header (RFC 791 section 3.1).
 pub(crate) const SOURCE: u32 = 12;
@@ -39,6 +50,20 @@ pub(crate) fn set_address(offset: u32) -> Expr {
         sums: ChecksumUpdate {
             header: Some(HEADER_SUM),
             pseudo_header: true,
+        },
+    }
+}
+
+/// Sets an IPv4 address that a later rule restores, so that no checksum needs an update.
+pub(crate) fn replace_address(offset: u32) -> Expr {
+    Expr::SetPayload {
+        base: PayloadBase::NETWORK,
+        offset,
+        len: 4,
+        register: Register::R1,
+        sums: ChecksumUpdate {
+            header: None,
+            pseudo_header: false,
         },
     }
 }

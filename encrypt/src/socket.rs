@@ -1,9 +1,11 @@
 //! UDP socket for ESP.
 #![expect(clippy::disallowed_methods, reason = "a data path does I/O")]
 
+use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use quinn_udp::{EcnCodepoint, RecvMeta, Transmit, UdpSocketState};
@@ -26,7 +28,12 @@ pub(crate) struct EspSocket {
     socket: Socket,
     state: UdpSocketState,
     local: SocketAddr,
+    /// See [`Self::set_sources`].
+    sources: RwLock<Sources>,
 }
+
+/// This host's address by that of a destination, where it is not the VTEP.
+pub(crate) type Sources = BTreeMap<IpAddr, IpAddr>;
 
 impl EspSocket {
     /// Opens `count` sockets in this thread's network namespace. The kernel distributes received flows among
@@ -84,7 +91,19 @@ impl EspSocket {
             local: local.ok_or(io::ErrorKind::InvalidInput)?,
             socket,
             state,
+            sources: RwLock::default(),
         })
+    }
+
+    /// Selects the source of further datagrams. If a packet rule replaced it instead, batches would get wrong checksums
+    /// on a device without checksum offload.
+    pub(crate) fn set_sources(&self, sources: Sources) {
+        *self.sources.write().unwrap_or_else(PoisonError::into_inner) = sources;
+    }
+
+    fn source(&self, to: IpAddr) -> Option<IpAddr> {
+        let sources = self.sources.read().unwrap_or_else(PoisonError::into_inner);
+        sources.get(&to).copied()
     }
 
     pub(crate) fn local(&self) -> SocketAddr {
@@ -132,7 +151,7 @@ impl EspSocket {
             ecn,
             contents,
             segment_size: (!single).then_some(segment),
-            src_ip: None,
+            src_ip: self.source(to.ip()),
         };
         let Err(error) = self.send_in_time(&transmit) else {
             return 0;

@@ -13,7 +13,8 @@
 //!            no answer for 2.5 s, and a relay answers
 //! ```
 //!
-//! - A path that loses many probes stays selected, but its packets take a relay that loses none (`peer::detour`).
+//! - A path that loses many probes, alone or under `load`, stays selected, but its packets take a relay that loses none
+//!   (`peer::detour`).
 //! - Only an answer selects a path. It repeats the number of a probe, under a key of the pair (`probe`).
 //! - A peer's probe from an unknown address only causes a probe to that address.
 //! - A relay reads both ends from the SPI (`pair`), and forwards the unchanged datagram. It has no key of that pair. It
@@ -22,6 +23,7 @@
 //!   passes routers that keep ports.
 
 mod keyring;
+mod load;
 mod pair;
 mod peer;
 pub mod probe;
@@ -182,7 +184,7 @@ impl Steering {
     pub fn check(&mut self, now_ms: u64, names: &[IpAddr]) {
         for name in names {
             if let Some(peer) = self.peer_mut(*name) {
-                peer.hasten_selected(now_ms);
+                peer.suspect(now_ms);
             }
         }
     }

@@ -161,6 +161,9 @@ impl Userspace {
         };
         let made = PortSet::make(wanted, &needed, self.sockets.len());
         let second = self.second_socket(spec, &mut failed);
+        for socket in &self.sockets {
+            socket.set_sources(spec.sources());
+        }
         let gone = {
             let mut tables = self.shared.write();
             tables.want(spec, self.shared.now_ms())?;

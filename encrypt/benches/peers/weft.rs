@@ -106,6 +106,8 @@ fn connect(world: &World, name: &'static str, mode: Mode) -> Result<Subject, Str
             as_esp_except: Default::default(),
             test_vni: None,
             routes: Default::default(),
+            esp_port: 4500,
+            wire: Default::default(),
         };
         let prepared = host.run(|| {
             let mut host = HostReconciler::open()?;

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::PathSpec;
+use crate::socket::Sources;
 
 /// Time without a packet after which a learned address no longer counts. Keepalives are more frequent.
 const SILENCE_MS: u64 = 25_000;
@@ -12,7 +13,7 @@ const SILENCE_MS: u64 = 25_000;
 /// The addresses of the path to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PeerRoute {
-    /// This host's address. If it is not the VTEP, the host's guard translates it.
+    /// This host's address. It may differ from the VTEP.
     pub local: Ipv4Addr,
     /// Where packets go until the peer's own show its address and port. With NAT at both ends, none would arrive otherwise.
     pub remote: Ipv4Addr,
@@ -22,6 +23,15 @@ impl PathSpec {
     /// Returns the route of a peer.
     pub(crate) fn route(&self, peer: IpAddr) -> Option<PeerRoute> {
         self.peers.get(&peer)?.route
+    }
+
+    /// Returns the sources that the routes need.
+    pub(crate) fn sources(&self) -> Sources {
+        let routes = self.peers.values().filter_map(|peer| peer.route);
+        let others = routes.filter(|route| route.local != self.local);
+        others
+            .map(|route| (route.remote.into(), route.local.into()))
+            .collect()
     }
 
     /// Returns the address that replaces the `current` one of a peer, whose last packet is `silent_ms` old. An

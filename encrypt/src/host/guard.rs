@@ -1,11 +1,12 @@
 //! Content of the guard's nftables table.
 
 mod sites;
+mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use weft_netns::nft::condition::{is_family, is_not_device, is_udp_to};
+use weft_netns::nft::condition::{is_device, is_family, is_not_device, is_udp_to};
 use weft_netns::nft::{
     Chain, Counter, Elements, Expr, Hook, KeyType, Map, MapData, MapTarget, MetaKey, PayloadBase,
     Register, Rule, TableContent, priority, recent, set_elements,
@@ -13,7 +14,7 @@ use weft_netns::nft::{
 use weft_netns::{Family, from_octets, octets};
 
 use super::spec::{HostSpec, Mode};
-use super::{TABLE, TAP};
+use super::{MARK_OPENED, TABLE, TAP};
 
 const R: Register = Register::R1;
 /// Offset of the VNI (24 bits) and the reserved byte after it, from the UDP header (RFC 7348 section 5). The
@@ -22,6 +23,7 @@ const VNI_OFFSET: u32 = 12;
 const VNI_LEN: u32 = 4;
 
 const ARRIVED: &str = "arrived";
+const OPENED: &str = "opened";
 const SENT: &str = "sent";
 const DROP_IN: &str = "drop-in";
 const DROP_OUT: &str = "drop-out";
@@ -105,7 +107,25 @@ pub(super) fn content(spec: &HostSpec) -> TableContent {
     content.rules.push(drop_rule(DROP_FOREIGN));
     sites::add_routes(&mut content, spec);
     sites::add_single_port(&mut content, spec);
+    wire::add_wire_addresses(&mut content, spec);
+    add_reverse_path(&mut content, spec);
     content
+}
+
+/// Marks the packets of the user-space path, so that the reverse path filter finds their sources behind its device.
+fn add_reverse_path(content: &mut TableContent, spec: &HostSpec) {
+    if !spec.needs_reverse_path() {
+        return;
+    }
+    // After the chains in which `wg-quick` and others restore a mark.
+    let chain = Chain::new(TABLE, OPENED).at("filter", Hook::PREROUTING, priority::MANGLE + 10);
+    let mark = [
+        R.constant(MARK_OPENED.to_ne_bytes()),
+        R.set_meta(MetaKey::MARK),
+    ];
+    let exprs = [&is_device(MetaKey::INPUT_NAME, TAP)[..], &mark].concat();
+    content.chains.push(chain);
+    content.rules.push(Rule::new(TABLE, OPENED, exprs));
 }
 
 const fn allowed(family: Family) -> &'static str {

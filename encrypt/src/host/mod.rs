@@ -23,6 +23,8 @@
 //!   no harm. The device also needs an address for this (seen on 6.18). Over IPv4 it gets [`TAP_ADDRESS`]: a
 //!   loopback address, unreachable from other hosts, with scope `host`, so that the kernel never selects it
 //!   as a source.
+//! - A host may have no route at all to the private VTEP of a peer at another site. While it has such peers, the
+//!   process's packets get a mark, and a second rule leads their reverse path to the device (`src_valid_mark`).
 //!
 //! # The guard
 //! Another program could undo this configuration by mistake. An nftables table therefore drops unencrypted
@@ -73,7 +75,7 @@ use weft_netns::nft::{OwnedTable, TableError};
 
 use guard::GuardCounters;
 use kernel::Routing;
-pub use spec::{ALLOWED_MAX, HostSpec, Mode};
+pub use spec::{ALLOWED_MAX, HostSpec, Mode, WirePath};
 
 /// Device that exchanges frames between the kernel and the user-space path. The data-plane process creates
 /// it; this module configures it.
@@ -86,6 +88,8 @@ pub const TABLE: &str = "weft-esp";
 pub const RULE_PRIORITY: u32 = 110;
 /// Routing table for the inner port.
 pub const ROUTE_TABLE: u32 = 0x7768_0000;
+/// Packet mark with which the reverse path filter uses that table.
+const MARK_OPENED: u32 = 0x0787;
 /// `rtm_protocol` and `FRA_PROTOCOL` of our routes and rules. The gateway uses 119 and 120.
 pub const PROTOCOL: u8 = 121;
 

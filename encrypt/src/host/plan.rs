@@ -8,7 +8,7 @@ use weft_netns::engine::{Kind, Link, Objects, Setting, TAP_SETTINGS};
 use weft_netns::objects::{Route, RouteKind, RoutingRule, RuleAction, RuleSelector};
 
 use super::spec::HostSpec;
-use super::{PROTOCOL, ROUTE_TABLE, RULE_PRIORITY, TAP, TAP_ADDRESS};
+use super::{MARK_OPENED, PROTOCOL, ROUTE_TABLE, RULE_PRIORITY, TAP, TAP_ADDRESS};
 
 /// Metric of the route to the device.
 const METRIC_DEVICE: u32 = 1;
@@ -27,6 +27,20 @@ pub(super) fn objects(spec: &HostSpec, families: &[Family], has_tap: bool) -> Ob
         let action = RuleAction::Table(ROUTE_TABLE);
         let rule = RoutingRule::new(PROTOCOL, family, RULE_PRIORITY, select, action);
         objects.rules.insert(rule);
+    }
+    if spec.needs_reverse_path() {
+        let select = RuleSelector::Mark {
+            value: MARK_OPENED,
+            mask: u32::MAX,
+        };
+        let action = RuleAction::Table(ROUTE_TABLE);
+        objects.rules.insert(RoutingRule::new(
+            PROTOCOL,
+            Family::V4,
+            RULE_PRIORITY,
+            select,
+            action,
+        ));
     }
     if has_tap {
         objects.links.insert(TAP.to_owned(), tap(spec));
@@ -48,7 +62,8 @@ fn tap(spec: &HostSpec) -> Link {
     ];
     let mut tap = Link::new(Kind::Borrowed, settings.into_iter().chain(TAP_SETTINGS));
     if spec.family() == Family::V4 {
-        tap.settings.insert(Setting::LooseSources);
+        tap.settings
+            .extend([Setting::LooseSources, Setting::MarkedSources]);
         tap.addresses.insert(IpAddr::V4(TAP_ADDRESS).into());
     }
     tap
@@ -80,6 +95,8 @@ mod tests {
             as_esp_except: Default::default(),
             test_vni: None,
             routes: Default::default(),
+            esp_port: 4500,
+            wire: Default::default(),
         };
         State::of_host(objects(&spec, &Family::ALL, true))
     }

@@ -1,10 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use weft_netns::Family;
 
 use super::HostError;
 use crate::datapath::PeerRoute;
+use crate::steering::NodeNumber;
 
 /// Limit for pairs of a peer and a network in the guard. In a user namespace, which cannot enlarge socket
 /// buffers, a transaction holds only about 4,000 pairs, and larger ones fail.
@@ -30,6 +31,8 @@ pub struct HostSpec {
     pub mode: Mode,
     /// UDP port of the VXLAN devices of encrypted networks.
     pub inner_port: u16,
+    /// UDP port of ESP.
+    pub esp_port: u16,
     /// This node's VTEP address.
     pub local: IpAddr,
     /// MTU of [`TAP`](super::TAP) in bytes: the length of the largest packet from a VXLAN device with the
@@ -40,13 +43,29 @@ pub struct HostSpec {
     pub allowed: BTreeMap<IpAddr, BTreeSet<u32>>,
     /// The routes of all peers that have one.
     pub routes: BTreeSet<PeerRoute>,
+    /// The peers whose packets have other addresses on the wire than the VTEPs, by their names.
+    pub wire: BTreeMap<Ipv4Addr, WirePath>,
     /// If set, the host's firewall sees decrypted packets with the port of ESP, except those of these VNIs.
     pub as_esp_except: Option<BTreeSet<u32>>,
     /// See [`PathSpec::test_vni`](crate::datapath::PathSpec::test_vni).
     pub test_vni: Option<u32>,
 }
 
+/// How the host's firewall sees the packets of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WirePath {
+    /// Tells the peer from others behind the same router.
+    pub number: NodeNumber,
+    /// The addresses on the wire.
+    pub route: PeerRoute,
+}
+
 impl HostSpec {
+    /// Whether decrypted packets may have sources to which the host has no route.
+    pub(super) fn needs_reverse_path(&self) -> bool {
+        self.mode == Mode::Userspace && !self.wire.is_empty()
+    }
+
     /// Returns the IP version of the underlay.
     pub(super) fn family(&self) -> Family {
         Family::of(self.local.to_canonical())

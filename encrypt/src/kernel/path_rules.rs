@@ -6,23 +6,20 @@
 //! ```text
 //! table inet weft-esp-paths {
 //!     chain incoming {
-//!         type filter hook prerouting priority raw - 1;
+//!         type filter hook input priority 30002;
 //!         udp dport 4500 ip daddr LOCAL ip saddr set PAIR map @sender goto own-port
+//!         udp dport 4500 ip daddr LOCAL RECEIVER @others goto relay-port
 //!     }
 //!     chain outgoing {
-//!         type route hook output priority mangle;
+//!         type route hook output priority raw - 2;
 //!         udp dport 4500 ip saddr LOCAL PAIR @lost drop
 //!         udp dport 4500 ip saddr LOCAL udp dport set PAIR map @port ip daddr set PAIR map @address
-//!     }
-//!     chain foreign {
-//!         type filter hook input priority 30001;
-//!         udp dport 4500 ip daddr LOCAL RECEIVER @others goto relay-port
 //!     }
 //! }
 //! ```
 //!
-//! The last chain keeps ESP for other hosts from the kernel, which would drop it. It follows the host's firewall, so that
-//! needs no rule for the relay's socket.
+//! The host's routes and filters see only the addresses on the wire. The second rule keeps ESP for other hosts from the
+//! kernel, which would drop it. It follows the host's firewall, so that needs no rule for the relay's socket.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -30,20 +27,18 @@ use std::net::{IpAddr, SocketAddr};
 use weft_netns::nft::condition::{is_family, is_udp_to};
 use weft_netns::nft::{
     Chain, Elements, Expr, Hook, KeyType, Map, MapData, MapTarget, PayloadBase, Register, Rule,
-    TableContent, priority,
+    TableContent,
 };
 use weft_netns::{Family, octets};
 
-use super::translation::PRIORITY_IN;
 use crate::rewrite::{
-    DESTINATION_PORT, SOURCE_PORT, UDP_SUM, port_rules, set_destination, set_port, set_source,
+    DESTINATION_PORT, PRIORITY_FROM_WIRE, PRIORITY_TO_WIRE, SOURCE_PORT, UDP_SUM, port_rules,
+    set_destination, set_port, set_source,
 };
 use crate::steering::{Pair, SteeringSpec};
 
 /// Name of the table, which exists while the paths are steered.
 pub(super) const TABLE: &str = "weft-esp-paths";
-/// After the guard has given decrypted packets their own port again.
-const PRIORITY_FOREIGN: i32 = 30_001;
 /// Offset of the SPI from the UDP header.
 const SPI: u32 = 8;
 const R: Register = Register::R1;
@@ -80,9 +75,8 @@ impl PathRules {
         let address = || MapTarget::value(&[KeyType::address(Family::of(self.local.ip()))]);
         TableContent {
             chains: vec![
-                chain("incoming").at("filter", Hook::PREROUTING, PRIORITY_IN),
-                chain("outgoing").at("route", Hook::OUTPUT, priority::MANGLE),
-                chain("foreign").at("filter", Hook::INPUT, PRIORITY_FOREIGN),
+                chain("incoming").at("filter", Hook::INPUT, PRIORITY_FROM_WIRE),
+                chain("outgoing").at("route", Hook::OUTPUT, PRIORITY_TO_WIRE),
                 chain(OWN_PORT),
                 chain(RELAY_PORT),
             ],
@@ -123,7 +117,7 @@ impl PathRules {
             rule("outgoing", &[&leaving, &pair, &[R.is_in(LOST), Expr::DROP]]),
             rule("outgoing", &[&leaving, &pair, &to_port, &pair, &to_address]),
             rule(
-                "foreign",
+                "incoming",
                 &[&arriving, &spi(Pair::RECEIVER_MASK), &to_relay],
             ),
         ];

@@ -19,7 +19,7 @@ use super::KernelError;
 use super::path_rules::{PathRules, TABLE};
 use crate::datapath::PathSpec;
 use crate::outlet::{Outlet, Sockets};
-use crate::socket::EspSocket;
+use crate::socket::{EspSocket, Sources};
 use crate::steering::{CarriedSteering, Steering};
 use crate::sys;
 
@@ -44,6 +44,8 @@ pub struct HandedOverSteering {
 pub(super) struct Steered {
     shared: Arc<Shared>,
     relay: Option<Arc<EspSocket>>,
+    /// For the socket of the next thread.
+    sources: Sources,
     thread: Option<Running>,
 }
 
@@ -64,6 +66,7 @@ struct Rules {
 /// The thread, which ends when this is dropped.
 #[derive(Debug)]
 struct Running {
+    socket: Arc<EspSocket>,
     thread: Option<JoinHandle<()>>,
     end: Option<PipeWriter>,
 }
@@ -91,6 +94,7 @@ impl Steered {
         Ok(Self {
             shared: Arc::new(shared),
             relay: relay.map(Arc::new),
+            sources: Sources::new(),
             thread: None,
         })
     }
@@ -116,6 +120,10 @@ impl Steered {
         spec: &PathSpec,
         learned: impl Fn(IpAddr) -> Option<SocketAddr>,
     ) -> Result<(), KernelError> {
+        self.sources = spec.sources();
+        if let Some(running) = &self.thread {
+            running.socket.set_sources(self.sources.clone());
+        }
         self.steering().want(spec.steering.as_ref());
         self.steering()
             .retain_keys(|peer| spec.peers.contains_key(&peer));
@@ -163,14 +171,17 @@ impl Steered {
             return Ok(());
         };
         let (reader, writer) = io::pipe()?;
+        let socket = Arc::new(EspSocket::borrow(socket, relay)?);
+        socket.set_sources(self.sources.clone());
         let worker = Worker {
             shared: self.shared.clone(),
-            socket: EspSocket::borrow(socket, relay)?,
+            socket: socket.clone(),
             relay: relay.clone(),
             end: reader,
         };
         let thread = thread::Builder::new().name("esp-paths".to_owned());
         self.thread = Some(Running {
+            socket,
             thread: Some(thread.spawn(move || worker.run())?),
             end: Some(writer),
         });
@@ -231,7 +242,7 @@ impl Drop for Running {
 
 struct Worker {
     shared: Arc<Shared>,
-    socket: EspSocket,
+    socket: Arc<EspSocket>,
     relay: Arc<EspSocket>,
     end: PipeReader,
 }

@@ -11,12 +11,12 @@
 //!     map port { ipv4_addr : inet_service; 10.1.1.1 : 20000 }
 //!     set translated { ipv4_addr; 10.1.1.1 }
 //!     chain incoming {
-//!         type filter hook prerouting priority raw - 1;
+//!         type filter hook input priority 30002;
 //!         udp dport 4500 udp sport 4500 ip saddr @translated goto home
 //!         udp dport 4500 ip saddr set ip saddr . udp sport map @seen goto own-port
 //!     }
 //!     chain outgoing {
-//!         type route hook output priority mangle;
+//!         type route hook output priority raw - 2;
 //!         udp dport 4500 udp dport set ip daddr map @port ip daddr set ip daddr map @address
 //!     }
 //! }
@@ -36,19 +36,20 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use weft_netns::nft::condition::{is_family, is_udp_to};
 use weft_netns::nft::{
     Chain, Elements, Expr, Hook, KeyType, Map, MapData, MapTarget, OwnedTable, Register, Rule,
-    TableContent, TableError, priority,
+    TableContent, TableError,
 };
 use weft_netns::{Family, Netns};
 
-use crate::rewrite::{DESTINATION, SOURCE, SOURCE_PORT, port_rules, set_address, set_port};
+use crate::rewrite::{
+    DESTINATION, PRIORITY_FROM_WIRE, PRIORITY_TO_WIRE, SOURCE, SOURCE_PORT, port_rules,
+    set_address, set_port,
+};
 
 /// Name of the table, which exists while a peer is behind NAT.
 pub(super) const TABLE: &str = "weft-esp-nat";
 /// Source port for the packets of a recorded peer that come from its own address and port: `tcpmux`, which
 /// sends no UDP.
 const HOME: u16 = 1;
-/// Makes connection tracking see the same addresses as the SAs.
-pub(super) const PRIORITY_IN: i32 = priority::RAW - 1;
 const R: Register = Register::R1;
 
 const SEEN: &str = "seen";
@@ -228,8 +229,8 @@ fn content(seen: &NatAddresses, esp_port: u16) -> TableContent {
     rules.extend(port_rules(TABLE, OWN_PORT, SOURCE_PORT, esp_port));
     TableContent {
         chains: vec![
-            chain("incoming").at("filter", Hook::PREROUTING, PRIORITY_IN),
-            chain("outgoing").at("route", Hook::OUTPUT, priority::MANGLE),
+            chain("incoming").at("filter", Hook::INPUT, PRIORITY_FROM_WIRE),
+            chain("outgoing").at("route", Hook::OUTPUT, PRIORITY_TO_WIRE),
             chain(HOME_CHAIN),
             chain(OWN_PORT),
         ],

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use self::detour::Detour;
 use self::pace::KEEPALIVE_MS;
 pub(super) use self::pace::Pace;
+use super::load::TRAIN;
 use super::trial::{Due, LOST_MS, Trial, Way};
 use super::{NodeNumber, SteeredPeer};
 use crate::activity::Activity;
@@ -388,9 +389,20 @@ impl Peer {
         let interval_ms = self.interval_ms(now_ms, pace);
         let mut due = Vec::new();
         for trial in &mut self.trials {
-            if trial.is_due(now_ms, interval_ms) {
-                self.sequence += 1;
-                due.push(trial.send(now_ms, self.sequence));
+            if !trial.is_due(now_ms, interval_ms) {
+                continue;
+            }
+            self.sequence += 1;
+            due.push(trial.send(now_ms, self.sequence));
+            if trial.takes_train(now_ms) {
+                let sequences = self.sequence + 1..=self.sequence + TRAIN;
+                self.sequence += TRAIN;
+                trial.load.send(sequences.clone());
+                due.extend(sequences.map(|sequence| Due {
+                    way: trial.way,
+                    sequence,
+                    is_large: true,
+                }));
             }
         }
         due

@@ -38,6 +38,27 @@ pub(super) struct Flaw {
     pub(super) longest: usize,
 }
 
+/// A rate limit on the direct path between two hosts, with a token bucket for one second.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Policer {
+    pub(super) between: [usize; 2],
+    pub(super) bytes_per_ms: u64,
+    /// The time at which the bucket is empty, in bytes.
+    pub(super) spent: u64,
+}
+
+impl Policer {
+    fn passes(&mut self, now_ms: u64, bytes: u64) -> bool {
+        let earned = now_ms * self.bytes_per_ms;
+        self.spent = self
+            .spent
+            .max(earned.saturating_sub(1_000 * self.bytes_per_ms));
+        let passes = self.spent + bytes <= earned;
+        self.spent += if passes { bytes } else { 0 };
+        passes
+    }
+}
+
 pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     pub(super) now_ms: u64,
@@ -45,6 +66,7 @@ pub(super) struct World {
     /// Pairs of hosts between which nothing passes directly.
     pub(super) cuts: Vec<[usize; 2]>,
     pub(super) flaws: Vec<Flaw>,
+    pub(super) policers: Vec<Policer>,
     /// Whether containers on all hosts send to all others.
     pub(super) has_traffic: bool,
     /// Everything that was sent.
@@ -108,6 +130,7 @@ impl World {
             loss_percent: 0,
             cuts: Vec::new(),
             flaws: Vec::new(),
+            policers: Vec::new(),
             has_traffic: true,
             captured: Vec::new(),
             flights: BTreeMap::new(),
@@ -199,6 +222,13 @@ impl World {
     }
 
     fn passes_flaws(&mut self, hosts: [usize; 2], datagram: &Datagram) -> bool {
+        for policer in &mut self.policers {
+            if hosts.iter().all(|host| policer.between.contains(host))
+                && !policer.passes(self.now_ms, datagram.bytes.len() as u64)
+            {
+                return false;
+            }
+        }
         let flaws = self.flaws.iter();
         flaws
             .filter(|flaw| hosts.iter().all(|host| flaw.between.contains(host)))

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::NodeNumber;
+use super::load::Load;
 
 /// Pause after a probe while a way is in doubt. It is below a tick, so that each tick sends one.
 const RETRY_MS: u64 = 200;
@@ -78,6 +79,7 @@ pub(super) struct Trial {
     /// Of the last answer.
     pub(super) round_trip_ms: u64,
     pub(super) tally: Tally,
+    pub(super) load: Load,
     /// Until then it gets a probe with each tick.
     examined_until_ms: u64,
     probes: u64,
@@ -103,6 +105,7 @@ impl Trial {
             until_ms: 0,
             round_trip_ms: 0,
             tally: Tally::default(),
+            load: Load::default(),
             examined_until_ms: 0,
             probes: 0,
             answers: 0,
@@ -157,6 +160,11 @@ impl Trial {
             .is_none_or(|at| pause_ms.is_some_and(|pause_ms| now_ms >= at + pause_ms))
     }
 
+    /// Whether a train follows its next probe. A line that merely queues them gets no more than it carries.
+    pub(super) fn takes_train(&self, now_ms: u64) -> bool {
+        self.load.is_running(now_ms) && self.silence_ms(now_ms) < SUSPECT_MS / 2
+    }
+
     /// Whether it has got a probe so recently that its answer may still be on the way.
     pub(super) fn is_fresh(&self, now_ms: u64) -> bool {
         self.sent_ms.is_some_and(|at| now_ms < at + SUSPECT_MS)
@@ -170,6 +178,7 @@ impl Trial {
     /// Starts a new tally with frequent probes.
     pub(super) fn examine(&mut self, until_ms: u64) {
         self.tally = Tally::default();
+        self.load = Load::default();
         self.examined_until_ms = until_ms;
         self.until_ms = self.until_ms.max(until_ms + LOST_MS);
     }
@@ -198,6 +207,9 @@ impl Trial {
 
     /// Records an answer; `None` if no such probe waits for one.
     pub(super) fn answered(&mut self, now_ms: u64, sequence: u64) -> Option<()> {
+        if self.load.answered(sequence) {
+            return Some(());
+        }
         let mut outstanding = self.outstanding.iter();
         let overtaken = outstanding.position(|it| it.sequence == sequence)?;
         let sent = self.outstanding[overtaken];

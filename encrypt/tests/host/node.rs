@@ -98,6 +98,8 @@ pub(super) fn spec(mode: Mode, local: &str) -> HostSpec {
         as_esp_except: Default::default(),
         test_vni: None,
         routes: Default::default(),
+        esp_port: 4500,
+        wire: Default::default(),
     }
 }
 

@@ -94,6 +94,8 @@ impl Host {
             as_esp_except: Default::default(),
             test_vni: None,
             routes: Default::default(),
+            esp_port: 4500,
+            wire: Default::default(),
         }
     }
 

@@ -6,12 +6,14 @@ use weft_netns::Family;
 use weft_netns::nft::condition::{is_family, is_udp, is_udp_to};
 use weft_netns::nft::{
     Chain, Expr, Hook, KeyType, Map, MapData, MapTarget, MetaKey, PayloadBase, Register, Rule,
-    TableContent, priority,
+    TableContent,
 };
 
 use super::{ARRIVED, HostSpec, R, TABLE, VNI_LEN, VNI_OFFSET, set_elements};
-use crate::datapath::ESP_PORT;
-use crate::rewrite::{DESTINATION, DESTINATION_PORT, SOURCE, set_address, set_port};
+use crate::rewrite::{
+    DESTINATION, DESTINATION_PORT, PRIORITY_FILTERED, PRIORITY_FROM_VTEP, PRIORITY_TO_VTEP, SOURCE,
+    set_address, set_port,
+};
 
 /// This host's address by that of a peer, where it is not the VTEP; and these pairs.
 const SOURCES: &str = "sources";
@@ -22,11 +24,10 @@ const FROM_VTEP: &str = "from-vtep";
 const OWN_PORT: &str = "own-port";
 const FILTERED: &str = "filtered";
 /// Mark of decrypted packets while they have the port of ESP.
-const MARK_AS_ESP: u32 = 0x0786;
-/// After all usual filters.
-const PRIORITY_FILTERED: i32 = 30_000;
+pub(super) const MARK_AS_ESP: u32 = 0x0786;
 
-/// Lets a host with a private and a public interface meet each peer on the right one. Both data paths know only the VTEP.
+/// Lets a host with a private and a public interface meet each peer on the right one. Both data paths receive
+/// only at the VTEP, and the kernel's ESP also sends only from there.
 pub(super) fn add_routes(content: &mut TableContent, spec: &HostSpec) {
     let routes = Vec::from_iter(spec.routes.iter().filter(|route| route.local != spec.local));
     let (IpAddr::V4(vtep), false) = (spec.local, routes.is_empty()) else {
@@ -52,15 +53,14 @@ pub(super) fn add_routes(content: &mut TableContent, spec: &HostSpec) {
     content
         .elements
         .insert(PAIRS.to_owned(), set_elements(pairs));
-    // Nearer to the wire than the rules that translate the peer's address for the kernel's ESP.
     content.chains.extend([
-        Chain::new(TABLE, TO_VTEP).at("filter", Hook::PREROUTING, priority::RAW - 2),
-        Chain::new(TABLE, FROM_VTEP).at("route", Hook::OUTPUT, priority::MANGLE + 1),
+        Chain::new(TABLE, TO_VTEP).at("filter", Hook::INPUT, PRIORITY_TO_VTEP),
+        Chain::new(TABLE, FROM_VTEP).at("route", Hook::OUTPUT, PRIORITY_FROM_VTEP),
     ]);
     let second = Register::slot(1);
     let arriving = [
         &is_family(Family::V4)[..],
-        &is_udp_to(ESP_PORT),
+        &is_udp_to(spec.esp_port),
         &[
             R.source_address(Family::V4),
             second.destination_address(Family::V4),
@@ -71,7 +71,7 @@ pub(super) fn add_routes(content: &mut TableContent, spec: &HostSpec) {
     let leaving = [
         &is_family(Family::V4)[..],
         &is_udp(),
-        &[R.source_port(), R.is(&ESP_PORT.to_be_bytes())],
+        &[R.source_port(), R.is(&spec.esp_port.to_be_bytes())],
         &[R.source_address(Family::V4), R.is(&vtep.octets())],
         &[
             R.destination_address(Family::V4),
@@ -126,7 +126,7 @@ pub(super) fn add_single_port(content: &mut TableContent, spec: &HostSpec) {
     let is_marked = [R.meta(MetaKey::MARK), R.is(&MARK_AS_ESP.to_ne_bytes())];
     // The earlier rules of the first chain have dropped all packets that were not decrypted.
     content.rules.extend([
-        rule(ARRIVED, is_covered, ESP_PORT, MARK_AS_ESP),
+        rule(ARRIVED, is_covered, spec.esp_port, MARK_AS_ESP),
         rule(FILTERED, is_marked, spec.inner_port, 0),
     ]);
 }

@@ -49,7 +49,7 @@ impl Peer {
         self.activity.note_traffic(now_ms);
     }
 
-    fn is_active(&self, now_ms: u64) -> bool {
+    pub(super) fn is_active(&self, now_ms: u64) -> bool {
         self.activity.is_active(now_ms)
     }
 
@@ -94,6 +94,7 @@ impl Peer {
         is_best
             && self.troubled_ms.is_none()
             && !self.is_reviewed()
+            && !self.needs_load(now_ms)
             && trial.is_settled()
             && !trial.is_due(now_ms, self.interval_ms(now_ms, pace))
     }

@@ -1,7 +1,7 @@
 //! Paths that answer, but are too poor for traffic.
 
 use super::*;
-use crate::steering::simulation::Flaw;
+use crate::steering::simulation::{Flaw, Policer};
 
 const LOSSY: Flaw = Flaw {
     between: [1, 2],
@@ -46,6 +46,39 @@ fn loss_on_a_hosts_own_line_causes_no_detour() {
     world.flaws = Vec::from([[1, 0], [1, 2]].map(|between| Flaw { between, ..NARROW }));
     world.stays_whole(300_000);
     assert_eq!(world.most_moves(), 0);
+}
+
+/// Limits these paths to 20 kB/s. Host 1 then loses packets to host 2, until it has another path.
+fn throttled(paths: &[[usize; 2]]) -> World {
+    let mut world = settled(&[Nat::None; 3]);
+    world.policers.extend(paths.iter().map(|&between| Policer {
+        between,
+        bytes_per_ms: 20,
+        spent: 0,
+    }));
+    for _ in 0..15 {
+        if world.state(1, 2).relay.is_none() {
+            world.hosts[1].steering.check(world.now_ms, &[name(2)]);
+        }
+        world.stays_whole(1_000);
+    }
+    world
+}
+
+#[test]
+fn throttled_path_yields_until_its_limit_ends() {
+    let mut world = throttled(&[[1, 2]]);
+    assert_eq!(world.state(1, 2).relay, Some(name(0)));
+    world.stays_whole(600_000);
+    assert_eq!(world.most_moves(), 1);
+    world.policers.clear();
+    world.stays_whole(240_000);
+    assert_eq!(world.state(1, 2).relay, None);
+}
+
+#[test]
+fn throttled_relay_is_no_detour() {
+    assert_eq!(throttled(&[[1, 2], [1, 0]]).most_moves(), 0);
 }
 
 #[test]

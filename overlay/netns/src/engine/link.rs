@@ -134,6 +134,8 @@ pub enum Setting {
     OwnArp,
     /// Accepts packets whose source is routed through another interface (`rp_filter` 2).
     LooseSources,
+    /// Its reverse path filter respects a packet's mark (`src_valid_mark`).
+    MarkedSources,
     /// Announces its addresses when it comes up, so it gets them first. Never observed.
     Announces,
     /// Administratively up.

@@ -167,6 +167,7 @@ pub(super) fn sysctls(name: &str, setting: &Setting) -> Vec<(String, &'static st
         Setting::NoDad => &[("ipv6", "accept_dad", "0")],
         Setting::OwnArp => &[("ipv4", "arp_ignore", "1"), ("ipv4", "arp_announce", "2")],
         Setting::LooseSources => &[("ipv4", "rp_filter", "2")],
+        Setting::MarkedSources => &[("ipv4", "src_valid_mark", "1")],
         Setting::Announces => &[("ipv6", "ndisc_notify", "1"), ("ipv4", "arp_notify", "1")],
         _ => &[],
     };

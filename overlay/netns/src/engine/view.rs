@@ -128,6 +128,7 @@ impl LinkView {
             let arp = (sysctls.arp_ignore, sysctls.arp_announce);
             self.note(Setting::OwnArp, arp == (1, 2));
             self.note(Setting::LooseSources, sysctls.rp_filter == 2);
+            self.note(Setting::MarkedSources, sysctls.src_vmark == 1);
             self.require(&Setting::FixedRoutes, sysctls.accept_redirects == 0);
         }
     }
