@@ -197,8 +197,8 @@ impl IngressLayout {
             IngressSet::AllowedAt(family) => allowed(spec, family, Some(family)),
             IngressSet::Peers(family) => {
                 let peers = spec.peers.iter();
-                let peers = peers.filter(|(host, _)| Family::of(**host) == family);
-                set_elements(peers.map(|(host, mesh)| [*host, *mesh].map(octets).concat()))
+                let peers = peers.filter(|peer| Family::of(peer.host) == family);
+                set_elements(peers.map(|peer| [peer.host, peer.mesh].map(octets).concat()))
             }
         }
     }
@@ -271,7 +271,10 @@ mod tests {
         let layout = layout(IngressSpec {
             entries: [([2, 0x42, 10, 0, 0, 2], 2)].into(),
             peers: [("192.0.2.1", "10.0.0.1"), ("2001:db8::1", "fd00::1")]
-                .map(|(host, mesh)| (host.parse().unwrap(), mesh.parse().unwrap()))
+                .map(|(host, mesh)| crate::ingress::PeerAddress {
+                    host: host.parse().unwrap(),
+                    mesh: mesh.parse().unwrap(),
+                })
                 .into(),
             snat_ports: [port].into(),
             sources: [("192.0.2.9".parse().unwrap(), 7)].into(),

@@ -231,7 +231,7 @@ pub use rules::handshakes::Handshakes;
 pub use rules::paths::{EncryptedPorts, MARK_DECRYPTED, MARK_ENCRYPTED, PathsSpec, segment_size};
 pub use spec::{
     DEVICES_MAX, ENTRIES_MAX, IngressSpec, IngressSpecError, MARK_MESH, MARK_NODES, MARK_OUTSIDE,
-    NODE_MAX, PEERS_MAX, PORTS_MAX, PREFIXES_MAX, ProtocolPort, SOURCES_MAX, mark,
+    NODE_MAX, PEERS_MAX, PORTS_MAX, PREFIXES_MAX, PeerAddress, ProtocolPort, SOURCES_MAX, mark,
 };
 
 /// Name of the table on a host.

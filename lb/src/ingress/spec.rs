@@ -64,8 +64,8 @@ pub struct IngressSpec {
     pub gateway6: Option<Ipv6Net>,
     /// Addresses of other nodes' hosts, each with that node's address on the ingress network. A connection
     /// from a host to a container on the same host gets another source address: otherwise the host would
-    /// handle the replies locally, and they would not return through this node.
-    pub peers: BTreeMap<IpAddr, IpAddr>,
+    /// handle the replies locally, and they would not return through this node. Several hosts may have one address.
+    pub peers: BTreeSet<PeerAddress>,
     /// That source address, if it differs from `mesh4`.
     pub returning4: Option<Ipv4Addr>,
     /// Likewise for IPv6.
@@ -137,6 +137,15 @@ pub const fn mark(node: u16) -> u32 {
     MARK_NODES | node as u32
 }
 
+/// An address of another node's host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PeerAddress {
+    /// That address.
+    pub host: IpAddr,
+    /// The node's address on the ingress network.
+    pub mesh: IpAddr,
+}
+
 impl IngressSpec {
     /// Returns the devices that lead to other nodes.
     pub(super) fn meshes(&self) -> impl Iterator<Item = &String> {
@@ -164,8 +173,8 @@ impl IngressSpec {
         if let Some(number) = numbers.find(|number| !(1..=NODE_MAX).contains(number)) {
             return Err(IngressSpecError::BadNode { number });
         }
-        let mixed = |(host, mesh): &(&IpAddr, &IpAddr)| host.is_ipv4() != mesh.is_ipv4();
-        if let Some((&host, &mesh)) = self.peers.iter().find(mixed) {
+        let mixed = |peer: &&PeerAddress| peer.host.is_ipv4() != peer.mesh.is_ipv4();
+        if let Some(&PeerAddress { host, mesh }) = self.peers.iter().find(mixed) {
             return Err(IngressSpecError::MixedFamilies { host, mesh });
         }
         let prefixes = allowed_ranges(self)
@@ -253,7 +262,8 @@ mod tests {
         }
         let message = refused(|spec| {
             let mesh = "fd00::1".parse().unwrap();
-            spec.peers.insert("192.0.2.1".parse().unwrap(), mesh);
+            let host = "192.0.2.1".parse().unwrap();
+            spec.peers.insert(PeerAddress { host, mesh });
         });
         assert!(
             message.contains("both must have the same IP family"),

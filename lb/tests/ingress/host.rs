@@ -91,7 +91,10 @@ impl Host {
         ip(&self.ns, &format!("link set {MESH} mtu {MTU}"));
         self.set_device(MESH);
         self.spec.entries.insert(other.mac(), other.number);
-        let addresses = [true, false].map(|v4| (other.underlay(v4), other.mesh(v4)));
+        let addresses = [true, false].map(|v4| weft_lb::ingress::PeerAddress {
+            host: other.underlay(v4),
+            mesh: other.mesh(v4),
+        });
         self.spec.peers.extend(addresses);
         let (number, mark) = (other.number, mark(other.number));
         let table = 1000 + number;

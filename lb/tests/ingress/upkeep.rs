@@ -204,7 +204,10 @@ fn thousand_nodes_change_in_place() {
             .entries
             .insert([2, 0x42, 10, 0, high, low], number);
         let of = |net: u8| IpAddr::from([net, 0, high, low]);
-        host.spec.peers.insert(of(198), of(10));
+        host.spec.peers.insert(weft_lb::ingress::PeerAddress {
+            host: of(198),
+            mesh: of(10),
+        });
         let port = (Protocol::Tcp, number.try_into().unwrap());
         let prefix = IpNet::from(of(203));
         host.spec.allowed.insert(port, [prefix].into());
