@@ -45,8 +45,15 @@ pub(super) struct FactsKeeper {
     due: Instant,
     /// Time of the next periodic check, while the row is outdated.
     wakeup: Option<Instant>,
-    /// Time of the pending update, and the links in it.
-    reported: Option<(Instant, Option<Arc<NodeLinks>>)>,
+    /// Time and content of the pending update.
+    reported: Option<(Instant, UrgentChange)>,
+}
+
+/// The parts of an update that must not wait for an earlier one: the moves of a floating IP and of the node itself.
+#[derive(PartialEq)]
+struct UrgentChange {
+    links: Option<Arc<NodeLinks>>,
+    vtep: Option<IpAddr>,
 }
 
 impl FactsKeeper {
@@ -111,24 +118,30 @@ impl FactsKeeper {
         };
         self.moves
             .follow((row, view), (&facts, &here), now, &mut change);
+        moved::defer_if_held(row, view, &mut change);
         let surroundings =
             surroundings::with_contacts(&facts, self.gateway_subnet, self.contacts.addresses());
         let Some(change) = difference(row, (&facts, &here), surroundings, view, change) else {
             self.reported = None;
-            if let Some(at) = self.addresses.due() {
+            if self.moves.has_lost_any() {
+                self.schedule_check(now);
+            } else if let Some(at) = self.addresses.due() {
                 self.due = at.min(self.due);
                 self.wakeup = Some(self.due);
             }
             return;
         };
-        // The move of a floating IP must not wait for an earlier update.
+        let urgent = UrgentChange {
+            links: change.links.clone(),
+            vtep: change.data_path_addr,
+        };
         let is_pending =
-            |(at, links): &(Instant, _)| now < *at + UPDATE_TIMEOUT && *links == change.links;
+            |(at, known): &(Instant, _)| now < *at + UPDATE_TIMEOUT && *known == urgent;
         if self.reported.as_ref().is_some_and(is_pending) {
             self.schedule_check(now);
             return;
         }
-        self.reported = Some((now, change.links.clone()));
+        self.reported = Some((now, urgent));
         self.schedule_check(now);
         let control = self.control.clone();
         weft_base::task::spawn(async move {

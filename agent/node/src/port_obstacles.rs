@@ -251,7 +251,7 @@ pub(crate) async fn drops_encrypted_ports(control: &ControlPlane, id: NodeId) ->
     };
     drops(needs.clone()).await
         && !drops(Needs {
-            inner: None,
+            encrypted: None,
             ..needs
         })
         .await

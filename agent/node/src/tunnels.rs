@@ -5,13 +5,14 @@
 //! `tunnel_state` and `health` judge them, and `one_way` asks the other agent before a verdict. The results, with the
 //! `round_trips`, form the `record` of each peer, and the reconciler follows the `avoided` nodes in it. On request, a
 //! `burst` gathers the same evidence at once. `paths` finds the interfaces and hops that plain tunnels may use. The
-//! encrypted device is also the `control_path` of relayed pairs.
+//! encrypted device is also the `control_path` of relayed pairs. If all tunnels fail, `isolation` tells the cluster.
 
 mod avoided;
 mod burst;
 mod control_path;
 mod device;
 mod health;
+mod isolation;
 mod monitor;
 mod one_way;
 mod paths;
@@ -189,6 +190,7 @@ impl Tunnels {
         let tests = async {
             tokio::join!(
                 Monitor::new(self.clone()).run(),
+                self.report_isolation(),
                 self.0.fast_path.watch(ordinary),
                 self.0.paths.keep(&self.kind(false).device),
             )

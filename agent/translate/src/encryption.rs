@@ -5,9 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use weft_encrypt::datapath::{
-    DeviceForm, ESP_PORT, PathSpec, PeerRoute, PeerSpec, PortSpec, RemoteSpec,
-};
+use weft_encrypt::datapath::{DeviceForm, PathSpec, PeerRoute, PeerSpec, PortSpec, RemoteSpec};
 use weft_model::limits::IPV6_MTU;
 use weft_model::{
     EncryptionStage, IpFamily, Network, NetworkId, Node, NodeId, NodeStatus, PathEnds, View, Vni,
@@ -48,7 +46,7 @@ pub fn encryption(view: &View, index: &EndpointIndex, local: NodeId) -> Option<N
     let (cluster, here) = (view.cluster.as_ref()?, view.nodes.get(&local)?);
     let mut path = PathSpec {
         local: here.data_path_addr,
-        esp_port: ESP_PORT,
+        esp_port: cluster.esp_port(),
         inner_port: cluster.inner_port(),
         underlay_mtu: here.underlay_mtu,
         peers: BTreeMap::new(),
@@ -138,6 +136,10 @@ pub fn route(view: &View, local: NodeId, peer: NodeId, ends: PathEnds) -> Option
     view.encryption().stage?;
     let pair = [&**view.nodes.get(&local)?, view.nodes.get(&peer)?];
     if uses_vteps(pair) && !ends.is_translated(pair[1]) {
+        return None;
+    }
+    // The session may be older than the loss of its address.
+    if !pair[0].addresses.is_empty() && !pair[0].has_on_interface(ends.local) {
         return None;
     }
     match (ends.local, ends.remote, pair[0].data_path_addr) {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use weft_encrypt::datapath::ESP_PORT;
 use weft_encrypt::steering::{NodeNumber, RelayRank, SteeredPeer, SteeringSpec};
 use weft_model::{Node, NodeId, PathEnds, View, is_public};
 
@@ -24,7 +23,7 @@ pub fn steering(
     }
     let here = view.nodes.get(&local)?;
     let steered = |(node, vtep): (&NodeId, &IpAddr)| {
-        let mut steered = peer(here, view.nodes.get(node)?, met(*node))?;
+        let mut steered = peer(here, view.nodes.get(node)?, met(*node), view.esp_port())?;
         steered.is_down = view.is_down(*node);
         exclude(&mut steered, met(*node), &mut is_exposed);
         Some((*vtep, steered))
@@ -60,7 +59,7 @@ fn number(node: &Node) -> Option<NodeNumber> {
     node.site.number?.try_into().ok()
 }
 
-fn peer(here: &Node, peer: &Node, met: Option<PathEnds>) -> Option<SteeredPeer> {
+fn peer(here: &Node, peer: &Node, met: Option<PathEnds>, port: u16) -> Option<SteeredPeer> {
     let is_mixed = here.data_path_addr.is_ipv4() != peer.data_path_addr.is_ipv4();
     let tunnel_ends = |node: &Node| {
         let mut ends = vec![node.data_path_addr];
@@ -94,7 +93,7 @@ fn peer(here: &Node, peer: &Node, met: Option<PathEnds>) -> Option<SteeredPeer> 
     known.retain(is_likely);
     known.sort_unstable();
     known.dedup();
-    let at = |ip| SocketAddr::new(ip, ESP_PORT);
+    let at = |ip| SocketAddr::new(ip, port);
     let rank = if peer.is_dialable() {
         RelayRank::Public
     } else {
@@ -112,6 +111,7 @@ fn peer(here: &Node, peer: &Node, met: Option<PathEnds>) -> Option<SteeredPeer> 
 
 #[cfg(test)]
 mod tests {
+    use weft_model::limits::ESP_PORT;
     use weft_model::samples::node;
 
     use super::*;
@@ -122,7 +122,7 @@ mod tests {
         other.site.number = Some(2);
         other.site.public_addr = public.map(|address| address.parse().unwrap());
         other.site.is_remote = public.is_some();
-        peer(&node(1, 1500), &other, None).unwrap()
+        peer(&node(1, 1500), &other, None, ESP_PORT).unwrap()
     }
 
     #[test]

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use weft_api::types::{
     Advice, Cause, Feature, Finding, ProtectionState, Severity, Status, Subject,
 };
-use weft_model::limits::ESP_PORT;
 use weft_overlay::IPV6;
 
 use super::Facts;
@@ -18,7 +17,7 @@ pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     let mut findings = Vec::from_iter(membership(status));
     findings.extend(features(&status.features));
     findings.extend(certificate(status));
-    let causes = [stalled_dataplane(facts), esp_port_user(facts)];
+    let causes = [stalled_dataplane(facts), esp_port_user(facts, status)];
     // Report a known cause instead of its symptoms.
     let explained = causes.iter().flatten().flat_map(|(_, objects)| *objects);
     let explained: Vec<Subject> = explained.cloned().collect();
@@ -31,8 +30,22 @@ pub(super) fn examine(facts: &Facts, status: &Status) -> Vec<Finding> {
     findings.extend(problems(status, &explained));
     findings.extend(causes.into_iter().flatten().map(|(cause, _)| cause));
     let warnings = facts.diagnosis.warnings.iter();
-    findings.extend(warnings.map(|it| Finding::advised(Severity::Warning, it.advice())));
+    findings.extend(warnings.map(|warning| {
+        let advice = warning.advice();
+        let severity = match advice.cause {
+            Cause::AddressLost if lacks_vtep(facts) => Severity::Error,
+            _ => Severity::Warning,
+        };
+        Finding::advised(severity, advice)
+    }));
     findings
+}
+
+/// Whether no interface has the address of this node's tunnels.
+fn lacks_vtep(facts: &Facts) -> bool {
+    facts
+        .this()
+        .is_some_and(|this| !facts.host.is_local(this.data_path_addr))
 }
 
 fn membership(status: &Status) -> Option<Finding> {
@@ -133,29 +146,42 @@ fn stalled_dataplane(facts: &Facts) -> Option<RootCause> {
     Some((finding, objects))
 }
 
-fn esp_port_user(facts: &Facts) -> Option<RootCause> {
+fn esp_port_user(facts: &Facts, status: &Status) -> Option<RootCause> {
     let program = facts.diagnosis.esp_port_user.as_ref()?;
+    let port = status.cluster_encryption.esp_port();
     let finding = Finding::caused(
         Severity::Error,
         Cause::PortInUse,
-        format!("{program} uses port {ESP_PORT}/udp, and encrypted networks need it"),
+        format!("{program} uses port {port}/udp, and encrypted networks need it"),
         format!(
-            "stop that program ('ss -ulpn sport = :{ESP_PORT}' shows its process), or bind it to another \
-             address; the agent retries automatically"
+            "stop that program ('ss -ulpn sport = :{port}' shows its process), bind it to another \
+             address, or select another port with 'weft encryption --port PORT'; the agent retries automatically"
         ),
     );
     Some((finding, &[Subject::Encryption]))
 }
 
-/// Removes the failures of encrypted tunnels that a problem at one of their ends explains.
+/// Removes the failures of tunnels that a problem at one of their ends explains.
 pub(super) fn remove_symptoms(findings: &mut Vec<Finding>) {
     let causes = findings
         .iter()
         .filter(|it| matches!(it.cause, Cause::DataplaneStalled | Cause::PortInUse));
     let impaired: BTreeSet<String> = causes.flat_map(|it| it.nodes.clone()).collect();
+    let has_lost_vtep = |finding: &&Finding| {
+        finding.cause == Cause::AddressLost && finding.severity == Severity::Error
+    };
+    let moved = findings.iter().filter(has_lost_vtep);
+    let moved: BTreeSet<String> = moved.flat_map(|finding| finding.nodes.clone()).collect();
     findings.retain(|it| {
-        !(matches!(it.cause, Cause::EspBlocked | Cause::NoKeys | Cause::NoPath)
-            && it.nodes.iter().any(|node| impaired.contains(node)))
+        let explains =
+            |causes: &BTreeSet<String>| it.nodes.iter().any(|node| causes.contains(node));
+        match it.cause {
+            Cause::EspBlocked | Cause::NoKeys | Cause::NoPath => {
+                !explains(&impaired) && !explains(&moved)
+            }
+            Cause::TunnelBlocked => !explains(&moved),
+            _ => true,
+        }
     });
 }
 
@@ -165,6 +191,7 @@ fn encryption(status: &Status) -> impl Iterator<Item = Finding> {
     let peers = working.flat_map(|known| &known.peers);
     let blocked = peers.filter(|peer| peer.state == ProtectionState::Blocked);
     let this = status.name.as_deref().unwrap_or("this host");
+    let port = status.cluster_encryption.esp_port();
     blocked.map(move |peer| {
         let other = &peer.name;
         let reason = peer.reason.as_deref().unwrap_or("no keys");
@@ -172,7 +199,7 @@ fn encryption(status: &Status) -> impl Iterator<Item = Finding> {
             format!("encrypted networks have no traffic between {this} and {other}: {reason}"),
             format!(
                 "run 'weft doctor' on both nodes: keys need their agents, their data-plane processes with port \
-                 {ESP_PORT}/udp free of other programs, and the control port between both hosts"
+                 {port}/udp free of other programs, and the control port between both hosts"
             ),
         )
         .of(&peer.name)

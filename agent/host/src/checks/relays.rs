@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use weft_api::types::{Cause, Finding, Node, NodePath, Role, Severity, Status};
-use weft_model::limits::ESP_PORT;
 use weft_model::{LABEL_RELAY, is_public};
 
 /// Names the relays whose loss would leave no manager in touch with a majority. Unknown paths count as direct.
@@ -57,11 +56,17 @@ pub(super) fn needless(nodes: &[Node], status: &Status) -> Vec<Finding> {
         let is_possible = own.is_ipv4() == other.is_ipv4() && (is_public(own) || is_public(other));
         let [one, other] = [(&path.from).min(&path.to), (&path.from).max(&path.to)];
         is_possible.then(|| {
+            let remedy = format!(
+                "allow {}/udp in the firewalls of both hosts and between them. If it is open, the direct path is \
+                 throttled, or loses many packets or large ones: ask the provider. They return to it within five \
+                 minutes of a repair",
+                status.cluster_encryption.esp_port()
+            );
             Finding::caused(
                 Severity::Warning,
                 Cause::NeedlessRelay,
                 format!("{one} and {other} exchange their packets through the relay {relay}, which is slower and costs its traffic"),
-                format!("allow {ESP_PORT}/udp in the firewalls of both hosts and between them. If it is open, the direct path loses many packets or large ones: ask the provider. They return to it within five minutes of a repair"),
+                remedy,
             )
             .of(&path.to)
         })

@@ -2,10 +2,10 @@
 #![deny(clippy::disallowed_methods, reason = "a pure module")]
 
 use weft_api::types::{Cause, EncryptionMode, Finding, NodePath, Status};
-use weft_model::limits::ESP_PORT;
 use weft_model::{LABEL_RELAY, Role, is_public};
 
 pub(super) fn explain(status: &Status, findings: &mut [Finding]) {
+    let esp_port = status.cluster_encryption.esp_port();
     for finding in findings {
         let is_to = |name: &String| finding.node.as_ref() == Some(name);
         let path = status
@@ -17,7 +17,7 @@ pub(super) fn explain(status: &Status, findings: &mut [Finding]) {
             continue;
         };
         if !path.nat.is_empty() {
-            explain_nat(path, peer.addr.port(), finding);
+            explain_nat(path, peer.addr.port(), esp_port, finding);
             if finding.cause == Cause::AgentUnreachable && peer.role == Role::Manager {
                 finding.remedy += &format!(
                     "; if it has a new public address, repeat 'weft join' with it on {}",
@@ -30,18 +30,18 @@ pub(super) fn explain(status: &Status, findings: &mut [Finding]) {
         {
             finding.remedy = format!(
                 "{}, because VXLAN has no authentication; on a LAN that you trust, {}",
-                encrypt(),
+                encrypt(esp_port),
                 finding.remedy
             );
         }
     }
 }
 
-fn encrypt() -> String {
-    format!("allow {ESP_PORT}/udp between the hosts, and run 'weft encryption always' on a manager")
+fn encrypt(esp_port: u16) -> String {
+    format!("allow {esp_port}/udp between the hosts, and run 'weft encryption always' on a manager")
 }
 
-fn explain_nat(path: &NodePath, control_port: u16, finding: &mut Finding) {
+fn explain_nat(path: &NodePath, control_port: u16, esp_port: u16, finding: &mut Finding) {
     let NodePath { from, to, nat, .. } = path;
     let behind = match &nat[..] {
         [one] => format!("{one} is behind NAT"),
@@ -53,7 +53,7 @@ fn explain_nat(path: &NodePath, control_port: u16, finding: &mut Finding) {
             finding.message = format!(
                 "plain networks have no traffic between {from} and {to}: {behind}, which only encrypted ones pass"
             );
-            finding.remedy = encrypt();
+            finding.remedy = encrypt(esp_port);
         }
         Cause::EspBlocked if nat.len() > 1 => {
             finding.message += &format!("; {behind}");
@@ -70,7 +70,7 @@ fn explain_nat(path: &NodePath, control_port: u16, finding: &mut Finding) {
             finding.message += &format!("; {behind}");
             finding.remedy = format!(
                 "if both agents run, start a member that both reach, without the label {LABEL_RELAY}=false, \
-                 or forward {control_port}/udp and {ESP_PORT}/udp to one of the hosts"
+                 or forward {control_port}/udp and {esp_port}/udp to one of the hosts"
             );
         }
         Cause::AgentUnreachable if nat.contains(to) => {

@@ -238,6 +238,7 @@ fn obstacle(line: &str) -> Warning {
 /// Lets the test of the plain tunnel to h2 fail.
 pub(super) fn block(facts: &mut Facts, arrives: Option<bool>, returns: Option<bool>) {
     facts.diagnosis.paths.push(PathReport {
+        is_port_open: false,
         node: facts.nodes[1].id.clone(),
         encrypted: false,
         port: 4789,

@@ -44,6 +44,8 @@ mod tests {
                 as_esp_except: Default::default(),
                 test_vni: None,
                 routes: Default::default(),
+                esp_port: 4500,
+                wire: Default::default(),
             };
             let report = HostReport {
                 tap,

@@ -34,7 +34,7 @@ use super::closed::Closed;
 use super::datapath_client::DataPath;
 use super::peer::{EncryptionPeer, EncryptionSession};
 use super::report::EncryptionReport;
-use super::routes::Routes;
+use super::routes::{Routes, wire_paths};
 use super::{EncryptionRequest, EncryptionSpec, TunnelActivity};
 use crate::dataplane::Dataplane;
 
@@ -419,6 +419,8 @@ fn host_spec(wanted: &NodeEncryption, path: EspPath) -> Result<HostSpec, String>
             EspPath::Kernel => Mode::Kernel,
         },
         inner_port: spec.inner_port,
+        esp_port: spec.esp_port,
+        wire: wire_paths(spec),
         local: spec.local,
         routes: spec.peers.values().filter_map(|peer| peer.route).collect(),
         as_esp_except: wanted.as_esp_except.clone(),

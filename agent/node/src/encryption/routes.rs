@@ -3,12 +3,14 @@
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use tracing::warn;
 use weft_base::route::source_towards;
-use weft_encrypt::datapath::{ESP_PORT, PeerRoute};
+use weft_encrypt::datapath::{ESP_PORT, PathSpec, PeerRoute};
+use weft_encrypt::host::WirePath;
+use weft_encrypt::steering::SteeredPeer;
 use weft_host::files::PEER_ROUTES;
 use weft_model::{NodeId, PathEnds, View, is_public};
 use weft_overlay::host::Ways;
@@ -94,6 +96,36 @@ impl Routes {
     }
 }
 
+/// Returns the addresses that the host's firewall must see instead of the VTEPs, by the names of the peers.
+pub(super) fn wire_paths(spec: &PathSpec) -> BTreeMap<Ipv4Addr, WirePath> {
+    let (Some(steering), IpAddr::V4(vtep)) = (&spec.steering, spec.local) else {
+        return BTreeMap::new();
+    };
+    let wire_path = |(name, peer): (&IpAddr, &SteeredPeer)| {
+        let known = spec.peers.get(name)?.route;
+        let (IpAddr::V4(name), IpAddr::V4(remote)) = (*name, wire_address(*name, peer)?) else {
+            return None;
+        };
+        let route = PeerRoute {
+            local: known.map_or(vtep, |route| route.local),
+            remote,
+        };
+        let number = peer.number;
+        (route.local != vtep || remote != name).then_some((name, WirePath { number, route }))
+    };
+    steering.peers.iter().filter_map(wire_path).collect()
+}
+
+/// Returns where the agents have met, or else a public address that the probes try. It does not follow a relay, so that
+/// the rules stay the same when a path moves.
+fn wire_address(name: IpAddr, peer: &SteeredPeer) -> Option<IpAddr> {
+    let candidates = peer.candidates.iter().map(SocketAddr::ip);
+    let public = candidates.filter(|ip| ip.is_ipv4() && is_public(*ip));
+    peer.preferred
+        .map(|address| address.ip())
+        .or(public.min_by_key(|ip| *ip != name))
+}
+
 /// Returns a test whether packets from the tunnel address `local` to a private address would leave towards the
 /// internet. An address whose route cannot be read counts as exposed.
 fn exposure(local: IpAddr) -> impl FnMut(IpAddr) -> bool {
@@ -117,5 +149,24 @@ pub(super) fn ends(route: PeerRoute) -> PathEnds {
     PathEnds {
         local: route.local.into(),
         remote: route.remote.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn firewall_sees_a_public_address_of_a_relayed_peer() {
+        let at = |ip: &str| SocketAddr::new(ip.parse().unwrap(), ESP_PORT);
+        let mut peer = SteeredPeer::new(1.try_into().unwrap());
+        let seen =
+            |name, peer: &SteeredPeer| wire_address(at(name).ip(), peer).map(|ip| ip.to_string());
+        assert_eq!(seen("10.0.0.2", &peer), None);
+        peer.candidates = ["10.0.0.2", "192.0.2.1", "192.0.2.2"].map(at).into();
+        assert_eq!(seen("10.0.0.2", &peer).unwrap(), "192.0.2.1");
+        assert_eq!(seen("192.0.2.2", &peer).unwrap(), "192.0.2.2");
+        peer.preferred = Some(at("10.0.0.2"));
+        assert_eq!(seen("192.0.2.2", &peer).unwrap(), "10.0.0.2");
     }
 }

@@ -23,6 +23,11 @@ pub(super) struct AddressTracker {
 }
 
 impl AddressTracker {
+    /// Whether an address still needs a replacement.
+    pub(super) fn has_lost_any(&self) -> bool {
+        !self.lost.is_empty()
+    }
+
     /// Replaces addresses that the host has lost; `here` are its current ones. An address that never belonged
     /// to the host, such as that of a NAT in front of it, is kept.
     pub(super) fn follow(
@@ -46,7 +51,12 @@ impl AddressTracker {
         let next = |ip: IpAddr, others: Vec<SocketAddr>| {
             let patient = now.duration_since(*self.lost.get(&ip)?) >= PATIENCE;
             let interface = row.interfaces.get(&ip).map(String::as_str);
-            successor((ip, interface), facts, patient, &others).filter(|ip| here.contains(ip))
+            let mut next = successor((ip, interface), facts, patient, &others);
+            // The limits of that choice protect clear traffic.
+            if view.encryption().is_complete() {
+                next = next.or_else(|| source_of_routes(ip, facts, view));
+            }
+            next.filter(|ip| here.contains(ip))
         };
         let managers = others().map(|node| node.addr).collect();
         if let Some(ip) = next(control, managers) {
@@ -62,6 +72,19 @@ impl AddressTracker {
     }
 }
 
+/// Takes the new addresses out of a change while the cluster would refuse them, because another node has not reported
+/// its own move yet. The rest of the change tells that node that this one has released its former address.
+pub(super) fn defer_if_held(row: &Node, view: &View, change: &mut NodeChange) {
+    let gets_alias = view.spans_sites() && view.encryption().protects_sites();
+    let holder = change
+        .data_path_addr
+        .and_then(|vtep| view.vtep_holder(row.id, vtep));
+    if holder.is_some() && !gets_alias {
+        change.addr = None;
+        change.data_path_addr = None;
+    }
+}
+
 /// Returns the replacement of a lost address, on the same interface if it still exists. Never selects a more
 /// public interface instead: the operator may have kept the cluster off it.
 fn successor(
@@ -72,14 +95,43 @@ fn successor(
 ) -> Option<IpAddr> {
     let exists = |name| facts.links.iter().any(|link| link.name == name);
     match interface {
-        Some(name) if exists(name) => on_interface(facts, name, lost, patient),
-        Some(_) if !patient => None,
+        Some(name) if exists(name) => {
+            on_interface(facts, name, lost, patient).or_else(|| in_same_subnet(facts, lost))
+        }
+        Some(_) if !patient => in_same_subnet(facts, lost),
         _ => {
             let only = facts.pick_advertise(None).ok();
             let other = only.or_else(|| others.iter().find_map(|other| source_towards(*other)));
             other.filter(|ip| is_public(lost) || !is_public(*ip))
         }
     }
+}
+
+/// Returns an address with which another interface is on the network of the lost one, as after a change to a bond or
+/// to Wi-Fi.
+fn in_same_subnet(facts: &HostFacts, lost: IpAddr) -> Option<IpAddr> {
+    let mut candidates = facts.candidates().into_iter();
+    let found = candidates.find(|own| own.address.contains(&lost) && own.address.addr() != lost)?;
+    Some(found.address.addr())
+}
+
+/// Returns the address from which the host now sends to the other nodes.
+fn source_of_routes(lost: IpAddr, facts: &HostFacts, view: &View) -> Option<IpAddr> {
+    let rows = view.nodes.values();
+    let mut targets: Vec<SocketAddr> = rows
+        .flat_map(|row| row.site.public_addr.into_iter().chain([row.addr]))
+        .collect();
+    // A private address at another site may lead to one of this host's own networks.
+    targets.sort_by_key(|target| !is_public(target.ip()));
+    let is_uplink = |ip: &IpAddr| {
+        facts
+            .link_for(*ip)
+            .is_some_and(|link| !facts.is_of_containers(link))
+    };
+    let others = targets
+        .into_iter()
+        .filter(|target| target.is_ipv4() == lost.is_ipv4());
+    others.filter_map(source_towards).find(is_uplink)
 }
 
 /// Prefers addresses with a subnet: most others belong to a service, which may move to another host.
@@ -193,6 +245,16 @@ mod tests {
         let single = ["eth0 198.18.0.9/32"];
         assert_eq!(moved(eth0, 10, &single), None);
         assert_eq!(moved(eth0, 60, &single), next);
+    }
+
+    #[test]
+    fn other_interface_on_the_same_network_takes_over() {
+        let next = Some("198.18.0.9".to_owned());
+        assert_eq!(
+            moved(Some("eth0"), 0, &["eth0", "wlan0 198.18.0.9/24"]),
+            next
+        );
+        assert_eq!(moved(Some("eth0"), 0, &["bond0 198.18.0.9/24"]), next);
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tracing::debug;
-use weft_encrypt::datapath::ESP_PORT;
 use weft_encrypt::host::TAP;
 use weft_host::facts::MESH_IF;
 use weft_model::cause::{Advice, Cause};
@@ -24,8 +23,8 @@ pub(super) struct Needs {
     pub(super) row: Arc<Node>,
     /// The port of plain tunnels, if there are any.
     pub(super) tunnels: Option<u16>,
-    /// The port at which the firewall sees decrypted packets, if there are any.
-    pub(super) inner: Option<u16>,
+    /// The ports at which the firewall sees encrypted and decrypted packets, if there are any.
+    pub(super) encrypted: Option<Encrypted<'static>>,
     /// Whether the cluster has a network whose packets the hosts route.
     pub(super) routed: bool,
     pub(super) members: MemberAddresses,
@@ -35,7 +34,7 @@ impl Needs {
     pub(super) fn of(view: &View, id: NodeId) -> Option<Self> {
         let cluster = view.cluster.as_ref()?;
         let inner = if cluster.encryption.stage.is_some() {
-            ESP_PORT
+            cluster.esp_port()
         } else {
             cluster.inner_port()
         };
@@ -44,7 +43,11 @@ impl Needs {
             members: MemberAddresses::of(view, &row),
             row,
             tunnels: (!cluster.encryption.is_wanted).then_some(cluster.data_path_port),
-            inner: view.uses_encryption().then_some(inner),
+            encrypted: view.uses_encryption().then_some(Encrypted {
+                esp: cluster.esp_port(),
+                inner,
+                device: TAP,
+            }),
             routed: view
                 .networks
                 .values()
@@ -65,7 +68,7 @@ pub(super) async fn examine(needs: Needs) -> Option<Vec<Blockage>> {
     let Needs {
         row,
         tunnels,
-        inner,
+        encrypted,
         routed,
         members,
     } = needs;
@@ -90,11 +93,7 @@ pub(super) async fn examine(needs: Needs) -> Option<Vec<Blockage>> {
             gateway: GATEWAY_IF,
             tunnels,
             control,
-            encrypted: inner.map(|inner| Encrypted {
-                esp: ESP_PORT,
-                inner,
-                device: TAP,
-            }),
+            encrypted,
             links: &facts.links,
         };
         match obstacles(&passing, &underlay) {
@@ -142,7 +141,10 @@ fn line(obstacle: &Obstacle, passing: &RequiredTraffic<'_>, members: &Members) -
         Traffic::Routed => "pod and host-gw networks".to_owned(),
         Traffic::Tunnels => format!("tunnels ({}/udp)", passing.tunnels.unwrap_or_default()),
         Traffic::Control => format!("other agents ({}/udp)", passing.control),
-        Traffic::Sealed => format!("encrypted tunnels ({ESP_PORT}/udp)"),
+        Traffic::Sealed => format!(
+            "encrypted tunnels ({}/udp)",
+            passing.encrypted.map_or(0, |ports| ports.esp)
+        ),
         Traffic::Opened => format!("decrypted tunnels ({} on {TAP})", inner(passing)),
     };
     let what: Vec<String> = obstacle.drops.iter().map(what).collect();

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use anyhow::anyhow;
 use tokio::sync::watch;
 use tracing::{debug, warn};
-use weft_model::limits::ESP_PORT;
 use weft_model::{Cluster, NetworkId, NodeId, View, Vni};
 use weft_overlay::TunnelPorts;
 use weft_overlay::guard::{Guard, GuardError, GuardReport, GuardSpec, TestedPaths};
@@ -190,5 +189,5 @@ impl GuardKeeper {
 }
 
 fn esp_port(view: &View) -> Option<u16> {
-    view.uses_encryption().then_some(ESP_PORT)
+    view.uses_encryption().then_some(view.esp_port())
 }

@@ -222,7 +222,10 @@ impl PathHealth {
         if let (Some(PathFault::Lossy(_)), Some(loss)) = (self.fault, self.evidence.loss()) {
             self.set_fault(loss.fault);
         }
-        if self.evidence.is_suspect && self.evidence.has_clean_window() {
+        if self.evidence.is_suspect
+            && self.evidence.has_clean_window()
+            && self.evidence.large_loss().is_none()
+        {
             self.evidence.is_suspect = self.evidence.large.is_some() && !self.is_narrow();
             if self.evidence.large.is_none() {
                 self.clean_since = self.fault.map(|_| now);
@@ -258,13 +261,20 @@ impl PathHealth {
             .back()
             .is_some_and(|(_, is_answered)| *is_answered);
         let large = large.filter(|large| {
-            large.count >= NARROW_PROBES && passes_small && !self.evidence.lacks_timestamp
+            large.count >= NARROW_PROBES
+                && passes_small
+                && !self.evidence.lacks_timestamp
+                && !self.evidence.refutes_mtu()
         });
         let narrow = large.map(|large| Suspicion {
             fault: PathFault::Narrow { mtu: self.mtu },
             since: large.first,
         });
-        let found = self.evidence.loss().or(narrow)?;
+        let found = self
+            .evidence
+            .loss()
+            .or(self.evidence.large_loss())
+            .or(narrow)?;
         let is_known = self
             .fault
             .is_some_and(|known| discriminant(&known) == discriminant(&found.fault));

@@ -7,7 +7,6 @@ use std::time::Duration;
 use weft_api::types::PathFault;
 use weft_base::mutex::lock;
 use weft_base::route::source_towards;
-use weft_model::limits::ESP_PORT;
 use weft_model::{Cluster, Node, NodeId, NodeStatus, PathEnds, is_public};
 
 use super::Tunnels;
@@ -30,6 +29,8 @@ pub struct PeerPath {
     pub forwarded_bytes: u64,
     /// Whether encrypted packets to the peer can leave this host.
     pub has_keys: bool,
+    /// Whether the probes beside ESP get answers, which shows that its port is open.
+    pub is_esp_port_open: bool,
     /// The path MTU, if it is below that of the interfaces at both ends.
     pub mtu: Option<u32>,
     /// The shortest recent round trip, if it is measured.
@@ -154,7 +155,7 @@ impl Tunnels {
         let steered = protected.and_then(|protected| protected.state.steered);
         let address = if cluster.encryption.sends() {
             let remote = protected.and_then(|protected| protected.state.remote);
-            remote.unwrap_or(SocketAddr::new(peer.data_path_addr, ESP_PORT))
+            remote.unwrap_or(SocketAddr::new(peer.data_path_addr, cluster.esp_port()))
         } else {
             SocketAddr::new(peer.data_path_addr, cluster.data_path_port)
         };
@@ -180,6 +181,7 @@ impl Tunnels {
             }),
             forwarded_bytes: steered.map_or(0, |steered| steered.forwarded_bytes),
             has_keys: report.has_keys(peer.id),
+            is_esp_port_open: steered.is_some_and(|steered| steered.is_answering),
             mtu: here.paths.get(&peer.id).copied(),
             round_trip: record.and_then(PeerRecord::round_trip),
             clock_ahead_ms: record.and_then(|record| record.clock_ahead_ms),

@@ -214,6 +214,10 @@ impl TracePlan {
             ports: [self.target.port(), target],
             tunnel_ports: ports.collect(),
             encrypted: self.encrypted,
+            esp_port: view
+                .cluster
+                .as_ref()
+                .and_then(|cluster| cluster.custom_esp_port),
         }
     }
 

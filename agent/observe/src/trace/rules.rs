@@ -33,6 +33,8 @@ pub(crate) struct ProbeSpec {
     pub(super) ports: [u16; 2],
     pub(super) tunnel_ports: Vec<u16>,
     pub(super) encrypted: bool,
+    /// `None` for the default.
+    pub(super) esp_port: Option<u16>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -184,7 +186,10 @@ impl ProbeSpec {
             let inner = TUNNEL_HEADERS + IpLayout::of(family).len + len as u32;
             // UDP, ESP and IV; data and trailer; ICV (RFC 4106).
             let total = 24 + (inner + 2).next_multiple_of(4) + 16;
-            all.push((PacketKind::Sealed, in_udp(ESP_PORT, 4, total as u16)));
+            all.push((
+                PacketKind::Sealed,
+                in_udp(self.esp_port.unwrap_or(ESP_PORT), 4, total as u16),
+            ));
         }
         all
     }

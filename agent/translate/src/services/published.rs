@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use weft_host::facts::MESH_IF;
-use weft_lb::ingress::{IngressSpec, PathsSpec};
+use weft_lb::ingress::{IngressSpec, PathsSpec, PeerAddress};
 use weft_lb::relay::RelaySpec;
 use weft_lb::spec::{Family, ServiceKey, Spec};
 use weft_model::{
@@ -255,26 +255,15 @@ fn rules(view: &View, index: &ServiceIndex, here: LocalNode<'_>, gateway4: Ipv4N
             let mac = MacAddr::from_ipv4(address).0;
             rules.entries.insert(mac, number);
         }
-        for known in addresses(node) {
-            let peer = match known {
+        // An outside client may have the node's ingress address, which that node would reject as its own.
+        let on_mesh = Family::ALL.map(|family| on_mesh(address, family));
+        for host in addresses(node).chain(on_mesh) {
+            let mesh = match host {
                 IpAddr::V4(_) => address.into(),
                 IpAddr::V6(_) => mesh6(address).into(),
             };
-            rules.peers.insert(known, peer);
+            rules.peers.insert(PeerAddress { host, mesh });
         }
-        // An outside client may have the node's ingress address, which that node would reject as its own.
-        let mesh = Family::ALL.map(|family| on_mesh(address, family));
-        rules.peers.extend(mesh.map(|own| (own, own)));
-    }
-    // Addresses that this node has too, such as that of a bridge present on every host, do not identify
-    // another node: connections from them are local.
-    for known in view
-        .nodes
-        .get(&local)
-        .into_iter()
-        .flat_map(|node| addresses(node))
-    {
-        rules.peers.remove(&known);
     }
     rules
 }

@@ -305,6 +305,8 @@ impl<'a> WorkloadPlanner<'_, 'a> {
                 None => fitting.push(host),
             }
         }
+        // A node whose tunnels all fail is the last resort. In a cluster of two, both report that.
+        keep_least(&mut fitting, |host| host.node.is_isolated);
         // Nodes on which the workload keeps failing remain only if all are such.
         keep_least(&mut fitting, |host| presence(host).failures >= FAILURES);
         keep_least(&mut fitting, |host| {

@@ -1,4 +1,5 @@
 use serde_json::{Value, json};
+use weft_model::command::{Command, NodeChange};
 use weft_model::state::testing::*;
 use weft_model::workload::*;
 use weft_model::{Availability, NodeStatus};
@@ -25,6 +26,25 @@ fn replicas_spread_and_shrink_evenly() {
         (world.serving().as_str(), world.all().tasks.len()),
         ("a1 a2 a3", 3)
     );
+}
+
+#[test]
+fn isolated_node_is_the_last_resort() {
+    for (isolated, expected) in [(&[2][..], "a1 a1"), (&[1, 2], "a1 a2")] {
+        let mut world = World::new(2);
+        for &node in isolated {
+            let change = Box::new(NodeChange {
+                is_isolated: Some(true),
+                ..NodeChange::default()
+            });
+            world.done(Command::UpdateNode {
+                id: node_id(node),
+                change,
+            });
+        }
+        world.deploy("a", 2, &[]);
+        assert_eq!(world.serving(), expected);
+    }
 }
 
 #[test]

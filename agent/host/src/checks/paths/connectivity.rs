@@ -67,7 +67,12 @@ pub(super) fn tunnels(node: &Node, facts: &Facts, status: &Status) -> Vec<Findin
         }
         findings.push(finding);
     }
-    let is_blocked = |it: &Finding| matches!(it.cause, Cause::TunnelBlocked | Cause::EspBlocked);
+    let is_blocked = |it: &Finding| {
+        matches!(
+            it.cause,
+            Cause::TunnelBlocked | Cause::EspBlocked | Cause::Firewall
+        )
+    };
     if findings.iter().any(is_blocked)
         && let Some(route) = route(node.data_path_addr, facts)
     {
@@ -162,6 +167,9 @@ impl Ends<'_> {
     fn faulty(&self, path: &PathReport) -> Finding {
         let (encrypted, port) = (path.encrypted, path.port);
         match path.fault {
+            PathFault::Blocked { arrives, returns } if path.is_port_open => {
+                self.filtered(port, arrives, returns)
+            }
             PathFault::Blocked { arrives, returns } => {
                 self.blocked(encrypted, port, arrives, returns)
             }
@@ -202,6 +210,17 @@ impl Ends<'_> {
             );
         }
         Finding::caused(Severity::Error, cause, message, remedy)
+    }
+
+    /// Describes an encrypted tunnel that fails inside one of the hosts.
+    fn filtered(&self, port: u16, arrives: Option<bool>, returns: Option<bool>) -> Finding {
+        let message = format!(
+            "encrypted networks do not work: containers' packets are lost {}, although probes pass on {port}/udp",
+            self.way(arrives, returns)
+        );
+        let remedy = "look for a firewall rule or a route on these hosts that drops packets before their encryption or \
+                      after it; 'weft trace' between two containers names it";
+        Finding::caused(Severity::Error, Cause::Firewall, message, remedy)
     }
 
     fn lossy(&self, encrypted: bool, port: u16, loss: &str) -> Finding {

@@ -63,6 +63,7 @@ fn blocked_esp_port_has_a_direction() {
 fn faulty(fault: PathFault) -> impl FnOnce(&mut Facts) {
     move |facts| {
         facts.diagnosis.paths.push(PathReport {
+            is_port_open: false,
             node: facts.nodes[1].id.clone(),
             encrypted: true,
             port: 4500,
@@ -148,5 +149,17 @@ fn data_path_faults_replace_their_symptoms() {
         let dns = facts.status.as_mut().unwrap().dns.as_mut().unwrap();
         dns.error = Some("timed out".into());
         facts.diagnosis.stalled_dataplane = Some(77);
+    });
+}
+
+#[test]
+fn open_port_is_not_blamed() {
+    let blocked = faulty(PathFault::Blocked {
+        arrives: Some(false),
+        returns: Some(true),
+    });
+    finds_only(&["probes pass on 4500/udp", "weft trace"], |facts| {
+        blocked(facts);
+        facts.diagnosis.paths[0].is_port_open = true;
     });
 }

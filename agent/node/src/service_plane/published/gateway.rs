@@ -65,8 +65,10 @@ impl PublishedPorts {
                 spec.udp_ports.insert(key.clone(), target.udp_ports);
             }
             if !target.access.is_empty() {
-                let row = view.nodes.get(&here.node);
-                spec.host.extend(row.iter().flat_map(|row| &row.addresses));
+                if let Some(row) = view.nodes.get(&here.node) {
+                    spec.host
+                        .extend(row.addresses.iter().chain(&row.links.floating));
+                }
                 spec.access.insert(key.clone(), target.access);
             }
             spec.legs

@@ -9,6 +9,9 @@ use super::{
     WINDOW, is_connection, is_large,
 };
 
+/// Results of full-sized probes that are kept.
+const LARGE_WINDOW: usize = 24;
+
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
     pub(super) is_suspect: bool,
@@ -17,6 +20,8 @@ pub(super) struct Evidence {
     pub(super) pending: VecDeque<Probe>,
     /// When each connection began, and whether it was answered.
     pub(super) results: VecDeque<(Moment, bool)>,
+    /// Likewise for the full-sized probes.
+    large_results: VecDeque<(Moment, bool)>,
     /// The latest lost probes of any size, and the latest full-sized ones.
     pub(super) silence: Option<Losses>,
     pub(super) large: Option<Losses>,
@@ -45,6 +50,7 @@ impl Evidence {
     pub(super) fn suspect(&mut self) {
         if !std::mem::replace(&mut self.is_suspect, true) {
             self.results.clear();
+            self.large_results.clear();
         }
     }
 
@@ -65,6 +71,10 @@ impl Evidence {
         }
         if is_large(probe.sequence) {
             self.large = extended(self.large);
+            self.large_results
+                .push_back((probe.sent, probe.is_answered));
+            self.large_results
+                .drain(..self.large_results.len().saturating_sub(LARGE_WINDOW));
         } else if !is_connection(probe.sequence) {
             self.lacks_timestamp = !probe.is_answered;
         } else if self.is_suspect {
@@ -92,8 +102,7 @@ impl Evidence {
         }
         let sent = self.results.len() as u64;
         let lost = self.lost().count() as u64;
-        let pairs = self.results.iter().zip(self.results.iter().skip(1));
-        let gaps = pairs.filter(|(first, second)| !first.1 && second.1).count();
+        let gaps = gaps(&self.results);
         let is_lossy =
             lost >= LOSSY_PROBES && lost * 100 >= sent * LOSSY_PERCENT && gaps >= LOSSY_GAPS;
         let since = self.lost().next()?;
@@ -103,9 +112,39 @@ impl Evidence {
         })
     }
 
+    /// Whether a full-sized probe has recently passed after a lost one, which no MTU explains.
+    pub(super) fn refutes_mtu(&self) -> bool {
+        gaps(&self.large_results) > 0
+    }
+
+    /// Returns the loss of full-sized probes if some of them pass, as they do through a rate limit.
+    pub(super) fn large_loss(&self) -> Option<Suspicion> {
+        let lost = self
+            .large_results
+            .iter()
+            .filter(|(_, is_answered)| !is_answered);
+        let packets = TestPackets {
+            sent: self.large_results.len() as u64,
+            lost: lost.clone().count() as u64,
+        };
+        let (since, _) = *lost.min()?;
+        (packets.lost >= LOSSY_PROBES && gaps(&self.large_results) >= LOSSY_GAPS).then_some(
+            Suspicion {
+                fault: PathFault::Lossy(packets),
+                since,
+            },
+        )
+    }
+
     pub(super) fn has_clean_window(&self) -> bool {
         let latest = self.results.iter().rev().take(CLEAN_PROBES);
         self.results.len() >= CLEAN_PROBES
             && latest.filter(|(_, is_answered)| !is_answered).count() <= 1
     }
+}
+
+/// Counts how often an answer follows a loss.
+fn gaps(results: &VecDeque<(Moment, bool)>) -> usize {
+    let pairs = results.iter().zip(results.iter().skip(1));
+    pairs.filter(|(first, second)| !first.1 && second.1).count()
 }

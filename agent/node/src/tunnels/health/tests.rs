@@ -116,6 +116,25 @@ fn lost_full_sized_probes_mean_a_narrow_path() {
 }
 
 #[test]
+fn rate_limit_is_no_narrow_path() {
+    let mut path = Simulation::default();
+    let mut large = 0;
+    // One full-sized probe in six finds enough tokens.
+    let mut passes = |_, kind| {
+        large += u32::from(kind == ProbeKind::Echo(0));
+        kind != ProbeKind::Echo(0) || large % 6 == 3
+    };
+    for second in 0..60 {
+        let fault = path.run(1, &mut passes);
+        assert!(
+            matches!(fault, Some(PathFault::Lossy(_))) || fault.is_none() && second < 15,
+            "{fault:?}"
+        );
+    }
+    assert_eq!(path.run(15, |_, _| true), None);
+}
+
+#[test]
 fn flapping_is_damped() {
     for half_period in [2000, 5000, 15_000] {
         let mut path = Simulation::default();

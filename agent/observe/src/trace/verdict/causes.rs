@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use weft_api::types::{DropRule, TraceOutcome};
-use weft_model::limits::ESP_PORT;
 use weft_model::{NodeId, Protocol};
 
 use super::{Cause, Evidence};
@@ -102,7 +101,7 @@ impl Evidence<'_> {
             .take(2)
             .any(|(_, it)| self.topology.is_encrypted(it))
         {
-            format!("ESP on {ESP_PORT}/udp")
+            format!("ESP on {}/udp", self.topology.scope.view.esp_port())
         } else if visit.kind.is_plain() {
             format!("{port}/{}", self.topology.plan.protocol)
         } else {
