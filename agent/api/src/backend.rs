@@ -10,14 +10,14 @@ use weft_model::BackupFile;
 use crate::types::{
     ApiError, Applied, AttachRequest, Ca, CaptureItem, CaptureRequest, ClusterEncryption,
     Diagnosis, DrainReport, EncryptionRequest, Endpoint, EndpointUpdateRequest, Event, FloatingIp,
-    FloatingIpCreateRequest, FlowReport, FlowsRequest, HistoryQuery, InitRequest, JoinRequest,
-    Joined, KeyChange, LeaveRequest, LostChange, Network, NetworkCreateRequest,
-    NetworkUpdateRequest, Node, NodeSelection, NodeUpdateRequest, Policy, PolicyAnswer,
-    PolicyCheck, PolicyCheckRequest, PolicyCreateRequest, PolicyUpdateRequest, RebalanceRequest,
-    Rebalanced, RequestTests, RestoreQuery, Role, SavedState, Service, ServiceAnswer,
-    ServiceCreateRequest, ServiceUpdateRequest, ServicesQuery, SettleRequest, Status, Token, Trace,
-    TraceRequest, Transfer, TransferId, TransferRequest, UnlockKey, UnlockRequest, Volume,
-    VolumeAbandonRequest, VolumeAcceptRequest, VolumesQuery,
+    FloatingIpCreateRequest, FlowReport, FlowsRequest, HistoryQuery, InitRequest, Invitation,
+    InvitationRequest, JoinRequest, Joined, KeyChange, LeaveRequest, LostChange, Network,
+    NetworkCreateRequest, NetworkUpdateRequest, Node, NodeSelection, NodeUpdateRequest, Policy,
+    PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest, PolicyUpdateRequest,
+    RebalanceRequest, Rebalanced, RequestTests, RestoreQuery, Role, SavedState, Service,
+    ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, ServicesQuery, SettleRequest,
+    Status, Token, Trace, TraceRequest, Transfer, TransferId, TransferRequest, UnlockKey,
+    UnlockRequest, Volume, VolumeAbandonRequest, VolumeAcceptRequest, VolumesQuery,
 };
 
 /// Result of an [`ApiBackend`] method.
@@ -80,6 +80,9 @@ pub trait ApiBackend: Send + Sync + 'static {
     fn unlock_key(&self, change: KeyChange) -> ApiFuture<'_, UnlockKey>;
     /// Sets the encryption of the whole cluster, and waits until all nodes have changed.
     fn set_encryption(&self, request: EncryptionRequest) -> ApiFuture<'_, ClusterEncryption>;
+
+    /// Lets a host join through this manager's NAT.
+    fn invite(&self, request: InvitationRequest) -> ApiFuture<'_, Invitation>;
     /// Returns all nodes, sorted by name.
     fn nodes(&self) -> ApiFuture<'_, Vec<Node>>;
     /// Returns one node; `self` is this node.

@@ -25,11 +25,11 @@ use weft_model::BackupFile;
 use crate::exit::CliError;
 use crate::types::{
     ApiError, Applied, AttachRequest, Ca, ClusterEncryption, Diagnosis, EncryptionRequest,
-    Endpoint, EndpointUpdateRequest, EndpointsQuery, ErrorCode, InitRequest, JoinRequest, Joined,
-    KeyChange, LeaveRequest, LostChange, Network, NetworkCreateRequest, NetworkUpdateRequest, Node,
-    NodeUpdateRequest, RestoreQuery, Role, SavedState, Service, ServiceAnswer,
-    ServiceCreateRequest, ServiceUpdateRequest, SettleRequest, Status, Token, UnlockKey,
-    UnlockRequest, WaitRequest,
+    Endpoint, EndpointUpdateRequest, EndpointsQuery, ErrorCode, InitRequest, Invitation,
+    InvitationRequest, JoinRequest, Joined, KeyChange, LeaveRequest, LostChange, Network,
+    NetworkCreateRequest, NetworkUpdateRequest, Node, NodeUpdateRequest, RestoreQuery, Role,
+    SavedState, Service, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, SettleRequest,
+    Status, Token, UnlockKey, UnlockRequest, WaitRequest,
 };
 use crate::{
     BACKUP_COMPLETE, BACKUP_REVISION, DRAIN_TIMEOUT, MAX_BACKUP_BYTES, MAX_WAIT, REQUEST_TIMEOUT,
@@ -159,6 +159,11 @@ impl Client {
         request: &EncryptionRequest,
     ) -> Result<ClusterEncryption, CliError> {
         self.post("/v1/encryption", request).await
+    }
+
+    /// See [`crate::ApiBackend::invite`].
+    pub async fn invite(&self, request: &InvitationRequest) -> Result<Invitation, CliError> {
+        self.post("/v1/invitations", request).await
     }
 
     /// See [`crate::ApiBackend::unlock_key`].

@@ -75,6 +75,7 @@ pub(super) async fn init(call: &Call, body: &[u8]) -> Answer {
         autolock: body.auto_lock_managers || wishes.autolock == Some(true),
         force_new_cluster: body.force_new_cluster,
         encryption: Default::default(),
+        esp_port: None,
     };
     let joined = shared.backend.init(request).await.map_err(as_in_swarm)?;
     arrive(shared).await;
@@ -86,6 +87,7 @@ pub(super) async fn join(call: &Call, body: &[u8]) -> Answer {
     let request = JoinRequest {
         token: body.join_token,
         remotes: body.remote_addrs,
+        invited: false,
         advertise_addr: body.advertise_addr,
         listen_addr: body.listen_addr,
         data_path_addr: body.data_path_addr,

@@ -189,6 +189,8 @@ fn a_node(byte: u8, name: &str) -> Node {
         surroundings: Vec::new(),
         interfaces: BTreeMap::new(),
         readiness: Default::default(),
+        dns_name: None,
+        is_isolated: false,
         site: Default::default(),
     }
 }

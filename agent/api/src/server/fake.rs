@@ -151,8 +151,14 @@ impl ApiBackend for Fake {
     }
     fn set_encryption(&self, request: EncryptionRequest) -> ApiFuture<'_, ClusterEncryption> {
         self.reply(
-            format!("set_encryption {}", request.mode),
+            format!("set_encryption {:?} {:?}", request.mode, request.port),
             ClusterEncryption::default(),
+        )
+    }
+    fn invite(&self, request: InvitationRequest) -> ApiFuture<'_, Invitation> {
+        self.reply(
+            format!("invite {}", request.address),
+            Invitation { expires_in_s: 600 },
         )
     }
     fn unlock_key(&self, change: KeyChange) -> ApiFuture<'_, UnlockKey> {

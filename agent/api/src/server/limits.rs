@@ -43,12 +43,13 @@ const LABELS: &[&str] = &["labels", "labels_add"];
 #[rustfmt::skip]
 fn rules() -> Vec<Rule> {
     vec![
-        (&["InitRequest"], &["data_path_port"], range(limits::DATA_PATH_PORTS)),
+        (&["InitRequest"], &["data_path_port", "esp_port"], range(limits::DATA_PATH_PORTS)),
+        (&["EncryptionRequest"], &["port"], range(limits::DATA_PATH_PORTS)),
         (&["InitRequest"], &["default_addr_pools"], Count(limits::POOLS)),
         (&["InitRequest"], &["default_addr_pool_mask_length"],
             range(limits::SUBNET_PREFIX_SHORTEST..=limits::SUBNET_PREFIX_LONGEST)),
         (&["InitRequest"], &["cert_expiry_s"], range(limits::CERT_EXPIRIES_S)),
-        (&["JoinRequest"], &["token", "remotes"], Required),
+        (&["JoinRequest"], &["token"], Required),
         (&["NodeUpdateRequest"], &["labels_add"], Count(limits::LABELS)),
         (&["WaitRequest"], &["timeout_ms"], Range(0, MAX_WAIT.as_secs() * 1000)),
         (&["TraceRequest", "CaptureRequest"], &["wait_ms", "duration_ms"], Range(1, MAX_WAIT.as_secs() * 1000)),

@@ -39,6 +39,11 @@ fn operations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         ("POST", "/v1/tokens/manager/rotate", None),
         ("POST", "/v1/unlock", Some(json!({"key": "WFKEY-1-a-b"}))),
         ("POST", "/v1/encryption", Some(json!({"mode": "always"}))),
+        (
+            "POST",
+            "/v1/invitations",
+            Some(json!({"address": "192.0.2.4"})),
+        ),
         ("GET", "/v1/unlock-key", None),
         ("POST", "/v1/unlock-key/rotate", None),
         ("DELETE", "/v1/unlock-key", None),

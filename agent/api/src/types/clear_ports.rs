@@ -1,6 +1,5 @@
 //! Describes published ports that should be encrypted between hosts, and are not yet.
 
-use weft_model::limits::ESP_PORT;
 use weft_model::{EncryptionStage, Node, Service, View};
 
 use super::{Advice, Cause};
@@ -13,9 +12,10 @@ pub(super) fn advice(service: &Service, view: &View) -> Option<Advice> {
     if stage == EncryptionStage::Complete || view.encryption().is_complete() {
         return None;
     }
+    let esp_port = view.esp_port();
     let remedy = format!(
         "weft encrypts them once all nodes are up and ESP passes between them, and waits for {}: allow \
-         {ESP_PORT}/udp, mend the firewall findings of 'weft doctor', and remove nodes that no longer exist",
+         {esp_port}/udp, mend the firewall findings of 'weft doctor', and remove nodes that no longer exist",
         names(view, |node| node.port_encryption <= stage)
     );
     let reason = format!(

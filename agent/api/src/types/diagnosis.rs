@@ -70,6 +70,9 @@ pub struct PathReport {
     pub fault: PathFault,
     /// Whether new connections avoid the node's backends.
     pub avoided: bool,
+    /// Whether probes show that the port is open.
+    #[serde(default)]
+    pub is_port_open: bool,
 }
 
 /// Fault of a tunnel.

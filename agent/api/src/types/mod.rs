@@ -71,7 +71,9 @@ pub use service::{
 pub use service_request::{
     PublishRequest, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, ServicesQuery,
 };
-pub use sites::{ClusterEncryption, EncryptionRequest, NodePath, PathRelay};
+pub use sites::{
+    ClusterEncryption, EncryptionRequest, Invitation, InvitationRequest, NodePath, PathRelay,
+};
 pub use status::{
     Applied, Ca, CaHolder, Certificate, DataplaneStatus, DnsStatus, EncryptionStatus,
     FastPathStatus, Feature, Joined, Managers, Peer, ProtectedPeer, ProtectionState, Status, Token,

@@ -26,6 +26,9 @@ pub struct InitRequest {
     pub data_path_addr: Option<String>,
     /// UDP port of VXLAN on every node, 1024-49151. Default: 4789.
     pub data_path_port: Option<u16>,
+    /// UDP port of ESP on every node, 1024-49151. Default: 4500.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub esp_port: Option<u16>,
     /// Ranges for automatically assigned subnets. Default: 10.0.0.0/8.
     #[schema(value_type = Vec<String>)]
     pub default_addr_pools: Vec<Ipv4Net>,
@@ -66,6 +69,9 @@ pub struct JoinRequest {
     pub token: String,
     /// Managers to contact, `HOST[:PORT]`; the first to respond is used.
     pub remotes: Vec<String>,
+    /// Instead of `remotes`, use the manager that invites this host, see `/v1/invitations`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub invited: bool,
     /// See [`InitRequest::advertise_addr`].
     pub advertise_addr: Option<String>,
     /// See [`InitRequest::listen_addr`].
@@ -378,6 +384,7 @@ impl fmt::Debug for JoinRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JoinRequest")
             .field("remotes", &self.remotes)
+            .field("invited", &self.invited)
             .field("advertise_addr", &self.advertise_addr)
             .field("listen_addr", &self.listen_addr)
             .field("data_path_addr", &self.data_path_addr)

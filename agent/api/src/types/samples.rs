@@ -308,6 +308,8 @@ pub fn a_ca(rotated: bool) -> Ca {
 
 pub fn a_token(role: Role) -> Token {
     Token {
+        dns_name: None,
+        is_behind_nat: false,
         role,
         token: "WFTKN-1-abc-def".into(),
         managers: vec!["192.0.2.1:2377".parse().unwrap()],

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use weft_model::limits::ESP_PORT;
 use weft_model::{EncryptionMode, View};
 
 use super::Warning;
@@ -21,6 +22,9 @@ pub struct ClusterEncryption {
     pub connects_sites: bool,
     /// The reason why the change is delayed.
     pub warning: Option<Warning>,
+    /// UDP port of ESP on every node; `null` outside a cluster.
+    #[serde(default)]
+    pub port: Option<u16>,
 }
 
 /// Changes the encryption of the whole cluster.
@@ -28,7 +32,27 @@ pub struct ClusterEncryption {
 #[serde(deny_unknown_fields)]
 pub struct EncryptionRequest {
     /// The new setting.
-    pub mode: EncryptionMode,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode: Option<EncryptionMode>,
+    /// The new UDP port of ESP on every node, 1024-49151.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+}
+
+/// Lets a host join that reaches no manager, because they are behind NAT.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InvitationRequest {
+    /// The public address of the new host, `HOST[:PORT]`.
+    #[schema(example = "192.0.2.4")]
+    pub address: String,
+}
+
+/// A manager's invitation of a new host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Invitation {
+    /// Seconds in which the host can join with `invited`.
+    pub expires_in_s: u64,
 }
 
 /// The path of the tunnels from one node to another.
@@ -69,6 +93,11 @@ pub struct PathRelay {
 }
 
 impl ClusterEncryption {
+    /// Returns the port of ESP, or its default if the agent names none.
+    pub fn esp_port(&self) -> u16 {
+        self.port.unwrap_or(ESP_PORT)
+    }
+
     /// Describes a cluster.
     pub fn of(view: &View) -> Self {
         let now = view.encryption();
@@ -88,6 +117,7 @@ impl ClusterEncryption {
         };
         Self {
             mode: now.mode,
+            port: view.cluster.as_ref().map(|cluster| cluster.esp_port()),
             encrypted: now.is_complete(),
             connects_sites: view.connects_sites(),
             changing: now.is_changing(),

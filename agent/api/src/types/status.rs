@@ -331,6 +331,12 @@ pub struct Token {
     /// Managers that a new node can contact, this node first if it is a manager.
     #[schema(value_type = Vec<String>)]
     pub managers: Vec<SocketAddr>,
+    /// The DNS name that the first of them advertises.
+    #[serde(default)]
+    pub dns_name: Option<String>,
+    /// Whether the first of them has only a private address, although the cluster has several sites.
+    #[serde(default)]
+    pub is_behind_nat: bool,
 }
 
 /// Key that unlocks managers after their agents have restarted.

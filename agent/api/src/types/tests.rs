@@ -213,7 +213,7 @@ fn status_has_documented_fields() {
     expected["data_path_port"] = json!(4789);
     expected["paths"] = json!([]);
     expected["cluster_encryption"] = json!({
-        "mode": null, "encrypted": false, "changing": false, "connects_sites": false, "warning": null,
+        "mode": null, "encrypted": false, "changing": false, "connects_sites": false, "warning": null, "port": null,
     });
     expected["fast_path"] = json!([]);
     is(&a_status(), expected);
@@ -348,6 +348,8 @@ fn debug_output_hides_secrets() {
         ..JoinRequest::default()
     };
     let token = Token {
+        dns_name: None,
+        is_behind_nat: false,
         role: Role::Worker,
         token: "WFTKN-1-abc-secret".into(),
         managers: Vec::new(),

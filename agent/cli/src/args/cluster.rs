@@ -137,6 +137,9 @@ pub struct InitArgs {
     /// UDP port of VXLAN on every host, 1024-49151 [default: 4789]
     #[arg(long, value_name = "PORT", value_parser = value::data_path_port)]
     pub data_path_port: Option<u16>,
+    /// UDP port of ESP on every host, 1024-49151 [default: 4500]
+    #[arg(long, value_name = "PORT", value_parser = value::data_path_port)]
+    pub esp_port: Option<u16>,
     /// Range that subnets are assigned from; may be repeated [default: 10.0.0.0/8]
     #[arg(long, value_name = "CIDR", value_parser = value::pool)]
     pub default_addr_pool: Vec<Ipv4Net>,
@@ -153,7 +156,7 @@ pub struct InitArgs {
     #[arg(long, value_enum, value_name = "WHEN", hide_possible_values = true)]
     pub encryption: Option<EncryptionMode>,
     /// Continue with this manager alone after the loss of too many; keeps the cluster's state
-    #[arg(long, conflicts_with_all = ["data_path_port", "default_addr_pool",
+    #[arg(long, conflicts_with_all = ["data_path_port", "esp_port", "default_addr_pool",
           "default_addr_pool_mask_length", "cert_expiry", "availability", "autolock", "encryption"])]
     pub force_new_cluster: bool,
 }
@@ -172,8 +175,8 @@ pub struct BackupArgs {
 /// `weft restore`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-This host becomes the manager that made the backup. Advertise that manager's former address, so that
-workers find it; if that is impossible, workers have to join again.")]
+This host becomes the manager that made the backup. Advertise that manager's former address or DNS
+name, so that workers find it; if that is impossible, repeat 'weft join' on them.")]
 pub struct RestoreArgs {
     /// File created by 'weft backup', or - for standard input
     pub file: PathBuf,
@@ -193,8 +196,11 @@ pub struct JoinArgs {
     #[arg(long, value_name = "TOKEN", value_parser = value::token_or_input)]
     pub token: String,
     /// Manager to contact, port 2377 by default; several are tried in turn
-    #[arg(required = true, value_name = "HOST[:PORT]", value_parser = value::remote)]
+    #[arg(required_unless_present = "invited", value_name = "HOST[:PORT]", value_parser = value::remote)]
     pub remotes: Vec<String>,
+    /// Use the manager that has invited this host with 'weft token --invite'
+    #[arg(long, conflicts_with = "remotes")]
+    pub invited: bool,
     /// Addresses of this node.
     #[command(flatten)]
     pub address: AddressArgs,
@@ -220,6 +226,9 @@ pub struct TokenArgs {
     /// Replace the token: the old one stops working, nodes stay
     #[arg(long)]
     pub rotate: bool,
+    /// Let the host at this public address join through NAT
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = value::remote)]
+    pub invite: Option<String>,
     /// Print the token only
     #[arg(short, long)]
     pub quiet: bool,
@@ -281,6 +290,9 @@ pub struct EncryptionArgs {
         hide_possible_values = true
     )]
     pub mode: Option<EncryptionMode>,
+    /// Move ESP to this UDP port on all hosts; traffic pauses briefly
+    #[arg(long, value_name = "PORT", value_parser = value::data_path_port)]
+    pub port: Option<u16>,
     /// Output format
     #[arg(
         long,

@@ -45,6 +45,9 @@ pub struct BootstrapArgs {
     /// UDP port of VXLAN [default: 4789, or a free one]
     #[arg(long, value_name = "PORT", value_parser = value::data_path_port)]
     pub data_path_port: Option<u16>,
+    /// UDP port of ESP [default: 4500]
+    #[arg(long, value_name = "PORT", value_parser = value::data_path_port)]
+    pub esp_port: Option<u16>,
     /// Range of subnets; repeatable [default: 10.0.0.0/8 if free]
     #[arg(long, value_name = "CIDR", value_parser = value::pool)]
     pub default_addr_pool: Vec<Ipv4Net>,

@@ -106,15 +106,19 @@ fn systemd(found: &Installation) -> Option<Finding> {
 
 fn ports(found: &Installation) -> impl Iterator<Item = Finding> {
     found.port_users.iter().map(|(port, program)| {
+        let mut remedy = format!("stop {program}, or move it to another port");
         let (severity, purpose) = match *port {
-            ESP_PORT => (Severity::Warning, "encrypted networks need it"),
+            ESP_PORT => {
+                remedy += "; 'weft init --esp-port' and 'weft encryption --port' select another one for the cluster";
+                (Severity::Warning, "encrypted networks need it")
+            }
             _ => (Severity::Error, "weft needs it"),
         };
         Finding::new(
             severity,
             "port",
             format!("{program} uses port {port}/udp, and {purpose}"),
-            format!("stop {program}, or move it to another port"),
+            remedy,
         )
     })
 }

@@ -46,7 +46,9 @@ impl Survey {
         address: Option<IpAddr>,
         ports: &[u16],
         is_encrypted: bool,
+        esp_port: Option<u16>,
     ) -> Self {
+        let esp_port = esp_port.unwrap_or(ESP_PORT);
         let (facts, swarm) = tokio::join!(host::facts(), Swarm::read(config));
         let facts = facts.unwrap_or_default();
         let address = address.or_else(|| facts.pick_advertise(None).ok());
@@ -57,7 +59,7 @@ impl Survey {
             let found = PortSurvey {
                 program: programs.remove(&port),
                 has_overlay: is_swarms || taken_vni(address, port).await.is_some(),
-                firewall: firewall(&facts, address, port, is_encrypted),
+                firewall: firewall(&facts, address, port, is_encrypted, esp_port),
             };
             surveyed.insert(port, found);
         }
@@ -73,10 +75,11 @@ fn firewall(
     address: Option<IpAddr>,
     port: u16,
     is_encrypted: bool,
+    esp_port: u16,
 ) -> Vec<Finding> {
     let outside = address.and_then(|address| facts.link_for(address));
     let inner = if is_encrypted {
-        ESP_PORT
+        esp_port
     } else {
         port.saturating_add(1)
     };
@@ -89,7 +92,7 @@ fn firewall(
         tunnels: (!is_encrypted).then_some(port),
         control: CONTROL_PORT,
         encrypted: Some(Encrypted {
-            esp: ESP_PORT,
+            esp: esp_port,
             inner,
             device: TAP,
         }),
@@ -105,7 +108,7 @@ fn firewall(
         (
             "encryption",
             "encrypted networks need",
-            [(Traffic::Sealed, ESP_PORT), (Traffic::Opened, inner)],
+            [(Traffic::Sealed, esp_port), (Traffic::Opened, inner)],
         ),
     ];
     let mut findings = Vec::new();

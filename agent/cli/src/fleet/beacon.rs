@@ -17,7 +17,6 @@ use weft_base::route::source_towards;
 use weft_model::is_public;
 use weft_model::limits::{CONTROL_PORT, ESP_PORT, NODES};
 
-const PORTS: [u16; 2] = [CONTROL_PORT, ESP_PORT];
 const ROUNDS: usize = 8;
 const PAUSE: Duration = Duration::from_millis(200);
 /// Limit for remembered knocks and answers.
@@ -37,6 +36,14 @@ pub(super) struct BeaconSpec {
     pub(super) is_member: bool,
     /// Its addresses.
     pub(super) addresses: Vec<IpAddr>,
+    /// The port of ESP; `None` for the default.
+    pub(super) esp_port: Option<u16>,
+}
+
+impl BeaconSpec {
+    fn ports(&self) -> [u16; 2] {
+        [CONTROL_PORT, self.esp_port.unwrap_or(ESP_PORT)]
+    }
 }
 
 /// An answered probe.
@@ -103,7 +110,7 @@ impl Beacon {
             tasks: JoinSet::new(),
         };
         for &ip in &shared.spec.addresses {
-            for port in PORTS {
+            for port in shared.spec.ports() {
                 beacon.socket((ip, port).into()).await;
             }
         }
@@ -130,9 +137,10 @@ impl Beacon {
 
     /// Probes both ports of these addresses, and the control port of `agents`. Returns all answers so far.
     pub(super) async fn probe(&mut self, addresses: &[IpAddr], agents: &[IpAddr]) -> Vec<Echo> {
+        let ports = self.shared.spec.ports();
         let targets = addresses
             .iter()
-            .flat_map(|ip| PORTS.map(|port| SocketAddr::new(*ip, port)));
+            .flat_map(|ip| ports.map(|port| SocketAddr::new(*ip, port)));
         let targets = targets.chain(agents.iter().map(|ip| SocketAddr::new(*ip, CONTROL_PORT)));
         let mut sources = BTreeMap::from_iter(
             targets.filter_map(|target| Some((target, source_towards(target)?))),

@@ -110,6 +110,7 @@ async fn create(task: &Task<'_>, network: &ClusterSettings) -> Option<Finding> {
     let request = InitRequest {
         advertise_addr: task.advertise_addr(),
         data_path_port: network.port,
+        esp_port: network.esp_port,
         encryption: network.encryption,
         default_addr_pools: network.pools.clone(),
         ..InitRequest::default()

@@ -1,4 +1,4 @@
-//! Tests before an upgrade whether the hosts can exchange ESP.
+//! Tests before an upgrade whether the hosts can exchange ESP. The clusters that need this test have its default port.
 
 use std::net::IpAddr;
 
@@ -78,6 +78,7 @@ async fn local_problem(host: &Host<'_>) -> Option<Finding> {
         address: None,
         ports: vec![ESP_PORT],
         is_encrypted: true,
+        esp_port: None,
     };
     let mut survey: Survey = match host.perform(&step).await {
         Ok(survey) => survey,
@@ -118,6 +119,7 @@ async fn probe<'a>(hosts: &'a [Host<'_>]) -> Result<Vec<End<'a>>, String> {
                         host: index,
                         is_member: end.runs_esp,
                         addresses: vec![end.address],
+                        esp_port: None,
                     },
                     addresses: targets.clone(),
                     agents: Vec::new(),

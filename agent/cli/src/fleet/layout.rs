@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use futures_util::future::join_all;
 use weft_api::types::{ClusterEncryption, EncryptionMode, Finding, NodePath};
-use weft_model::limits::{CONTROL_PORT, ESP_PORT};
+use weft_model::limits::CONTROL_PORT;
 
 use super::enrol::Task;
 use super::host::Host;
@@ -91,7 +91,9 @@ pub(super) async fn make<'a>(
             .extend(select_managers(paths, hub, &mut actions));
     }
     if between_sites.is_some() && encrypted {
-        network.notes.push(sites_note());
+        network
+            .notes
+            .push(sites_note(plan::esp_port(&candidates, request)));
     }
     let tasks = hosts.iter().enumerate().map(|(index, host)| Task {
         host,
@@ -143,10 +145,10 @@ fn encryption(hosts: &[Candidate<'_>], spans_sites: bool, request: &Request) -> 
     state
 }
 
-fn sites_note() -> String {
+fn sites_note(esp_port: u16) -> String {
     format!(
         "The hosts share no private network. The cluster encrypts all overlay networks, and needs only \
-         {CONTROL_PORT}/udp and {ESP_PORT}/udp."
+         {CONTROL_PORT}/udp and {esp_port}/udp."
     )
 }
 
@@ -173,6 +175,7 @@ async fn survey<'a>(
             address,
             ports: ports.clone(),
             is_encrypted,
+            esp_port: Some(plan::esp_port(candidates, request)),
         };
         let survey = host
             .perform(&step)

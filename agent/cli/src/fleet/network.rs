@@ -27,6 +27,8 @@ pub(super) struct ClusterSettings {
     pub(super) warnings: Vec<Finding>,
     /// The setting of a new cluster.
     pub(super) encryption: Option<EncryptionMode>,
+    /// The port of ESP of a new cluster; `None` for the default.
+    pub(super) esp_port: Option<u16>,
 }
 
 /// A new host and its survey.
@@ -99,6 +101,17 @@ fn existing(
             format!("run 'weft encryption {wanted}' on {} first", member.name),
         )]);
     }
+    let status = member.report.status.as_ref();
+    if let Some(wanted) = request.args.esp_port
+        && status.is_some_and(|status| status.cluster_encryption.esp_port() != wanted)
+    {
+        let message = format!("--esp-port {wanted}: the cluster exists, and uses another port");
+        let remedy = format!(
+            "run 'weft encryption --port {wanted}' on {} first",
+            member.name
+        );
+        return Err(vec![problem("port", message, remedy)]);
+    }
     let remedy = "move it to another port, because the cluster's port cannot change";
     let problems = port.map_or_else(Vec::new, |port| conflicts(hosts, port, remedy));
     if !problems.is_empty() {
@@ -170,6 +183,7 @@ fn new(hosts: &[Surveyed<'_>], request: &Request) -> Result<ClusterSettings, Vec
         port: Some(port),
         pools,
         encryption: request.args.encryption,
+        esp_port: request.args.esp_port,
         notes,
         ..ClusterSettings::default()
     })

@@ -6,6 +6,7 @@ use std::fmt;
 
 use weft_api::types::{Finding, Severity};
 use weft_api::types::{Node, Role, Status};
+use weft_model::limits::ESP_PORT;
 
 use super::request::Request;
 use crate::doctor::{HostReport, Survey};
@@ -338,6 +339,14 @@ pub(super) fn missing_managers(status: &Status) -> String {
         .map(|peer| &*peer.name)
         .collect::<Vec<_>>()
         .join(" ")
+}
+
+/// Returns the port of ESP that the cluster has, or will have.
+pub(super) fn esp_port(hosts: &[Candidate<'_>], request: &Request) -> u16 {
+    match informant(hosts).and_then(|member| member.report.status.as_ref()) {
+        Some(status) => status.cluster_encryption.esp_port(),
+        None => request.args.esp_port.unwrap_or(ESP_PORT),
+    }
 }
 
 #[cfg(test)]

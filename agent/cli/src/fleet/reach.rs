@@ -10,7 +10,7 @@ use weft_model::limits::{CONTROL_PORT, NODE_ADDRESSES};
 use super::addresses::offered;
 use super::beacon::{BeaconSpec, Echo};
 use super::host::Host;
-use super::plan::Candidate;
+use super::plan::{self, Candidate};
 use super::request::Request;
 use super::ssh::new_mark;
 use super::step::Step;
@@ -42,6 +42,7 @@ pub(super) async fn test(
         host,
         is_member: !candidates[host].is_new(),
         addresses: own.iter().copied().collect(),
+        esp_port: Some(plan::esp_port(candidates, request)),
     };
     let beacons = Vec::from_iter(addresses.iter().enumerate().map(beacon));
     // All hosts listen before the first probe.

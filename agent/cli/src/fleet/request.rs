@@ -30,6 +30,7 @@ impl Request {
                 "--data-path-port",
                 args.data_path_port.map(|port| port.to_string()),
             ),
+            ("--esp-port", args.esp_port.map(|port| port.to_string())),
             (
                 "--advertise-addr",
                 args.advertise_addr.map(|wanted| wanted.to_string()),

@@ -150,8 +150,11 @@ impl Server {
                 address,
                 ports,
                 is_encrypted,
+                esp_port,
             } => {
-                return json(&Survey::read(&self.config, address, &ports, is_encrypted).await);
+                return json(
+                    &Survey::read(&self.config, address, &ports, is_encrypted, esp_port).await,
+                );
             }
             Step::Probe {
                 beacon,

@@ -38,6 +38,8 @@ pub(super) enum Step {
         /// Whether the cluster is encrypted as a whole, and so needs other ports.
         #[serde(default)]
         is_encrypted: bool,
+        /// The port of ESP; `None` for the default.
+        esp_port: Option<u16>,
     },
     /// Installs the package and starts its agent. Returns warnings.
     Install {

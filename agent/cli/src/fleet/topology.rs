@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use weft_api::types::{EncryptionMode, Finding, NodePath, PathRelay, Role};
 use weft_model::cause::some_of;
-use weft_model::limits::{CONTROL_PORT, ESP_PORT};
+use weft_model::limits::CONTROL_PORT;
 use weft_model::{PathEnds, is_public};
 
 use super::beacon::Echo;
-use super::plan::{Action, Candidate};
+use super::plan::{Action, Candidate, esp_port};
 use super::problems::problem;
 use super::request::Request;
 
@@ -51,7 +51,7 @@ impl Paths {
     pub(super) fn new(hosts: &[Candidate<'_>], echoes: &[Vec<Echo>]) -> Self {
         let mut ways: BTreeMap<_, Vec<Way>> = BTreeMap::new();
         for (from, echoes) in echoes.iter().enumerate() {
-            let esp = echoes.iter().filter(|it| it.target.port() == ESP_PORT);
+            let esp = echoes.iter().filter(|it| it.target.port() != CONTROL_PORT);
             let esp = BTreeSet::from_iter(esp.map(|it| (it.host, it.target.ip())));
             for &echo in echoes.iter().filter(|it| it.target.port() == CONTROL_PORT) {
                 let Some(to) = echo.host.filter(|to| *to < hosts.len() && *to != from) else {
@@ -267,11 +267,15 @@ impl Paths {
                     format!("no host accepts the first packets of all others on {CONTROL_PORT}/udp")
                 }
             };
-            return vec![problem("paths", message, open_ports())];
+            return vec![problem(
+                "paths",
+                message,
+                open_ports(esp_port(hosts, request)),
+            )];
         }
         faults
             .iter()
-            .map(|(fault, pairs)| fault.finding(&some_of(pairs), request))
+            .map(|(fault, pairs)| fault.finding(&some_of(pairs), esp_port(hosts, request), request))
             .collect()
     }
 
@@ -381,7 +385,7 @@ enum Fault {
 }
 
 impl Fault {
-    fn finding(self, pairs: &str, request: &Request) -> Finding {
+    fn finding(self, pairs: &str, esp_port: u16, request: &Request) -> Finding {
         let (message, remedy) = match self {
             Self::Versions => (
                 format!("{pairs} use different IP versions, and no host relays between them"),
@@ -389,13 +393,13 @@ impl Fault {
             ),
             Self::TwoNats => (
                 format!("{pairs} cannot reach each other, because both are behind NAT and no host relays between them"),
-                format!("{RELAY}, or forward {CONTROL_PORT}/udp and {ESP_PORT}/udp to one host of each pair"),
+                format!("{RELAY}, or forward {CONTROL_PORT}/udp and {esp_port}/udp to one host of each pair"),
             ),
-            Self::Closed => (format!("{pairs} cannot reach each other on {CONTROL_PORT}/udp"), open_ports()),
+            Self::Closed => (format!("{pairs} cannot reach each other on {CONTROL_PORT}/udp"), open_ports(esp_port)),
             Self::NoEsp => (
-                format!("{pairs} cannot reach each other on {ESP_PORT}/udp, which carries the encrypted networks"),
+                format!("{pairs} cannot reach each other on {esp_port}/udp, which carries the encrypted networks"),
                 format!(
-                    "allow or forward it like {CONTROL_PORT}/udp, and keep other programs off it; \
+                    "allow or forward it like {CONTROL_PORT}/udp, and keep other programs off it, or select another with --esp-port; \
                      on a LAN that you trust, run: {}",
                     request.command(|args| args.encryption = Some(EncryptionMode::Never))
                 ),
@@ -409,10 +413,10 @@ impl Fault {
     }
 }
 
-fn open_ports() -> String {
+fn open_ports(esp_port: u16) -> String {
     format!(
         "allow {CONTROL_PORT}/udp in the firewalls of the hosts and between them (UDP; Swarm's TCP port is not enough); \
-         between sites also {ESP_PORT}/udp, and behind NAT, forward both to one host"
+         between sites also {esp_port}/udp, and behind NAT, forward both to one host"
     )
 }
 

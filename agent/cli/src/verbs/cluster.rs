@@ -2,7 +2,9 @@ use std::io::Write;
 
 use weft_api::client::Client;
 use weft_api::exit::CliError;
-use weft_api::types::{InitRequest, JoinRequest, KeyChange, LeaveRequest, Role, Token};
+use weft_api::types::{
+    InitRequest, InvitationRequest, JoinRequest, KeyChange, LeaveRequest, Role, Token,
+};
 use weft_base::terminal;
 use weft_host::config::SWARM_SOCKET_NAME;
 
@@ -21,6 +23,7 @@ pub(super) async fn init(
         listen_addr: args.address.place.listen_addr,
         data_path_addr: args.address.place.data_path_addr,
         data_path_port: args.data_path_port,
+        esp_port: args.esp_port,
         default_addr_pools: args.default_addr_pool,
         default_addr_pool_mask_length: args.default_addr_pool_mask_length,
         cert_expiry_s: args.cert_expiry.map(|expiry| expiry.as_secs()),
@@ -65,6 +68,7 @@ pub(super) async fn join(
     let request = JoinRequest {
         token,
         remotes: args.remotes,
+        invited: args.invited,
         advertise_addr: args.address.place.advertise_addr,
         listen_addr: args.address.place.listen_addr,
         data_path_addr: args.address.place.data_path_addr,
@@ -106,6 +110,10 @@ pub(super) async fn token(
     args: TokenArgs,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
+    let invitation = match args.invite {
+        Some(address) => Some(client.invite(&InvitationRequest { address }).await?),
+        None => None,
+    };
     let token = client.token(args.role, args.rotate).await?;
     if args.quiet {
         writeln!(out, "{}", token.token)?;
@@ -114,19 +122,37 @@ pub(super) async fn token(
     if args.rotate {
         writeln!(out, "The old {} token is no longer valid.\n", args.role)?;
     }
-    instructions(&token, out)
+    let Some(invitation) = invitation else {
+        return instructions(&token, out);
+    };
+    writeln!(
+        out,
+        "To add a {}, run this command on the new host within {} minutes:\n\n    weft join --token {} --invited",
+        token.role,
+        invitation.expires_in_s / 60,
+        token.token
+    )?;
+    Ok(())
 }
 
 /// Prints the `weft join` command for a new host, always on one line so that it can be pasted.
 fn instructions(token: &Token, out: &mut dyn Write) -> Result<(), CliError> {
-    let manager = token
-        .managers
-        .first()
-        .map_or_else(|| "HOST:2377".to_owned(), ToString::to_string);
+    let manager = match (token.managers.first(), &token.dns_name) {
+        (Some(address), Some(name)) => format!("{}:{}", terminal::line(name), address.port()),
+        (Some(address), None) => address.to_string(),
+        (None, _) => "HOST:2377".to_owned(),
+    };
     writeln!(
         out,
         "To add a {}, run this command on the new host:\n\n    weft join --token {} {manager}",
         token.role, token.token
     )?;
+    if token.is_behind_nat {
+        terminal::tell(&format!(
+            "this manager is behind NAT; for a host at another site, use the address of a manager that it reaches, \
+             or run 'weft token {} --invite ADDRESS' with that host's public address",
+            token.role
+        ));
+    }
     Ok(())
 }

@@ -6,6 +6,7 @@ use weft_api::client::Client;
 use weft_api::exit::CliError;
 use weft_api::types::{ApiError, ClusterEncryption, EncryptionRequest};
 use weft_base::terminal;
+use weft_model::limits::ESP_PORT;
 
 use super::read;
 use crate::args::{EncryptionArgs, Format};
@@ -15,13 +16,15 @@ pub(super) async fn encryption(
     args: EncryptionArgs,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let state = match args.mode {
-        Some(mode) => client.set_encryption(&EncryptionRequest { mode }).await?,
-        None => {
-            let status = client.status().await?;
-            status.data_path_port.ok_or_else(ApiError::not_member)?;
-            status.cluster_encryption
-        }
+    let EncryptionArgs { mode, port, .. } = args;
+    let state = if mode.is_some() || port.is_some() {
+        client
+            .set_encryption(&EncryptionRequest { mode, port })
+            .await?
+    } else {
+        let status = client.status().await?;
+        status.data_path_port.ok_or_else(ApiError::not_member)?;
+        status.cluster_encryption
     };
     if args.format == Format::Json {
         return read::json(&state, out);
@@ -45,5 +48,8 @@ pub(super) fn describe(state: &ClusterEncryption) -> String {
     } else {
         "only networks with --encrypted are encrypted"
     };
-    format!("{mode}: {effect}")
+    match state.esp_port() {
+        ESP_PORT => format!("{mode}: {effect}"),
+        port => format!("{mode}: {effect}; ESP uses port {port}/udp"),
+    }
 }

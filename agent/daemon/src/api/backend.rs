@@ -10,11 +10,11 @@ use futures_util::stream::BoxStream;
 use weft_api::types::{
     ApiError, Applied, AttachRequest, Ca, CaptureItem, CaptureRequest, ClusterEncryption,
     Diagnosis, EncryptionRequest, Endpoint, EndpointUpdateRequest, FloatingIp,
-    FloatingIpCreateRequest, FlowReport, FlowsRequest, HistoryQuery, InitRequest, JoinRequest,
-    Joined, KeyChange, LeaveRequest, LostChange, Network, NetworkCreateRequest,
-    NetworkUpdateRequest, Node, NodeSelection, NodeUpdateRequest, Policy, PolicyAnswer,
-    PolicyCheck, PolicyCheckRequest, PolicyCreateRequest, PolicyUpdateRequest, RequestTests,
-    RestoreQuery, Role, SavedState, Service, ServiceAnswer, ServiceCreateRequest,
+    FloatingIpCreateRequest, FlowReport, FlowsRequest, HistoryQuery, InitRequest, Invitation,
+    InvitationRequest, JoinRequest, Joined, KeyChange, LeaveRequest, LostChange, Network,
+    NetworkCreateRequest, NetworkUpdateRequest, Node, NodeSelection, NodeUpdateRequest, Policy,
+    PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest, PolicyUpdateRequest,
+    RequestTests, RestoreQuery, Role, SavedState, Service, ServiceAnswer, ServiceCreateRequest,
     ServiceUpdateRequest, ServicesQuery, SettleRequest, Status, Token, Trace, TraceRequest,
     UnlockKey, UnlockRequest, Volume, VolumeAbandonRequest, VolumeAcceptRequest, VolumesQuery,
 };
@@ -25,6 +25,7 @@ use weft_translate::EndpointIndex;
 use weft_transport::identity::UnlockKeyError;
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
+use super::tokens;
 use super::{
     attach, diagnosis, endpoint_update, idle_services, lost_changes, member, nodes, policies,
     services, status, underlay, wait,
@@ -87,21 +88,7 @@ impl ApiBackend for Daemon {
     }
 
     fn token(&self, role: Role, rotate: bool) -> ApiFuture<'_, Token> {
-        Box::pin(async move {
-            let this = self.this()?;
-            let token = match rotate {
-                true => self.control.rotate_token(role).await?,
-                false => self.control.token(role).await?,
-            };
-            let managers = self
-                .control
-                .with_view(|view| status::manager_addresses(view, Some(this)));
-            Ok(Token {
-                role,
-                token,
-                managers,
-            })
-        })
+        Box::pin(tokens::token(self, role, rotate))
     }
 
     fn ca(&self, rotate: bool) -> ApiFuture<'_, Ca> {
@@ -130,7 +117,11 @@ impl ApiBackend for Daemon {
     }
 
     fn set_encryption(&self, request: EncryptionRequest) -> ApiFuture<'_, ClusterEncryption> {
-        Box::pin(self.change_encryption(request.mode))
+        Box::pin(self.change_encryption(request))
+    }
+
+    fn invite(&self, request: InvitationRequest) -> ApiFuture<'_, Invitation> {
+        Box::pin(tokens::invite(self, request))
     }
 
     fn unlock_key(&self, change: KeyChange) -> ApiFuture<'_, UnlockKey> {

@@ -8,9 +8,8 @@ use weft_api::types::{
     TunnelReport, Warning,
 };
 use weft_dataplane::client::DataplaneClient;
-use weft_encrypt::datapath::ESP_PORT;
 use weft_host::facts::disk;
-use weft_model::NodeId;
+use weft_model::{NodeId, View};
 use weft_node::host_ports::HostPorts;
 use weft_node::port_obstacles;
 use weft_node::tunnels::{BurstReport, PeerPath};
@@ -49,10 +48,13 @@ pub(super) async fn diagnose(daemon: &Daemon) -> Diagnosis {
     }
     let port = data_path_port(daemon);
     for burst in plain.iter().flatten() {
-        add_burst(&mut known, burst, false, port);
+        add_burst(&mut known, burst, false, port, false);
     }
+    let esp_port = daemon.control.with_view(View::esp_port);
+    let peers = daemon.tunnels.peer_paths();
     for burst in encrypted.iter().flatten() {
-        add_burst(&mut known, burst, true, ESP_PORT);
+        let is_port_open = peers.get(&burst.node).is_some_and(is_port_proven);
+        add_burst(&mut known, burst, true, esp_port, is_port_open);
     }
     let firewall = firewall.unwrap_or_default();
     Diagnosis {
@@ -139,7 +141,7 @@ fn faulty_paths(
     encrypted: bool,
 ) -> Vec<PathReport> {
     let port = if encrypted {
-        ESP_PORT
+        daemon.control.with_view(View::esp_port)
     } else {
         data_path_port(daemon)
     };
@@ -153,9 +155,19 @@ fn faulty_paths(
             port,
             fault: verdict.fault?,
             avoided: verdict.is_avoided,
+            is_port_open: encrypted && is_port_proven(path),
         })
     });
     faulty.collect()
+}
+
+/// Whether the port of ESP has passed probes since the tunnel has failed. Only a confirmed fault has caused such
+/// probes, and older answers prove nothing.
+fn is_port_proven(path: &PeerPath) -> bool {
+    path.is_esp_port_open
+        && path
+            .verdict(true)
+            .is_some_and(|verdict| verdict.fault.is_some())
 }
 
 fn data_path_port(daemon: &Daemon) -> u16 {
@@ -165,7 +177,13 @@ fn data_path_port(daemon: &Daemon) -> u16 {
 }
 
 /// Adds a fresh result. Its fault replaces the monitor's.
-fn add_burst(known: &mut Diagnosis, burst: &BurstReport, encrypted: bool, port: u16) {
+fn add_burst(
+    known: &mut Diagnosis,
+    burst: &BurstReport,
+    encrypted: bool,
+    port: u16,
+    is_port_open: bool,
+) {
     let node = burst.node.to_string();
     if let Some(fault) = burst.fault {
         match known
@@ -180,6 +198,7 @@ fn add_burst(known: &mut Diagnosis, burst: &BurstReport, encrypted: bool, port: 
                 port,
                 fault,
                 avoided: false,
+                is_port_open,
             }),
         }
     }
@@ -220,7 +239,8 @@ async fn esp_port_user(daemon: &Daemon) -> Option<String> {
     let this = daemon.this().ok()?;
     let local =
         { &daemon.control }.with_view(|view| Some(view.nodes.get(&this)?.data_path_addr))?;
-    let find = move || HostPorts::read().program(Protocol::Udp, ESP_PORT, local);
+    let port = daemon.control.with_view(View::esp_port);
+    let find = move || HostPorts::read().program(Protocol::Udp, port, local);
     let program = tokio::task::spawn_blocking(find).await.ok()??;
     (!program.starts_with("weft")).then_some(program)
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_api::types::{Advice, ApiError, Cause, ClusterEncryption, ErrorCode, Warning};
+use weft_api::types::{
+    Advice, ApiError, Cause, ClusterEncryption, EncryptionRequest, ErrorCode, Warning,
+};
 use weft_model::cause::some_of;
 use weft_model::command::{Command, EncryptionChange};
-use weft_model::limits::ESP_PORT;
 use weft_model::{EncryptionMode, NodeId, View};
 
 use super::daemon::Daemon;
@@ -22,14 +23,25 @@ const POLL: Duration = Duration::from_millis(50);
 impl Daemon {
     pub(super) async fn change_encryption(
         &self,
-        mode: EncryptionMode,
+        request: EncryptionRequest,
     ) -> Result<ClusterEncryption, ApiError> {
-        self.member_view(|view, _| match mode {
-            EncryptionMode::Never => Ok(()),
-            EncryptionMode::Auto | EncryptionMode::Always => own_ports::check_encryption(view),
-        })?;
-        self.propose(Command::SetEncryption(EncryptionChange::Mode(mode)))
-            .await?;
+        if request.mode.is_none() && request.port.is_none() {
+            return Err(ApiError::invalid(
+                "nothing to change; give a mode, a port or both",
+            ));
+        }
+        if let Some(port) = request.port {
+            self.propose(Command::SetEncryption(EncryptionChange::Port(port)))
+                .await?;
+        }
+        if let Some(mode) = request.mode {
+            self.member_view(|view, _| match mode {
+                EncryptionMode::Never => Ok(()),
+                EncryptionMode::Auto | EncryptionMode::Always => own_ports::check_encryption(view),
+            })?;
+            self.propose(Command::SetEncryption(EncryptionChange::Mode(mode)))
+                .await?;
+        }
         let deadline = Instant::now() + self.control.timing().scaled(CHANGE);
         while let Some(mut advice) = self.control.with_view(View::encryption_delay) {
             if Instant::now() >= deadline {
@@ -74,7 +86,8 @@ impl Daemon {
             some_of(&names)
         );
         let remedy = format!(
-            "allow or forward {ESP_PORT}/udp like the control port; 'weft doctor' finds other causes"
+            "allow or forward {}/udp like the control port; 'weft doctor' finds other causes",
+            encryption.esp_port()
         );
         Some(Warning::advised(
             None,

@@ -1,23 +1,22 @@
-//! Creates, restores and joins clusters.
+//! Creates and restores clusters, and selects the addresses of a new member.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
 use weft_api::types::{
-    ApiError, Availability, ErrorCode, InitRequest, JoinRequest, Joined, RestoreQuery,
+    Advice, ApiError, Availability, Cause, InitRequest, Joined, RestoreQuery, Warning,
 };
 use weft_base::route::source_towards;
 use weft_host::ports::{CONTROL_PORT, DATA_PATH_PORT};
 use weft_model::PathEnds;
-use weft_model::View;
 use weft_node::host_info::{other_overlay, surroundings};
 use weft_node::this_host::host_name;
 use weft_overlay::host::{self, HostFacts};
-use weft_raft::control::{self, JoinError, Member, NodeFacts, Recovered, RecoveryAddresses};
-use weft_transport::identity::JoinToken;
+use weft_raft::control::{self, Member, NodeFacts, Recovered, RecoveryAddresses};
 
 use super::daemon::{Daemon, PROPOSE_TIMEOUT};
+use super::dns_names;
 
 /// Prefix length of automatically assigned subnets.
 const POOL_MASK_LENGTH: u8 = 24;
@@ -37,7 +36,9 @@ pub(super) async fn init(daemon: Daemon, request: InitRequest) -> Result<Joined,
     let place = NodeAddresses::choose(
         &daemon,
         &facts,
-        address(&facts, request.advertise_addr).await?.as_deref(),
+        address(&facts, request.advertise_addr.clone())
+            .await?
+            .as_deref(),
         address(&facts, request.listen_addr).await?.as_deref(),
         address(&facts, request.data_path_addr).await?.as_deref(),
         None,
@@ -65,6 +66,7 @@ pub(super) async fn init(daemon: Daemon, request: InitRequest) -> Result<Joined,
             advertise: place.advertise,
             facts: place.facts,
             data_path_port,
+            esp_port: request.esp_port,
             pools: request.default_addr_pools,
             pool_mask_length: request
                 .default_addr_pool_mask_length
@@ -75,7 +77,33 @@ pub(super) async fn init(daemon: Daemon, request: InitRequest) -> Result<Joined,
             encryption: request.encryption.unwrap_or_default(),
         })
         .await?;
-    joined(&daemon, member, place.advertise).await
+    let joined = joined(&daemon, member, place.advertise).await?;
+    Ok(with_name(&daemon, member, request.advertise_addr.as_deref(), joined).await)
+}
+
+/// Records whether the operator has advertised a DNS name. A failure becomes a warning, because the host is a member.
+pub(super) async fn with_name(
+    daemon: &Daemon,
+    member: Member,
+    advertise: Option<&str>,
+    mut joined: Joined,
+) -> Joined {
+    let Some(wanted) = advertise else {
+        return joined;
+    };
+    let recorded = async {
+        let name = dns_names::advertised(&facts().await?, wanted);
+        daemon.advertise_name(member.node, name).await
+    };
+    if let Err(error) = recorded.await {
+        let advice = Advice::new(
+            Cause::Other,
+            format!("the cluster has not stored how this host is advertised: {error}"),
+            "repeat it with 'weft node update self --advertise-addr'",
+        );
+        joined.warnings.push(Warning::advised(None, &advice));
+    }
+    joined
 }
 
 /// Continues the cluster with this manager alone, at its current addresses unless the request changes them.
@@ -104,7 +132,7 @@ async fn take_over(daemon: Daemon, request: InitRequest) -> Result<Joined, ApiEr
     let result = daemon.control.take_over(node_addresses).await?;
     let addr = daemon.control.status().addr;
     let addr = addr.ok_or_else(ApiError::not_member)?;
-    recovered(&daemon, result, addr).await
+    recovered(&daemon, result, addr, request.advertise_addr.as_deref()).await
 }
 
 /// Restores a cluster from a backup.
@@ -120,17 +148,25 @@ pub(super) async fn restore(
     ];
     let node_addresses = node_addresses(&daemon, addresses).await?;
     let result = daemon.control.restore(&file, node_addresses).await?;
-    recovered(&daemon, result, node_addresses.advertise).await
+    recovered(
+        &daemon,
+        result,
+        node_addresses.advertise,
+        query.advertise_addr.as_deref(),
+    )
+    .await
 }
 
 async fn recovered(
     daemon: &Daemon,
     result: Recovered,
     addr: SocketAddr,
+    advertise: Option<&str>,
 ) -> Result<Joined, ApiError> {
     let joined = joined(daemon, result.member, addr).await?;
     crate::upgrade::finished(&daemon.control).await;
     daemon.control.await_nodes().await;
+    let joined = with_name(daemon, result.member, advertise, joined).await;
     Ok(Joined {
         lost_changes: super::lost_changes::list(daemon)?,
         discarded_managers: result.discarded_managers,
@@ -145,12 +181,13 @@ async fn node_addresses(
     daemon: &Daemon,
     [advertise, listen, data_path]: [&Option<String>; 3],
 ) -> Result<RecoveryAddresses, ApiError> {
+    let facts = facts().await?;
     let place = NodeAddresses::choose(
         daemon,
-        &facts().await?,
-        advertise.as_deref(),
-        listen.as_deref(),
-        data_path.as_deref(),
+        &facts,
+        address(&facts, advertise.clone()).await?.as_deref(),
+        address(&facts, listen.clone()).await?.as_deref(),
+        address(&facts, data_path.clone()).await?.as_deref(),
         None,
     )?;
     Ok(RecoveryAddresses {
@@ -161,7 +198,9 @@ async fn node_addresses(
 }
 
 /// Refuses `pause`, which only a change of a node can set.
-fn first_availability(requested: Option<Availability>) -> Result<Availability, ApiError> {
+pub(super) fn first_availability(
+    requested: Option<Availability>,
+) -> Result<Availability, ApiError> {
     match requested.unwrap_or_default() {
         Availability::Pause => Err(ApiError::invalid(
             "a new node cannot have availability pause; use active or drain, then 'weft node update'",
@@ -170,76 +209,16 @@ fn first_availability(requested: Option<Availability>) -> Result<Availability, A
     }
 }
 
-pub(super) async fn join(daemon: Daemon, request: JoinRequest) -> Result<Joined, ApiError> {
-    let availability = first_availability(request.availability)?;
-    let token: JoinToken = request
-        .token
-        .parse()
-        .map_err(|error| ApiError::invalid(format!("invalid join token: {error}")))?;
-    let facts = facts().await?;
-    let remotes = resolve(&request.remotes).await?;
-    if let Some((member, addr)) = daemon.control.reconnect(&remotes).await {
-        return joined(&daemon, member, addr).await;
-    }
-    let advertise = address(&facts, request.advertise_addr).await?;
-    let listen = address(&facts, request.listen_addr).await?;
-    let data_path = address(&facts, request.data_path_addr).await?;
-    let mut source = remotes.iter().find_map(|remote| source_towards(*remote));
-    let mut may_move = advertise.is_none() && data_path.is_none();
-    loop {
-        let place = NodeAddresses::choose(
-            &daemon,
-            &facts,
-            advertise.as_deref(),
-            listen.as_deref(),
-            data_path.as_deref(),
-            source,
-        )?;
-        let taken =
-            other_overlay::find(&daemon.control, place.facts.data_path_addr, DATA_PATH_PORT).await;
-        let request = control::JoinRequest {
-            token: token.clone(),
-            remotes: remotes.clone(),
-            listen: place.listen,
-            advertise: place.advertise,
-            facts: place.facts,
-            may_move,
-            availability,
-        };
-        match daemon.control.join(request).await {
-            // The hosts share a private network, such as a VPN, although the operator has named another address.
-            Err(JoinError::OtherSource(better)) => {
-                source = Some(better);
-                may_move = false;
-            }
-            Err(error) => return Err(error.into()),
-            Ok(member) => {
-                let mut joined = joined(&daemon, member, place.advertise).await?;
-                // A manager of 0.5.0 admits hosts while older nodes remain.
-                if let Some(advice) = daemon.control.with_view(View::upgrade_delay) {
-                    daemon.control.leave(true).await?;
-                    return Err(ApiError::advised(ErrorCode::Conflict, advice));
-                }
-                other_overlay::leave_on_port_conflict(&daemon.control, taken).await?;
-                joined
-                    .warnings
-                    .extend(daemon.first_contact(member.node).await);
-                return Ok(joined);
-            }
-        }
-    }
-}
-
 /// Addresses at which this node listens and is reachable.
-struct NodeAddresses {
-    listen: SocketAddr,
-    advertise: SocketAddr,
-    facts: NodeFacts,
+pub(super) struct NodeAddresses {
+    pub(super) listen: SocketAddr,
+    pub(super) advertise: SocketAddr,
+    pub(super) facts: NodeFacts,
 }
 
 impl NodeAddresses {
     /// `source`: the address from which this host reaches a manager.
-    fn choose(
+    pub(super) fn choose(
         daemon: &Daemon,
         facts: &HostFacts,
         advertise: Option<&str>,
@@ -358,7 +337,11 @@ pub(super) async fn facts() -> Result<HostFacts, ApiError> {
         .map_err(|error| ApiError::failed(format!("cannot read this host's addresses: {error}")))
 }
 
-async fn joined(daemon: &Daemon, member: Member, addr: SocketAddr) -> Result<Joined, ApiError> {
+pub(super) async fn joined(
+    daemon: &Daemon,
+    member: Member,
+    addr: SocketAddr,
+) -> Result<Joined, ApiError> {
     // The response contains the node's name in the cluster, which arrives with its row.
     let mut changes = daemon.control.subscribe();
     let name = tokio::time::timeout(PROPOSE_TIMEOUT, async {

@@ -32,7 +32,7 @@ pub(super) async fn update(
         set_role(&daemon, id, role).await?;
         return describe(&daemon, &id.to_string());
     }
-    let (addr, data_path_addr) = match request.advertise_addr {
+    let (addr, data_path_addr) = match request.advertise_addr.clone() {
         None => (None, None),
         Some(wanted) => advertised(&daemon, &row, wanted).await?,
     };
@@ -49,6 +49,10 @@ pub(super) async fn update(
         change: Box::new(change),
     };
     daemon.propose(command).await?;
+    if let Some(wanted) = &request.advertise_addr {
+        let name = super::dns_names::advertised(&member::facts().await?, wanted);
+        daemon.advertise_name(id, name).await?;
+    }
     describe(&daemon, &id.to_string())
 }
 

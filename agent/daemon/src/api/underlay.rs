@@ -47,7 +47,7 @@ pub(super) async fn join(daemon: Daemon, request: JoinRequest) -> Result<Joined,
     {
         return Err(ApiError::advised(ErrorCode::Failed, advice(&small)));
     }
-    let error = match member::join(daemon, request).await {
+    let error = match super::join::join(daemon, request).await {
         Err(error) if error.code == ErrorCode::Failed => error,
         outcome => return outcome,
     };

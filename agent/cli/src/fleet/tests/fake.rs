@@ -164,6 +164,8 @@ impl Session {
             Step::Token(role) => {
                 let (token, managers) = (role.to_string(), Vec::new());
                 return Ok(json!(Token {
+                    dns_name: None,
+                    is_behind_nat: false,
                     role: *role,
                     token,
                     managers

@@ -1,3 +1,5 @@
+use weft_model::limits::ESP_PORT;
+
 use super::*;
 use crate::doctor::HostReport;
 use crate::fleet::plan::tests::{candidates, report, request};
