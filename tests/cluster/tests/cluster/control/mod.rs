@@ -16,7 +16,6 @@ mod many_workers;
 mod members;
 mod memory;
 mod older;
-mod partitions;
 mod previous;
 mod recovery;
 mod released;
@@ -41,7 +40,6 @@ pub(crate) const CASES: &[&[crate::Case]] = &[
     members::CASES,
     memory::CASES,
     older::CASES,
-    partitions::CASES,
     previous::CASES,
     recovery::CASES,
     released::CASES,

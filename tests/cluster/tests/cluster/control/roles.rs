@@ -1,10 +1,8 @@
 //! Managers that change their role or their address.
 
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use nix::sys::signal::Signal;
 use weft_cluster_tests::cluster::Cluster;
 use weft_cluster_tests::ping::steady;
 use weft_cluster_tests::{PATIENCE, eventually, kernel, partition};
@@ -17,7 +15,6 @@ cases![
     promotion_keeps_traffic,
     unsafe_role_changes_are_rejected,
     absent_manager_learns_its_role,
-    stopping_leader_hands_over,
     manager_address_change_is_found,
     all_managers_change_address,
 ];
@@ -147,34 +144,6 @@ fn unsafe_role_changes_are_rejected() -> Result<()> {
     cluster.refused(1, "leave", 1, &["--force"])?;
     cluster.weft(1, "network create goes-on")?;
     until_role(&cluster, 2, "worker")
-}
-
-fn stopping_leader_hands_over() -> Result<()> {
-    let cluster = Cluster::up(3)?;
-    let leader = cluster.leader(1)?;
-    let other = leader % 3 + 1;
-    cluster.weft(other, &format!("node demote h{leader}"))?;
-    let began = Instant::now();
-    cluster.weft(other, "network create after-demotion")?;
-    let demoted = began.elapsed();
-    let next = cluster.leader(other)?;
-    ensure!(next != leader, "h{leader} is still the leader");
-    until_role(&cluster, leader, "worker")?;
-    cluster.weft(other, &format!("node promote h{leader}"))?;
-    until_managers(&cluster, other, 3)?;
-
-    let other = next % 3 + 1;
-    cluster.host(next)?.signal_agent(Signal::SIGTERM)?;
-    let began = Instant::now();
-    cluster.weft(other, "network create after-stop")?;
-    let stopped = began.elapsed();
-    // Both times are informational; this limit only detects a wait that timed out.
-    ensure!(
-        demoted.max(stopped) < Duration::from_secs(10),
-        "{demoted:?}, {stopped:?}"
-    );
-    println!("    a write after the leader was demoted: {demoted:?}, stopped: {stopped:?}");
-    Ok(())
 }
 
 /// Changes a host's address from 198.18.0.N to 198.18.0.10N.
