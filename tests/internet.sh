@@ -1,11 +1,18 @@
 # Builds sites for tests. The current namespace plays the internet, 192.0.2.0/24, and forwards nothing.
 # Hosts and routers are named namespaces. Site N has the range 198.19.N.0/24, and its router the address 192.0.2.10N.
+# Every host and router has a strict reverse path filter, as on RHEL, and its packets have real checksums.
 
 internet() {
   ip link add internet type bridge
   ip address add 192.0.2.254/24 dev internet
   # A capture on the bridge then sees all frames.
   ip link set internet up promisc on
+}
+
+# strict PLACE INTERFACE: a veth with offloads would pass packets with any checksum.
+strict() {
+  ip netns exec "$1" sh -c 'echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter'
+  ip netns exec "$1" ethtool -K "$2" rx off tx off >/dev/null
 }
 
 # public PLACE NUMBER: adds an interface with the address 192.0.2.NUMBER and the default route.
@@ -17,6 +24,9 @@ public() {
   ip -n "$1" route replace default via 192.0.2.254
   # With scatter-gather, a kernel decrypts the pages that a capture still refers to.
   ip netns exec "$1" ethtool -K wan sg off >/dev/null
+  strict "$1" wan
+  # The host may keep the lab's network as a private one.
+  ! ip -n "$1" link show eth0 >/dev/null 2>&1 || strict "$1" eth0
 }
 
 # rented HOST NUMBER: a host with only a public address.
@@ -58,6 +68,17 @@ behind() {
   ip -n "$2" address add "$range.$3/24" dev eth0
   ip -n "$2" link set eth0 up
   ip -n "$2" route add default via "$range.254"
+  strict "$2" eth0
+}
+
+# second_line N HOST NUMBER: the host is also behind that router, with a default route of lower priority.
+second_line() {
+  ip -n "site$1" link add "$2" type veth peer name wwan0 netns "$2"
+  ip -n "site$1" link set "$2" master lan up
+  ip -n "$2" address add "198.19.$1.$3/24" dev wwan0
+  ip -n "$2" link set wwan0 up
+  ip -n "$2" route add default via "198.19.$1.254" metric 700
+  strict "$2" wwan0
 }
 
 # cloud N HOST NUMBER [hairpin]: likewise, and the router maps 192.0.2.NUMBER to it one to one.
@@ -98,6 +119,7 @@ spoke() {
   ip netns exec hub sh -c "cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 1 >conf/$1/proxy_arp; echo 0 >neigh/$1/proxy_delay"
   ip -n "$1" address add "198.19.9.$2/24" dev eth0
   ip -n "$1" link set eth0 arp "$3" up
+  strict "$1" eth0
 }
 
 # redial N NUMBER: the router changes to 192.0.2.NUMBER. A new conntrack zone makes it forget all mappings.

@@ -177,6 +177,7 @@ async fn managers(dir: &Path) -> Result<Vec<ControlPlane>> {
         advertise: LOOPBACK,
         facts: facts.clone(),
         data_path_port: 4789,
+        esp_port: None,
         pools: Vec::new(),
         pool_mask_length: 24,
         autolock: false,

@@ -11,6 +11,7 @@ use weft_api::types::{Event, EventObject};
 use weft_cluster_tests::capture::Capture;
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
 use weft_cluster_tests::fast_path::may_load_programs;
+use weft_cluster_tests::floating::FLOATING;
 use weft_cluster_tests::talk::Talk;
 use weft_cluster_tests::{PATIENCE, eventually};
 use weft_lab::PingSpec;
@@ -19,6 +20,7 @@ cases![
     containers_join_the_segment,
     macvlan_is_repaired_and_removed,
     host_access_is_optional,
+    floating_ip_answers_on_its_holder,
     missing_parent_is_reported,
     invalid_options_are_rejected,
 ];
@@ -241,6 +243,28 @@ fn host_access_is_optional() -> Result<()> {
         ensure!(left.is_empty(), "{left}");
         Ok(())
     })
+}
+
+fn floating_ip_answers_on_its_holder() -> Result<()> {
+    let cluster = Cluster::up(2)?;
+    cluster.weft(
+        1,
+        &format!("{CREATE} --ip-range 198.18.0.128/26 --opt host-access=true"),
+    )?;
+    cluster.container(2, "lan", "a")?;
+    cluster.weft(1, &format!("floating-ip create {FLOATING} --node h1"))?;
+    for holder in [1, 2, 1] {
+        cluster.weft(
+            1,
+            &format!("floating-ip update {FLOATING} --node h{holder}"),
+        )?;
+        eventually("the address has moved", || {
+            ensure!(cluster.holder(FLOATING)? == holder);
+            Ok(())
+        })?;
+        reaches(&cluster, 2, "a.lan", FLOATING)?;
+    }
+    Ok(())
 }
 
 /// Without their parent, the containers' interfaces disappear. This is reported, and they return with it.

@@ -19,17 +19,6 @@ cases![
     router_with_late_nat_is_named,
 ];
 
-/// Gives site 2 another address, and requires that a container there is reachable again in time.
-fn survives_redial(world: &World, from: usize, to: usize, address: u8) -> Result<()> {
-    let ping = world.ping_to(to)?.times(50, 200_000);
-    world.change(&format!("redial 2 {address}"))?;
-    // The last request leaves within 10 s.
-    let report = world.host(from)?.ping(Some(&format!("c{from}")), &ping)?;
-    ensure!(report.lost < 50, "{report:?}");
-    println!("traffic returns after {:?} µs", report.first_reply_us);
-    Ok(())
-}
-
 fn cloud_and_home_stay_sealed() -> Result<()> {
     let topology = "site 1; cloud 1 h1 1; site 2; behind 2 h2 2; behind 2 h3 3
         for host in h1 h2 h3; do only_ports $host 2377,4500; done";
@@ -60,7 +49,7 @@ fn cloud_and_home_stay_sealed() -> Result<()> {
     let report = ping.finish()?;
     ensure!(report.lost == 0, "{report:?}");
 
-    survives_redial(&world, 1, 3, 112)?;
+    world.survives(1, 3, "redial 2 112")?;
     world.is_meshed(&[1, 2, 3])?;
     world.has_path(["h1", "h2"], "192.0.2.112", &["h1", "h2"])?;
 
@@ -116,7 +105,7 @@ fn hairpin_reveals_a_public_address() -> Result<()> {
 
     // The path heals without a quorum.
     world.host(1)?.kill_agent()?;
-    survives_redial(&world, 2, 3, 112)?;
+    world.survives(2, 3, "redial 2 112")?;
     world.was_sealed()
 }
 
@@ -126,7 +115,7 @@ fn manager_at_home_is_found_again() -> Result<()> {
     world.join_at(2, "192.0.2.102")?;
     world.deploy(&[1, 2])?;
     world.is_meshed(&[1, 2])?;
-    survives_redial(&world, 2, 1, 112)?;
+    world.survives(2, 1, "redial 2 112")?;
     eventually("the worker reaches its manager", || {
         world.weft(2, "network create second")
     })?;
@@ -164,7 +153,7 @@ fn member_tells_the_leaders_new_address() -> Result<()> {
     (2..=3).try_for_each(|host| world.join_at(host, "192.0.2.102"))?;
     world.deploy(&[1, 2, 3])?;
     world.is_meshed(&[1, 2, 3])?;
-    survives_redial(&world, 3, 1, 112)?;
+    world.survives(3, 1, "redial 2 112")?;
     eventually("the worker reaches its manager", || {
         world.weft(3, "network create second")
     })?;
@@ -201,7 +190,7 @@ fn homes_that_keep_ports_meet() -> Result<()> {
     (2..=3).try_for_each(|host| world.join_at(host, "192.0.2.1"))?;
     world.deploy(&[2, 3])?;
     world.is_meshed(&[2, 3])?;
-    survives_redial(&world, 3, 2, 112)?;
+    world.survives(3, 2, "redial 2 112")?;
     world.was_sealed()
 }
 

@@ -75,13 +75,10 @@ fn hosts_that_cannot_meet_are_named() -> Result<()> {
 fn public_lan_can_stay_plain() -> Result<()> {
     let world = World::new(2, "rented h1 1; rented h2 2; only_ports h1 2377,4789")?;
     world.weft(1, "init")?;
-    let ran = world.try_weft(2, &world.joining("worker", "192.0.2.1")?)?;
-    ensure!(
-        ran.stderr
-            .contains("no ESP passes between this host and h1"),
-        "{ran:?}"
-    );
+    let join = world.joining("worker", "192.0.2.1")?;
+    world.refused(2, &join, 1, &["no test packet passes", "4500/udp"])?;
     world.weft(1, "encryption never")?;
+    world.weft(2, &join)?;
     world.deploy(&[1, 2])?;
     world.is_meshed(&[1, 2])?;
     ensure!(world.was_readable()?);

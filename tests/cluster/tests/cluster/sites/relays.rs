@@ -16,6 +16,7 @@ cases![
     second_relay_takes_over_without_a_leader,
     pair_leaves_and_regains_its_direct_path,
     poor_direct_path_is_avoided,
+    throttled_direct_path_is_avoided,
     quorum_outlasts_the_relays_agent,
     rebooted_worker_finds_its_manager_through_a_relay,
     ip_versions_mix,
@@ -250,6 +251,20 @@ fn poor_direct_path_is_avoided() -> Result<()> {
     is_relayed(&world, [2, 3], Some("h1"))?;
     world.is_meshed(&[2, 3])?;
     world.was_sealed()
+}
+
+fn throttled_direct_path_is_avoided() -> Result<()> {
+    let world = direct_homes()?;
+    let limit = "'udp length > 8 limit rate over 20 kbytes/second'";
+    world.change(&format!("separate 2 103 {limit}; separate 3 102 {limit}"))?;
+    // Probes alone stay below the limit.
+    eventually_within(3 * PATIENCE, "a stream passes", || {
+        world.carries_stream(2, 3)
+    })?;
+    is_relayed(&world, [2, 3], Some("h1"))?;
+    let said = world.try_weft(2, "doctor")?.stdout;
+    ensure!(!said.contains("MTU"), "{said}");
+    Ok(())
 }
 
 fn quorum_outlasts_the_relays_agent() -> Result<()> {

@@ -129,6 +129,43 @@ impl World {
         Ok(())
     }
 
+    /// Requires that a stream of one second between two containers arrives completely, and has more than a trickle.
+    /// The capture cannot keep up with it, so [`Self::was_sealed`] must not follow.
+    pub(super) fn carries_stream(&self, from: usize, to: usize) -> Result<()> {
+        let [client, server] = [from, to].map(|host| format!("c{host}"));
+        let target = format!("{}:81", self.address(to, &server)?);
+        let receiver = Talk::start(
+            self,
+            to,
+            &["weft", "exec", &server, "--"],
+            &["tcp-serve", &target],
+        )?;
+        let sender = Talk::begin(
+            self,
+            from,
+            &["weft", "exec", &client, "--"],
+            &["tcp-send", &target, "1"],
+        )?;
+        let sent = sender.last_line()?;
+        let received: usize = receiver.last_line()?.parse()?;
+        ensure!(
+            sent.starts_with(&format!("{received} ")) && received > 200_000,
+            "{received} of {sent}"
+        );
+        Ok(())
+    }
+
+    /// Requires that a container answers again within 10 s of a change of the topology.
+    pub(super) fn survives(&self, from: usize, to: usize, script: &str) -> Result<()> {
+        let ping = self.ping_to(to)?.times(50, 200_000);
+        self.change(script)?;
+        // The last request leaves within 10 s.
+        let report = self.host(from)?.ping(Some(&format!("c{from}")), &ping)?;
+        ensure!(report.lost < 50, "{report:?}");
+        println!("traffic returns after {:?} µs", report.first_reply_us);
+        Ok(())
+    }
+
     /// Sends marked datagrams from one container to another, until the result is dropped.
     pub(super) fn spray(&self, from: usize, to: usize) -> Result<Talk> {
         let target = format!("{}:80", self.address(to, &format!("c{to}"))?);
@@ -177,9 +214,12 @@ impl World {
 
     /// Whether a host's kernel listens for plain VXLAN.
     pub(super) fn accepts_vxlan(&self, host: usize) -> Result<bool> {
-        Ok(self
-            .sh(host, &["cat", "/proc/net/udp"])?
-            .contains(&format!(":{:04X} ", 4789)))
+        self.has_udp_port(host, 4789)
+    }
+
+    pub(super) fn has_udp_port(&self, host: usize, port: u16) -> Result<bool> {
+        let sockets = self.sh(host, &["cat", "/proc/net/udp", "/proc/net/udp6"])?;
+        Ok(sockets.contains(&format!(":{port:04X} ")))
     }
 
     /// Fails if the internet has ever carried a container's bytes or any VXLAN.
