@@ -5,8 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{Node, NodeId, View};
-use crate::protocol::Feature;
+use super::Node;
 
 /// The aliases of the number 0: in the reserved range (RFC 1112 section 4), and among weft's unique local addresses.
 const FIRST4: Ipv4Addr = Ipv4Addr::new(240, 119, 0, 0);
@@ -50,22 +49,5 @@ impl Node {
             return peer.alias_like(own).unwrap_or(real);
         }
         real
-    }
-}
-
-impl View {
-    /// Returns the other node whose tunnels keep `node` from using the address `end`.
-    ///
-    /// A node that is down does not count, because its host may have been reinstalled. Neither does one that has lost
-    /// the address, or two hosts that exchange their DHCP leases would wait for each other.
-    pub fn vtep_holder(&self, node: NodeId, end: IpAddr) -> Option<&Node> {
-        let has_released = |other: &Node| self.has(Feature::MovedNodes) && other.has_lost_vtep();
-        let mut nodes = self.nodes.values().map(AsRef::as_ref);
-        nodes.find(|other| {
-            other.id != node
-                && other.is_named(end)
-                && !self.is_down(other.id)
-                && !has_released(other)
-        })
     }
 }

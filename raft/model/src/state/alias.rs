@@ -1,14 +1,16 @@
 //! Assigns the numbers and aliases of nodes.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::refuse::{conflict, in_use, invalid};
 use super::{Change, Node, State};
 use crate::command::Refusal;
 use crate::limits;
+use crate::protocol::Feature;
 use crate::replay::SITES;
-use crate::rows::{LABEL_RELAY, Labels, Revision};
+use crate::rows::{LABEL_RELAY, Labels, NodeId, Revision, View};
 
 impl State {
     /// Gives a node the lowest free number, unless it has one. Nodes of old data get theirs with their next update.
@@ -90,6 +92,23 @@ impl State {
     fn others(&self, node: &Node) -> impl Iterator<Item = &Node> + use<'_> {
         let (id, all) = (node.id, self.view.nodes.values());
         all.map(AsRef::as_ref).filter(move |other| other.id != id)
+    }
+}
+
+impl View {
+    /// Returns the other node whose tunnels keep `node` from using the address `end`.
+    ///
+    /// A node that is down does not count, because its host may have been reinstalled. Neither does one that has lost
+    /// the address, or two hosts that exchange their DHCP leases would wait for each other.
+    pub fn vtep_holder(&self, node: NodeId, end: IpAddr) -> Option<&Node> {
+        let has_released = |other: &Node| self.has(Feature::MovedNodes) && other.has_lost_vtep();
+        let mut nodes = self.nodes.values().map(AsRef::as_ref);
+        nodes.find(|other| {
+            other.id != node
+                && other.is_named(end)
+                && !self.is_down(other.id)
+                && !has_released(other)
+        })
     }
 }
 
