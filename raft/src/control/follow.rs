@@ -346,7 +346,7 @@ impl ActiveMembership {
                 changed = own.changed() => if changed.is_err() {
                     return "this node is shutting down".to_owned();
                 },
-                () = tokio::time::sleep_until(due.into()) => {}
+                () = tokio::time::sleep_until(due) => {}
             }
         }
     }

@@ -154,7 +154,7 @@ impl ActiveMembership {
             tokio::select! {
                 () = self.reports.wake.notified() => {
                     if Instant::now() < earliest {
-                        tokio::time::sleep_until(earliest.into()).await;
+                        tokio::time::sleep_until(earliest).await;
                     }
                     earliest = Instant::now() + COALESCE;
                 }

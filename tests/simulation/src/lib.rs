@@ -8,7 +8,6 @@
 //! - `cluster` starts, stops and checks the hosts.
 //! - `network` delays, loses and translates their datagrams.
 //! - `system` replaces the random source and the date.
-#![expect(clippy::unwrap_used, reason = "a failure ends the simulation")]
 
 pub mod cluster;
 pub mod network;

@@ -85,10 +85,6 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
 ///
 /// # Safety
 /// As `syscall(2)`.
-#[expect(
-    clippy::too_many_arguments,
-    reason = "the signature is that of the C library"
-)]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn syscall(
     number: c_long,

@@ -2,7 +2,6 @@
 //!
 //! `WEFT_SEEDS=1000` runs so many seeds of each selected scenario, and `WEFT_TEST_SEED` sets the first one.
 //! `WEFT_SIMULATE=NAME:SEED` runs one in this process, with the agents' log.
-#![expect(clippy::unwrap_used, reason = "a failure ends the simulation")]
 
 mod elections;
 mod random;
