@@ -99,8 +99,17 @@ pub(crate) enum Request {
     Locate(#[serde(serialize_with = "since::always::<14, _, _>")] Vec<NodeId>),
     /// Asks a member to which of these nodes it would relay.
     Reach(#[serde(serialize_with = "since::always::<14, _, _>")] Vec<NodeId>),
-    /// Asks a member to test the port of ESP with the caller, with this cookie.
-    CheckPort(#[serde(serialize_with = "since::always::<15, _, _>")] [u8; 16]),
+    /// Asks a member to test a port for ESP with the caller.
+    CheckPort(#[serde(serialize_with = "since::always::<15, _, _>")] PortTest),
+    /// Asks a member whether a program has this UDP port on its VTEP.
+    BindPort(#[serde(serialize_with = "since::always::<15, _, _>")] u16),
+}
+
+/// What both hosts use in a [`Request::CheckPort`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PortTest {
+    pub(crate) port: u16,
+    pub(crate) cookie: [u8; 16],
 }
 
 impl Request {
@@ -182,6 +191,8 @@ pub(crate) enum Response {
     Reached(Vec<NodeId>),
     /// To [`Request::CheckPort`]: whether the member has got an answer; `None` if it could not take part.
     PortChecked(Option<bool>),
+    /// To [`Request::BindPort`].
+    PortTaken(bool),
 }
 
 /// Reason for a failed request.

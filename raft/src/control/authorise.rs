@@ -82,7 +82,9 @@ pub(super) fn check(
             own(node, current, *of, view).map_err(AuthorisationError::Role)
         }
         // A joining host has a certificate before it is a member.
-        Request::Mirror(()) | Request::CheckPort(_) => Ok(()),
+        Request::Mirror(()) => Ok(()),
+        // Only managers may test another port.
+        Request::CheckPort(test) if test.port == view.esp_port() => Ok(()),
         // Raft requests. A new manager may become leader before this node has applied its admission, so the
         // role in its certificate is sufficient.
         _ => manager(role).map_err(AuthorisationError::Role),

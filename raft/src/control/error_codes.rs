@@ -91,7 +91,7 @@ impl From<JoinError> for ApiError {
                 return Self::advised(ErrorCode::Failed, advice);
             }
             JoinError::NotInvited { .. } => {
-                let remedy = "run 'weft token worker --invite ADDRESS' on a manager with this host's public address, \
+                let remedy = "run 'weft token ROLE --invite ADDRESS' on a manager with this host's public address, \
                               and allow the port in this host's firewalls";
                 let advice = Advice::new(Cause::ManagersUnreachable, error.to_string(), remedy);
                 return Self::advised(ErrorCode::Failed, advice);

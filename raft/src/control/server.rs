@@ -138,9 +138,8 @@ impl ActiveMembership {
             Request::Join(ask) => self.take_join(*ask).await,
             Request::Approach(ask, step) => self.take_approach(*ask, step, from).await,
             Request::Mirror(()) => Response::Source((!is_placeholder(from)).then_some(from)),
-            Request::CheckPort(cookie) => {
-                Response::PortChecked(self.check_port(from, cookie).await)
-            }
+            Request::CheckPort(test) => Response::PortChecked(self.check_port(from, test).await),
+            Request::BindPort(port) => Response::PortTaken(self.is_port_taken(port)),
             Request::Locate(nodes) => Response::Addresses(self.locate(&nodes)),
             Request::Reach(nodes) => Response::Reached(self.reach(nodes)),
             Request::Meet(meeting) => Response::Source(self.meet(*meeting).await),

@@ -9,6 +9,9 @@ use weft_api::types::{
 };
 use weft_model::cause::some_of;
 use weft_model::command::{Command, EncryptionChange};
+use weft_model::limits::DATA_PATH_PORTS;
+use weft_model::protocol::Feature;
+use weft_model::state::reserved_port;
 use weft_model::{EncryptionMode, NodeId, View};
 
 use super::daemon::Daemon;
@@ -31,6 +34,14 @@ impl Daemon {
             ));
         }
         if let Some(port) = request.port {
+            // The state has more exact reasons for the ports that it refuses itself.
+            let is_possible = DATA_PATH_PORTS.contains(&port)
+                && self.control.with_view(|view| {
+                    view.has(Feature::EspPort) && reserved_port(view, port).is_none()
+                });
+            if is_possible && let Some(advice) = self.control.esp_port_obstacle(port).await {
+                return Err(ApiError::advised(ErrorCode::Conflict, advice));
+            }
             self.propose(Command::SetEncryption(EncryptionChange::Port(port)))
                 .await?;
         }

@@ -11,6 +11,7 @@ use super::world::World;
 cases![
     host_keeps_its_ipsec_daemon,
     closed_port_is_found_before_admission,
+    unusable_port_is_refused,
     managers_behind_nat_invite_a_host,
 ];
 
@@ -56,6 +57,24 @@ fn host_keeps_its_ipsec_daemon() -> Result<()> {
 fn closed_port_is_found_before_admission() -> Result<()> {
     let world = running_pair("rented h3 3; only_ports h3 2377,4600")?;
     joins_on_another_port(world, "no test packet passes")
+}
+
+fn unusable_port_is_refused() -> Result<()> {
+    let world = running_pair("only_ports h2 2377,4500,4600")?;
+    let _program = Talk::begin(&world, 2, &[], &["marker", "serve", "4600"])?;
+    eventually("the program listens", || {
+        ensure!(world.has_udp_port(2, 4600)?);
+        Ok(())
+    })?;
+    world.refused(1, "encryption --port 4600", 1, &["node h2"])?;
+    world.refused(
+        1,
+        "encryption --port 4700",
+        1,
+        &["no test packet passes", "h2"],
+    )?;
+    ensure!(world.path(1, 2)?["address"] == "192.0.2.2:4500");
+    world.is_meshed(&[1, 2])
 }
 
 fn managers_behind_nat_invite_a_host() -> Result<()> {
