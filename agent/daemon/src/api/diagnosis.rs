@@ -201,6 +201,12 @@ fn add_burst(
                 is_port_open,
             }),
         }
+    } else {
+        // The monitor keeps its verdict for some seconds after a repair.
+        known.paths.retain(|path| {
+            let is_blocked = matches!(path.fault, PathFault::Blocked { .. });
+            !(is_blocked && path.node == node && path.encrypted == encrypted)
+        });
     }
     let (works, arrives, returns) = match burst.fault {
         Some(PathFault::Blocked { arrives, returns }) => (false, arrives, returns),

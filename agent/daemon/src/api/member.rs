@@ -392,7 +392,7 @@ pub(super) async fn resolve(remotes: &[String]) -> Result<Vec<SocketAddr>, ApiEr
         };
         let found = tokio::net::lookup_host(&with_port).await.map_err(|error| {
             ApiError::invalid(format!(
-                "cannot resolve manager `{}` ({error}); use HOST[:PORT], such as 192.0.2.1:2377",
+                "cannot resolve `{}` ({error}); use HOST[:PORT], such as 192.0.2.1:2377",
                 remote.escape_debug()
             ))
         })?;

@@ -24,7 +24,7 @@ pub(super) async fn problems(daemon: &Daemon, status: &Status) -> Vec<Problem> {
     }
     let problem = |it: &SmallMtu| Subject::Mtu.with(advice(it)).into();
     let mtus = found.iter().map(problem);
-    mtus.chain(translated_peers(status).await).collect()
+    mtus.chain(translated_peers(daemon, status).await).collect()
 }
 
 /// Measures the paths to the nodes that do not respond.
@@ -126,8 +126,9 @@ fn reported(view: &View, silent: &[SocketAddr]) -> Vec<SmallMtu> {
         .collect()
 }
 
-/// Reports peers behind NAT without a route to their own address. The kernel drops decrypted packets from it.
-async fn translated_peers(status: &Status) -> Vec<Problem> {
+/// Reports peers behind NAT without a route to their own address. The kernel's ESP needs one, so this explains a
+/// tunnel that does not answer.
+async fn translated_peers(daemon: &Daemon, status: &Status) -> Vec<Problem> {
     let peers = status.encryption.iter().flat_map(|known| &known.peers);
     let peers = peers.filter(|peer| peer.remote.is_some_and(|remote| remote.ip() != peer.vtep));
     let addresses: BTreeSet<IpAddr> = peers.clone().map(|peer| peer.vtep).collect();
@@ -135,11 +136,18 @@ async fn translated_peers(status: &Status) -> Vec<Problem> {
         return Vec::new();
     }
     let unrouted = host::unrouted(&addresses).await.unwrap_or_default();
-    let peers = peers.filter(|peer| unrouted.contains_key(&peer.vtep));
+    if unrouted.is_empty() {
+        return Vec::new();
+    }
+    let mut paths = daemon.tunnels.peer_paths();
+    paths.retain(|_, path| path.round_trip.is_some());
+    let answering: BTreeSet<String> = paths.keys().map(ToString::to_string).collect();
+    let peers =
+        peers.filter(|peer| unrouted.contains_key(&peer.vtep) && !answering.contains(&peer.node));
     let problems = peers.map(|peer| {
         let reason = format!(
-            "encrypted networks have no traffic with {}, which is behind NAT: this host has no route to its own \
-             address {}",
+            "encrypted networks have no traffic with {}, which is behind NAT: this host has no route to that \
+             node's address {}",
             peer.name, peer.vtep
         );
         let remedy = "add a route to that address through any gateway, or a default route";

@@ -57,9 +57,9 @@ pub(super) fn needless(nodes: &[Node], status: &Status) -> Vec<Finding> {
         let [one, other] = [(&path.from).min(&path.to), (&path.from).max(&path.to)];
         is_possible.then(|| {
             let remedy = format!(
-                "allow {}/udp in the firewalls of both hosts and between them. If it is open, the direct path is \
-                 throttled, or loses many packets or large ones: ask the provider. They return to it within five \
-                 minutes of a repair",
+                "they return to the direct path within five minutes of a change or a repair. If they do not, check that \
+                 all firewalls between them allow {}/udp; if so, the path is throttled, or loses many packets or \
+                 large ones: ask the provider",
                 status.cluster_encryption.esp_port()
             );
             Finding::caused(

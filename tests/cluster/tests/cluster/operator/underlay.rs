@@ -61,7 +61,7 @@ fn missing_route_behind_nat_is_named() -> Result<()> {
     // The packet tells h2 the new address. Nothing receives the reply.
     cluster.try_weft(1, "exec a -- ping -c 1 -W 0.1 b")?;
     shell(&cluster, 2, "ip route add unreachable 198.18.0.1")?;
-    let says = "h1, which is behind NAT: this host has no route to its own address 198.18.0.1";
+    let says = "h1, which is behind NAT: this host has no route to that node's address 198.18.0.1";
     status_says(&cluster, 2, says)?;
     let found = findings(&cluster, 2)?;
     let is_it = |it: &&serde_json::Value| it.to_string().contains(says);
