@@ -39,6 +39,7 @@ const ROUTES: &[&str] = &[
     "POST /v1/join",
     "POST /v1/leave",
     "POST /v1/encryption",
+    "POST /v1/invitations",
     "GET /v1/ca",
     "POST /v1/ca/rotate",
     "GET /v1/backup",
