@@ -15,14 +15,17 @@ const POLL: Duration = Duration::from_millis(250);
 const RECOVERY: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// Lets time pass. Members may lack a leader or a manager meanwhile, but must report no other problem.
+    /// Lets time pass. Members may lack a leader meanwhile, and a manager that has missed its demotion may say that it
+    /// does not vote. They must report no other problem, and [`Self::settle`] requires that these end.
     pub async fn pass(&self, span: Duration) {
         let end = Instant::now() + span;
         while Instant::now() < end {
             sleep(POLL).await;
             for host in self.members() {
                 let mut problems = self.agent(host).status().problems;
-                problems.retain(|problem| problem.advice.cause != Cause::NoLeader);
+                problems.retain(|problem| {
+                    !matches!(problem.advice.cause, Cause::NoLeader | Cause::Store)
+                });
                 assert!(problems.is_empty(), "h{host} reports {problems:?}");
             }
         }
