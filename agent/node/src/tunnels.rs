@@ -5,7 +5,7 @@
 //! `tunnel_state` and `health` judge them, and `one_way` asks the other agent before a verdict. The results, with the
 //! `round_trips`, form the `record` of each peer, and the reconciler follows the `avoided` nodes in it. On request, a
 //! `burst` gathers the same evidence at once. `paths` finds the interfaces and hops that plain tunnels may use. The
-//! encrypted device is also the `control_path` of relayed pairs. If all tunnels fail, `isolation` tells the cluster.
+//! encrypted device is also the `control_path` of relayed pairs. If all tunnels fail, `isolation` reports that.
 
 mod avoided;
 mod burst;

@@ -54,7 +54,7 @@ pub struct HostSpec {
 /// How the host's firewall sees the packets of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WirePath {
-    /// Tells the peer from others behind the same router.
+    /// Distinguishes peers behind the same router.
     pub number: NodeNumber,
     /// The addresses on the wire.
     pub route: PeerRoute,

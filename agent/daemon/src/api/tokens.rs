@@ -1,4 +1,4 @@
-//! Tells operators how a new host can join.
+//! Returns join tokens, and invites hosts through NAT.
 
 use weft_api::types::{ApiError, Invitation, InvitationRequest, Role, Token};
 use weft_model::is_public;

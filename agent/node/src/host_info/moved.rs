@@ -73,7 +73,7 @@ impl AddressTracker {
 }
 
 /// Takes the new addresses out of a change while the cluster would refuse them, because another node has not reported
-/// its own move yet. The rest of the change tells that node that this one has released its former address.
+/// its own move yet. The rest of the change releases this node's former address for that node.
 pub(super) fn defer_if_held(row: &Node, view: &View, change: &mut NodeChange) {
     let gets_alias = view.spans_sites() && view.encryption().protects_sites();
     let holder = change

@@ -1,4 +1,4 @@
-//! Tells the cluster when all tunnels of this node fail, so that new tasks start on other nodes.
+//! Reports when all tunnels of this node fail, so that new tasks start on other nodes.
 
 use std::time::Duration;
 

@@ -15,8 +15,8 @@ const POLL: Duration = Duration::from_millis(250);
 const RECOVERY: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// Lets time pass. Members may lack a leader meanwhile, and a manager that has missed its demotion may say that it
-    /// does not vote. They must report no other problem, and [`Self::settle`] requires that these end.
+    /// Advances the clock, and fails on any problem except a missing leader or a fault of the store. The latter includes
+    /// a missed demotion. [`Self::settle`] requires that both end.
     pub async fn pass(&self, span: Duration) {
         let end = Instant::now() + span;
         while Instant::now() < end {
