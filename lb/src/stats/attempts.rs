@@ -59,7 +59,6 @@ impl Attempts {
 pub(super) fn sets(table: &str) -> [Map; 2] {
     let target = MapTarget::Dynamic {
         size: NOTED_PORTS_MAX,
-        counted: true,
     };
     [ATTEMPTS, ANSWERS].map(|set| Map::new(table, set, &[KeyType::PROTOCOL, KeyType::PORT], target))
 }
@@ -111,6 +110,7 @@ fn note(set: &str, protocol: Expr, port: Expr) -> [Expr; 3] {
         set: set.to_owned(),
         register: R,
         timeout_ms: Some(TIMEOUT_MS),
+        is_counted: true,
     };
     [protocol, port, insert]
 }

@@ -113,9 +113,8 @@ pub(super) fn content(table: &str, spec: &GuardSpec, limits_hops: bool) -> Table
         rules.extend(own_tunnels(spec, local));
         if let Some(port) = spec.esp_port {
             rules.extend(own_esp(port, local));
-            let (size, counted) = (MEMBERS_SIZE, false);
             let key = [KeyType::address(Family::of(local))];
-            let target = MapTarget::Dynamic { size, counted };
+            let target = MapTarget::Dynamic { size: MEMBERS_SIZE };
             maps.push(Map::new(table, DIRECT_ESP, &key, target));
         }
     }
@@ -179,6 +178,7 @@ fn own_esp(port: u16, local: IpAddr) -> [ChainRule; 3] {
             set: DIRECT_ESP.to_owned(),
             register: R,
             timeout_ms: Some(DIRECT_MS),
+            is_counted: false,
         },
     ];
     [

@@ -152,10 +152,7 @@ struct FlowRules<'a> {
 impl FlowRules<'_> {
     fn sets(&mut self) {
         let address = KeyType::address(self.family);
-        let target = MapTarget::Dynamic {
-            size: SET_SIZE,
-            counted: true,
-        };
+        let target = MapTarget::Dynamic { size: SET_SIZE };
         let key = [address, address, KeyType::PROTOCOL, KeyType::PORT];
         self.content
             .maps
@@ -165,10 +162,7 @@ impl FlowRules<'_> {
     fn servers(&mut self, listeners: &[SocketAddr]) {
         let (family, servers) = (self.family, self.name("servers"));
         let key = [KeyType::address(family), KeyType::PROTOCOL, KeyType::PORT];
-        let target = MapTarget::Dynamic {
-            size: SET_SIZE,
-            counted: false,
-        };
+        let target = MapTarget::Dynamic { size: SET_SIZE };
         self.content
             .maps
             .push(Map::new(FLOWS_TABLE, &servers, &key, target));
@@ -235,6 +229,7 @@ impl FlowRules<'_> {
                 set: servers.clone(),
                 register: R,
                 timeout_ms: Some(SERVER_TIMEOUT_MS),
+                is_counted: false,
             };
             self.rule(chain, &[&self.server(tally, 0), &[learn]]);
             self.rule(chain, &[&self.count(tally, true), &[Expr::ACCEPT]]);
@@ -364,6 +359,7 @@ impl FlowRules<'_> {
             set: Tally::Sought.set(family),
             register: R,
             timeout_ms: None,
+            is_counted: true,
         };
         self.rule("entering", &[&request, &[rest.constant([0; 8]), count]]);
     }
@@ -408,6 +404,7 @@ impl FlowRules<'_> {
                 set: Tally::Pinged.set(family),
                 register: R,
                 timeout_ms: None,
+                is_counted: true,
             },
         ];
         self.rule(&chain, &[&count]);
@@ -449,6 +446,7 @@ impl FlowRules<'_> {
             set: tally.set(self.family),
             register: R,
             timeout_ms: None,
+            is_counted: true,
         });
         exprs
     }

@@ -183,10 +183,7 @@ fn content() -> TableContent {
             PROBES_TABLE,
             set(family),
             &key,
-            MapTarget::Dynamic {
-                size: RECORDS_MAX,
-                counted: false,
-            },
+            MapTarget::Dynamic { size: RECORDS_MAX },
         ));
     }
     content
@@ -204,6 +201,7 @@ fn record(family: Family, probe: u32) -> [Expr; 6] {
             set: set(family).to_owned(),
             register: R,
             timeout_ms: Some(RECORD_TIMEOUT_MS),
+            is_counted: false,
         },
     ]
 }

@@ -63,10 +63,7 @@ impl TableBuilder {
         let [number, protocol, port] = [KeyType::CLASS_ID, KeyType::PROTOCOL, KeyType::PORT];
         let address = KeyType::address(family);
         for direction in [Direction::From, Direction::To] {
-            let target = MapTarget::Dynamic {
-                size: RECORDS_MAX,
-                counted: true,
-            };
+            let target = MapTarget::Dynamic { size: RECORDS_MAX };
             self.map(
                 &record_set(direction, family),
                 &[number, address, address, protocol, port],
@@ -95,6 +92,7 @@ impl TableBuilder {
                 set: record_set(check.direction, family),
                 register: R,
                 timeout_ms: Some(RECORD_TIMEOUT_MS),
+                is_counted: true,
             }];
             for ports in [
                 &[protocol.is(&[TCP]), port.destination_port()][..],

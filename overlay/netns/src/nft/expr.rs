@@ -102,8 +102,7 @@ pub enum Expr {
         /// whole number of them.
         timeout_ms: u64,
     },
-    /// Adds a key to a set of [`MapTarget::Dynamic`](super::MapTarget::Dynamic), and counts the packet if the set has
-    /// counters. Does not match when adding to a full set.
+    /// Adds a key to a set of [`MapTarget::Dynamic`](super::MapTarget::Dynamic). Does not match when adding to a full set.
     Insert {
         /// Name of the set.
         set: String,
@@ -111,6 +110,9 @@ pub enum Expr {
         register: Register,
         /// Timeout of a new element in milliseconds.
         timeout_ms: Option<u64>,
+        /// Whether the element counts its packets. On Linux 5.10, a counter of the set itself would not reach the
+        /// elements that packets add.
+        is_counted: bool,
     },
     /// Loads a random number below `modulus`, in host order.
     Random {

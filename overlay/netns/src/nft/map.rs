@@ -66,8 +66,6 @@ pub enum MapTarget {
     Dynamic {
         /// Maximum number of elements.
         size: u32,
-        /// Whether each element has a packet counter.
-        counted: bool,
     },
     /// End of a range that starts at the key: a set of non-overlapping ranges. Each value of a concatenated
     /// key must lie within its own range. Linux 5.6 and later.
@@ -140,7 +138,7 @@ impl NftObject for Map {
             MapTarget::Nothing => (0, None, None),
             MapTarget::Counted { size } => (0, None, size),
             MapTarget::Limited { size } => (0, None, Some(size)),
-            MapTarget::Dynamic { size, .. } => (FLAGS_LEARNED, None, Some(size)),
+            MapTarget::Dynamic { size } => (FLAGS_LEARNED, None, Some(size)),
             MapTarget::RangeEnd => (FLAG_INTERVAL, None, None),
             MapTarget::Value { kind, len } => (FLAG_MAP, Some((kind.0, len)), None),
             MapTarget::Learned { kind, len, size } => {
@@ -171,10 +169,7 @@ impl NftObject for Map {
         }
         // Transaction-local set id. The kernel requires one, although rules refer to the map by name.
         attrs.u32(10, 1);
-        if matches!(
-            self.target,
-            MapTarget::Counted { .. } | MapTarget::Dynamic { counted: true, .. }
-        ) {
+        if matches!(self.target, MapTarget::Counted { .. }) {
             Expr::Counter(Counter::default()).write_as(SET_EXPR, attrs);
         }
     }
@@ -202,11 +197,10 @@ impl NftObject for Map {
             }
         }
         let target = match (flags & FLAG_MAP, data_type) {
+            (0, _) if counted => MapTarget::Counted { size },
             (0, _) if flags == flags & FLAG_CONCAT | FLAGS_LEARNED => MapTarget::Dynamic {
                 size: size.unwrap_or(0),
-                counted,
             },
-            (0, _) if counted => MapTarget::Counted { size },
             (0, _) if flags & FLAG_INTERVAL != 0 => MapTarget::RangeEnd,
             (0, _) if object_type == TYPE_TIMEOUT => MapTarget::Timeout,
             (0, _) => size.map_or(MapTarget::Nothing, |size| MapTarget::Limited { size }),

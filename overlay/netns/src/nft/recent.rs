@@ -20,10 +20,7 @@ const SIZE: u32 = 8192;
 
 /// Returns the set, for destinations of one IP version.
 pub fn set(table: &str, family: Family) -> Map {
-    let target = MapTarget::Dynamic {
-        size: SIZE,
-        counted: false,
-    };
+    let target = MapTarget::Dynamic { size: SIZE };
     Map::new(table, SET, &[KeyType::address(family)], target)
 }
 
@@ -33,6 +30,7 @@ pub fn record(family: Family) -> [Expr; 2] {
         set: SET.to_owned(),
         register: Register::R1,
         timeout_ms: Some(LIFETIME.as_secs() * 1000),
+        is_counted: false,
     };
     [Register::R1.destination_address(family), insert]
 }

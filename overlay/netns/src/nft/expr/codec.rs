@@ -22,6 +22,8 @@ const VERDICT_JUMP: i32 = -3;
 const VERDICT_GOTO: i32 = -4;
 /// `NFT_RETURN`.
 const VERDICT_RETURN: i32 = -5;
+/// `NFTA_DYNSET_EXPR`.
+const DYNSET_EXPR: u16 = 7;
 /// `NFT_LOOKUP_F_INV`.
 const LOOKUP_INVERTED: u32 = 1;
 /// `NFT_REG_VERDICT`.
@@ -273,8 +275,12 @@ impl Expr {
                 set,
                 register,
                 timeout_ms,
+                is_counted,
             } => {
                 data.string(1, set);
+                if *is_counted {
+                    Self::Counter(Counter::default()).write_as(DYNSET_EXPR, data);
+                }
                 data.u32(3, LearnOp::ADD.0);
                 data.u32(4, register.0);
                 if let Some(timeout_ms) = timeout_ms {
@@ -425,10 +431,8 @@ impl Expr {
                 value: data.value(3)?,
             },
             "lookup" => Self::read_lookup(data)?,
-            // With a nested expression or flags, `dynset` has another meaning.
-            "dynset" if data.get(7)?.is_none() && data.u32_or_zero(9)? == 0 => {
-                Self::read_dynset(name, data)?
-            }
+            // With flags, `dynset` has another meaning.
+            "dynset" if data.u32_or_zero(9)? == 0 => Self::read_dynset(name, data)?,
             "counter" => Self::Counter(Counter {
                 bytes: data.u64(1)?,
                 packets: data.u64(2)?,
@@ -536,8 +540,14 @@ impl Expr {
         let (op, register) = (LearnOp(data.u32(3)?), Register(data.u32(4)?));
         let set = data.get(1)?.ok_or(Malformed)?.string();
         let timeout_ms = data.get(6)?.map_or(Ok(0), |attr| attr.u64())?;
+        let is_counted = match data.get(DYNSET_EXPR)?.map(Self::read).transpose()? {
+            None => false,
+            Some(Self::Counter(_)) => true,
+            // Such as a rate limit for each element.
+            Some(_) => return Ok(Self::Other(name)),
+        };
         Ok(match data.register(5)? {
-            Some(value) => Self::Learn {
+            Some(value) if !is_counted => Self::Learn {
                 op,
                 map: set,
                 register,
@@ -548,8 +558,9 @@ impl Expr {
                 set,
                 register,
                 timeout_ms: (timeout_ms > 0).then_some(timeout_ms),
+                is_counted,
             },
-            None => Self::Other(name),
+            _ => Self::Other(name),
         })
     }
 
