@@ -474,6 +474,23 @@ mod claims {
     }
 }
 
+/// Ubuntu's AppArmor lets a user create the namespace, and then denies the map of IDs. A read-only /proc does so too.
+#[test]
+fn denied_user_namespace_names_its_settings() {
+    let script = r#"mount -o remount,bind,ro /proc && exec setpriv --bounding-set=-sys_admin "$0" lab up --name "$1" --hosts 1"#;
+    let output = Command::new("unshare")
+        .args(["--map-root-user", "--mount", "sh", "-c", script])
+        .arg(weft())
+        .arg(format!("denied-{}", std::process::id()))
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        said.contains("apparmor_restrict_unprivileged_userns") && said.contains("setgroups"),
+        "{said}"
+    );
+}
+
 #[test]
 fn all_of_it_holds_for_an_ordinary_user_too() {
     common::again_as_an_ordinary_user();

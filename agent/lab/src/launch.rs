@@ -75,14 +75,17 @@ fn unshare_all() -> anyhow::Result<()> {
             other => return other.context("cannot create namespaces"),
         }
     }
-    unshare(flags | CloneFlags::CLONE_NEWUSER).context(
-        "cannot create a user namespace (check the sysctls user.max_user_namespaces, \
-         kernel.unprivileged_userns_clone and kernel.apparmor_restrict_unprivileged_userns, \
-         or run as root)",
-    )?;
-    // A process may map its own ID after it has given up setgroups(2) (user_namespaces(7)).
-    fs::write("/proc/self/setgroups", "deny").context("cannot disable setgroups")?;
-    fs::write("/proc/self/uid_map", format!("0 {uid} 1")).context("cannot map the user")?;
-    fs::write("/proc/self/gid_map", format!("0 {gid} 1")).context("cannot map the group")?;
-    Ok(())
+    let enter = || {
+        unshare(flags | CloneFlags::CLONE_NEWUSER)?;
+        // A process may map its own ID after it has given up setgroups(2) (user_namespaces(7)).
+        fs::write("/proc/self/setgroups", "deny").context("cannot disable setgroups")?;
+        fs::write("/proc/self/uid_map", format!("0 {uid} 1")).context("cannot map the user")?;
+        fs::write("/proc/self/gid_map", format!("0 {gid} 1")).context("cannot map the group")
+    };
+    // Ubuntu's AppArmor permits the first step, and denies the later ones.
+    enter().context(
+        "cannot create a user namespace (run the command with sudo, or check the sysctls \
+         kernel.apparmor_restrict_unprivileged_userns on Ubuntu, kernel.unprivileged_userns_clone and \
+         user.max_user_namespaces)",
+    )
 }
