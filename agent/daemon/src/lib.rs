@@ -67,6 +67,7 @@ use weft_host::config::Config;
 use weft_host::facts::features;
 use weft_host::files::{COMMIT_FILE, SEGMENTS, VIEW_FILE};
 use weft_model::codec;
+use weft_netns::KernelVersion;
 use weft_node::backend_health::Health;
 use weft_node::dataplane::Dataplane;
 use weft_node::dataplane::docker_sockets::DockerSockets;
@@ -100,6 +101,7 @@ const THREAD_NAME: &str = "weft";
 /// Runs the agent until a termination signal, or until one of its tasks fails. Namespaces, tunnels and
 /// containers remain unchanged.
 pub fn run(config: Config) -> Result<(), anyhow::Error> {
+    KernelVersion::running().check()?;
     if let Some(protocol) = config.protocol {
         codec::speak_at_most(protocol);
     }

@@ -31,7 +31,7 @@ pub(super) async fn finished(
     mut kernel: watch::Receiver<Arc<KernelState>>,
 ) -> Result<(), anyhow::Error> {
     let started = Instant::now();
-    let limit = TIMEOUT.saturating_add(weft_docker::longest_grace(config).await);
+    let limit = TIMEOUT.saturating_add(weft_docker::longest_grace(config).await?);
     while kernel.changed().await.is_ok() {
         let left = leftovers(config).await?;
         if left.is_empty() {
@@ -71,10 +71,10 @@ async fn leftovers(config: &Config) -> Result<Vec<String>, anyhow::Error> {
     let running = container::running(&config.run_dir)?;
     left.extend((running > 0).then(|| format!("{running} containers of `weft run`")));
     if config.docker.enabled {
-        let tasks = weft_docker::task_containers(config).await.into_iter();
+        let tasks = weft_docker::task_containers(config).await?.into_iter();
         left.extend(tasks.map(|name| format!("Docker's container {name}")));
     }
-    let networks = weft_docker::unused_networks(config).await.into_iter();
+    let networks = weft_docker::unused_networks(config).await?.into_iter();
     left.extend(networks.map(|name| format!("Docker's network {name}")));
     Ok(left)
 }

@@ -61,7 +61,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use weft_api::plugin::{DockerReport, PluginBackend};
 use weft_api::socket::{ApiSocket, SocketError};
-use weft_engine::{Engine, OWNER, REQUESTS, TIMEOUT};
+use weft_engine::{Engine, EngineError, OWNER, REQUESTS, TIMEOUT};
 use weft_host::config::Config;
 use weft_host::files::DOCKER_NAMESPACES;
 
@@ -118,70 +118,92 @@ pub fn start(
     }))
 }
 
-/// Returns the names of weft's networks in Docker that no container uses; none if Docker is not running.
-pub async fn unused_networks(config: &Config) -> Vec<String> {
-    let used = networks(config).await.into_iter();
+/// Returns the names of weft's networks in Docker that no container uses.
+///
+/// # Errors
+/// If Docker runs, but gives no answer. A stopped Docker has nothing.
+pub async fn unused_networks(config: &Config) -> Result<Vec<String>, EngineError> {
+    let used = networks(config).await?.into_iter();
     let unused = used.filter(|(_, users)| users.is_empty());
-    unused.map(|(network, _)| network).collect()
+    Ok(unused.map(|(network, _)| network).collect())
 }
 
-/// Returns the names of running and stopped containers that use weft's networks or its Docker socket; none if Docker
-/// is not running.
-pub async fn users(config: &Config) -> BTreeSet<String> {
+/// Returns the names of running and stopped containers that use weft's networks or its Docker socket.
+///
+/// # Errors
+/// As for [`unused_networks`].
+pub async fn users(config: &Config) -> Result<BTreeSet<String>, EngineError> {
     let engine = Engine::new(config.docker.socket.clone());
-    let clients = engine.binding(&config.served_sockets()).await;
-    let clients = clients.into_iter().flatten().map(|it| it.name().to_owned());
-    let used = networks(config).await.into_iter();
-    used.flat_map(|(_, users)| users).chain(clients).collect()
+    let clients = unless_stopped(engine.binding(&config.served_sockets()).await)?;
+    let clients = clients.iter().map(|client| client.name().to_owned());
+    let used = networks(config).await?.into_iter();
+    Ok(used.flat_map(|(_, users)| users).chain(clients).collect())
 }
 
-/// Returns the names of the containers of this agent's tasks; none if Docker is not running.
-pub async fn task_containers(config: &Config) -> BTreeSet<String> {
+/// Returns the names of the containers of this agent's tasks.
+///
+/// # Errors
+/// As for [`unused_networks`].
+pub async fn task_containers(config: &Config) -> Result<BTreeSet<String>, EngineError> {
     let engine = Engine::new(config.docker.socket.clone());
     let owner = format!("{OWNER}={}", config.run_dir.display());
-    let found = engine.containers("label", &owner, TIMEOUT).await;
-    let names = found.into_iter().flatten().flat_map(|task| {
+    let found = unless_stopped(engine.containers("label", &owner, TIMEOUT).await)?;
+    let names = found.into_iter().flat_map(|task| {
         task.names
             .into_iter()
             .filter(move |name| task_of(&config.run_dir, name, &task.labels).is_some())
     });
-    names
+    Ok(names
         .map(|name| name.trim_start_matches('/').to_owned())
-        .collect()
+        .collect())
 }
 
 /// Returns the longest time that a container of this agent's tasks may take to stop.
-pub async fn longest_grace(config: &Config) -> Duration {
-    let (engine, names) = (
-        Engine::new(config.docker.socket.clone()),
-        task_containers(config).await,
-    );
+///
+/// # Errors
+/// As for [`unused_networks`].
+pub async fn longest_grace(config: &Config) -> Result<Duration, EngineError> {
+    let engine = Engine::new(config.docker.socket.clone());
+    let names = task_containers(config).await?;
     let inspections = Vec::from_iter(names.iter().map(|name| engine.container(name)));
-    let found: Vec<_> = stream::iter(inspections)
-        .buffer_unordered(REQUESTS)
-        .collect()
-        .await;
-    let running = found.iter().flatten().filter(|it| it.is_started());
-    let longest = running
-        .map(|it| it.config.stop_timeout.unsigned_abs())
-        .max();
-    Duration::from_secs(longest.unwrap_or_default())
+    let mut found = stream::iter(inspections).buffer_unordered(REQUESTS);
+    let mut longest = 0;
+    while let Some(container) = found.next().await {
+        match container {
+            Ok(container) if container.is_started() => {
+                longest = longest.max(container.config.stop_timeout.unsigned_abs());
+            }
+            Ok(_) | Err(EngineError::NotFound(_) | EngineError::Unreachable(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Duration::from_secs(longest))
 }
 
 /// Returns weft's networks in Docker with the names of their containers.
-async fn networks(config: &Config) -> Vec<(String, Vec<String>)> {
+async fn networks(config: &Config) -> Result<Vec<(String, Vec<String>)>, EngineError> {
     let engine = Engine::new(config.docker.socket.clone());
     let mut found = Vec::new();
-    for network in engine.networks().await.unwrap_or_default() {
-        if config.docker.enabled && network.driver == DRIVER {
-            let users = engine.containers("network", &network.id, TIMEOUT).await;
-            let users = users.unwrap_or_default().into_iter();
-            let names = users.flat_map(|user| user.names);
+    if !config.docker.enabled {
+        return Ok(found);
+    }
+    for network in unless_stopped(engine.networks().await)? {
+        if network.driver == DRIVER {
+            let users = unless_stopped(engine.containers("network", &network.id, TIMEOUT).await)?;
+            let names = users.into_iter().flat_map(|user| user.names);
             let names = names.map(|name| name.trim_start_matches('/').to_owned());
             found.push((network.name, names.collect()));
         }
     }
-    found
+    Ok(found)
+}
+
+/// Takes a Docker that is not running for one without objects.
+fn unless_stopped<T>(answer: Result<Vec<T>, EngineError>) -> Result<Vec<T>, EngineError> {
+    match answer {
+        Err(EngineError::Unreachable(_)) => Ok(Vec::new()),
+        answer => answer,
+    }
 }
 
 fn listen(path: &Path) -> Result<(ApiSocket, UnixListener), SocketError> {

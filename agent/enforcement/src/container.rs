@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::Result;
 use tracing::debug;
@@ -25,22 +24,53 @@ pub(crate) fn identity(row: &Endpoint) -> Option<NamespaceIdentity> {
     })
 }
 
-/// Opens the namespace of an endpoint; `None` if its container has ended or [is unreadable](is_unreadable).
-pub(crate) fn open(row: &Endpoint) -> Option<Netns> {
-    let wanted = identity(row)?;
-    let netns = Netns::open(Path::new(&row.attachment.path)).ok()?;
-    (netns.identity() == wanted).then_some(netns)
+/// What an attempt to open a container's network namespace has found.
+pub(crate) enum Namespace {
+    Open(Netns),
+    Ended,
+    /// The container may still run.
+    Unreadable,
 }
 
-/// Whether a container that [does not open](open) still runs.
-pub(crate) fn is_unreadable(container: &GuardedContainer) -> bool {
-    let is_refused = |row: &Arc<Endpoint>| match Netns::open(Path::new(&row.attachment.path)) {
-        Err(NetnsError::Open { source, .. }) => source.kind() != ErrorKind::NotFound,
-        _ => false,
-    };
-    let mut described = container.docker.iter();
-    described.any(|docker| docker.namespace == ContainerNamespace::Unreadable)
-        || container.rows().any(is_refused)
+impl Namespace {
+    pub(crate) fn of_endpoint(row: &Endpoint) -> Self {
+        let Some(wanted) = identity(row) else {
+            return Self::Ended;
+        };
+        match Netns::open(Path::new(&row.attachment.path)) {
+            Ok(netns) if netns.identity() == wanted => Self::Open(netns),
+            Err(NetnsError::Open { source, .. }) if source.kind() != ErrorKind::NotFound => {
+                Self::Unreadable
+            }
+            _ => Self::Ended,
+        }
+    }
+
+    pub(crate) fn of_container(container: &GuardedContainer) -> Self {
+        let mut described = container.docker.iter();
+        let mut is_unreadable =
+            described.any(|docker| docker.namespace == ContainerNamespace::Unreadable);
+        for row in container.rows() {
+            match Self::of_endpoint(row) {
+                Self::Ended => {}
+                Self::Unreadable => is_unreadable = true,
+                open @ Self::Open(_) => return open,
+            }
+        }
+        if is_unreadable {
+            Self::Unreadable
+        } else {
+            Self::Ended
+        }
+    }
+}
+
+/// Opens the namespace of an endpoint, for work that the rules do not depend on.
+pub(crate) fn open(row: &Endpoint) -> Option<Netns> {
+    match Namespace::of_endpoint(row) {
+        Namespace::Open(netns) => Some(netns),
+        Namespace::Ended | Namespace::Unreadable => None,
+    }
 }
 
 /// A connection as it appears outside its container.

@@ -11,6 +11,7 @@ use weft_policy::sandbox::SandboxPolicy;
 use weft_policy::survey::{ContainerLink, ContainerSurvey, NO_NETWORK, NodeSurvey};
 use weft_policy::{End, Outcome, PolicySet, Port, gaps};
 
+use crate::container::Namespace;
 use crate::gateway::machine::GatewayMachine;
 use crate::gateway::{connections, neighbours, observe};
 use crate::links::HostLinks;
@@ -32,10 +33,10 @@ impl Enforcer {
     pub fn survey(&self, view: &View, node: NodeId) -> Result<NodeSurvey> {
         let policy = self.local_policy(view, &PolicySet::default(), node);
         let host = HostLinks::read(&policy.named_bridges)?;
-        // A container may end meanwhile.
-        let survey = describe(&policy, |guarded| {
-            let links = host.examine(guarded).ok().flatten();
-            links.or_else(|| (!container::is_unreadable(guarded)).then(Vec::new))
+        let survey = describe(&policy, |guarded| match Namespace::of_container(guarded) {
+            Namespace::Open(netns) => host.examine(guarded, &netns).ok(),
+            Namespace::Ended => Some(Vec::new()),
+            Namespace::Unreadable => None,
         });
         Ok(NodeSurvey {
             addresses: host.addresses.into_iter().collect(),

@@ -26,7 +26,7 @@ use weft_policy::table::host::inet_table;
 use self::machine::{GatewayMachine, GatewayPlan, leg_port};
 use self::neighbours::Adopted;
 use self::table::HostTable;
-use crate::container;
+use crate::container::Namespace;
 use crate::denials::{DenialLedger, RecordReader, Sighting};
 use crate::links::HostLinks;
 use crate::report::PolicyReport;
@@ -275,9 +275,12 @@ pub(crate) fn observe(
         ..HostLinks::read(&policy.named_bridges)?
     };
     for guarded in machine.handle_policy(policy, &host, verify, Instant::now()) {
-        match host.examine(guarded)? {
-            None if container::is_unreadable(guarded) => machine.handle_unreadable(guarded),
-            links => machine.handle_links(guarded, links, &host),
+        match Namespace::of_container(guarded) {
+            Namespace::Open(netns) => {
+                machine.handle_links(guarded, Some(host.examine(guarded, &netns)?), &host)
+            }
+            Namespace::Ended => machine.handle_links(guarded, None, &host),
+            Namespace::Unreadable => machine.handle_unreadable(guarded),
         }
     }
     Ok(host)

@@ -56,6 +56,7 @@ pub use self::plane::PolicyPlane;
 pub use self::report::PolicyReport;
 use self::sandbox::SandboxEnforcer;
 use self::tracking::Tracking;
+pub use self::tracking::{LOAD_BRIDGE_NETFILTER, tracks_bridges};
 
 /// Interval between readings of the kernel's records while nothing asks for them.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);

@@ -16,8 +16,6 @@ use weft_overlay::names::{DOCKER_GATEWAY, is_docker_bridge};
 use weft_policy::gateway::GuardedContainer;
 use weft_policy::survey::{ContainerLink, LinkKind};
 
-use crate::container;
-
 /// Addresses for documentation (RFC 5737, RFC 9637), to which only a default route leads.
 const FAR_AWAY: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 255)),
@@ -99,12 +97,13 @@ impl HostLinks {
         Ok(host)
     }
 
-    /// Returns the interfaces of a container; `None` unless its namespace opens.
-    pub(crate) fn examine(&self, guarded: &GuardedContainer) -> Result<Option<Vec<ContainerLink>>> {
-        let Some(netns) = guarded.rows().find_map(|row| container::open(row)) else {
-            return Ok(None);
-        };
-        let mut rtnl = Rtnl::open(&netns).map_err(Error::msg)?;
+    /// Returns the interfaces in a container's namespace.
+    pub(crate) fn examine(
+        &self,
+        guarded: &GuardedContainer,
+        netns: &Netns,
+    ) -> Result<Vec<ContainerLink>> {
+        let mut rtnl = Rtnl::open(netns).map_err(Error::msg)?;
         let (links, all) = (rtnl.links(&[], LinkView::new)?, rtnl.interface_addresses()?);
         let sources = netns.visit(|| FAR_AWAY.map(source_towards))?;
         let mut found = Vec::new();
@@ -147,7 +146,7 @@ impl HostLinks {
                 egress,
             });
         }
-        Ok(Some(found))
+        Ok(found)
     }
 }
 

@@ -40,6 +40,20 @@ const SYSCTLS: [(&str, &str); 9] = [
 /// Exists while `br_netfilter` is loaded.
 const BRIDGE_NETFILTER: &str = "bridge/bridge-nf-call-iptables";
 
+/// The remedy for a kernel without `nf_conntrack_bridge`, such as that of Raspberry Pi OS.
+pub const LOAD_BRIDGE_NETFILTER: &str =
+    "run 'modprobe br_netfilter && echo br_netfilter >/etc/modules-load.d/br_netfilter.conf'";
+
+/// Returns whether this kernel tracks connections on bridges, which policies need.
+///
+/// # Errors
+/// Without root's privileges.
+pub fn tracks_bridges() -> Result<bool> {
+    let mut tracking = Tracking::default();
+    tracking.source()?;
+    tracking.works(&Netns::current()?)
+}
+
 /// This kernel's source of connection state.
 #[derive(Debug, Default)]
 pub(crate) struct Tracking(Option<StateSource>);
@@ -79,18 +93,20 @@ impl Tracking {
         Ok(ops + call_netfilter(rtnl, true)?)
     }
 
+    fn works(&self, netns: &Netns) -> Result<bool> {
+        Ok(self.0 == Some(StateSource::Bridge) || netns.sysctl(BRIDGE_NETFILTER)?.is_some())
+    }
+
     /// Fails if no frame gets a connection state. weft never loads `br_netfilter`, because that changes all bridges of the
     /// host.
     pub(crate) fn check(&mut self, netns: &Netns) -> Result<()> {
-        let works =
-            self.0 == Some(StateSource::Bridge) || netns.sysctl(BRIDGE_NETFILTER)?.is_some();
+        let works = self.works(netns)?;
         if !works {
             self.0 = None;
         }
         ensure!(
             works,
-            "this kernel tracks no connections on bridges, so the endpoint is closed; install the module \
-             nf_conntrack_bridge, or load br_netfilter"
+            "this kernel tracks no connections on bridges, so the endpoint is closed; {LOAD_BRIDGE_NETFILTER}"
         );
         Ok(())
     }

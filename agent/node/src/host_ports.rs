@@ -3,8 +3,8 @@
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader};
+use std::fs;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -14,8 +14,6 @@ use weft_netns::{Sysctls, listeners};
 
 pub use report::{keep_reporting, report};
 
-/// Maximum number of lines read from one table.
-const MAX_LINES: usize = 100_000;
 /// Maximum number of ports or port ranges in one warning.
 const MAX_NAMED: usize = 8;
 /// Uptime below which the host may still be starting programs.
@@ -35,8 +33,11 @@ pub struct HostPorts {
 }
 
 impl HostPorts {
-    /// Reads the ports of the agent's network namespace. Omits data that cannot be read.
-    pub fn read() -> Self {
+    /// Reads the ports of the agent's network namespace.
+    ///
+    /// # Errors
+    /// If the kernel does not list its sockets.
+    pub fn read() -> io::Result<Self> {
         let mut sysctls = Sysctls::default();
         let mut setting = |name: &str| sysctls.read(name).ok().flatten();
         let mut ports = Self {
@@ -49,45 +50,17 @@ impl HostPorts {
                 .and_then(|text| uptime(&text)),
             ..Self::default()
         };
-        for (protocol, tables) in [
-            (Protocol::Tcp, ["tcp", "tcp6"]),
-            (Protocol::Udp, ["udp", "udp6"]),
-        ] {
-            if let Ok(found) = listeners::listeners(ip_protocol(protocol)) {
-                let found = found.into_iter().map(|listener| {
-                    let (at, port) = (
-                        listener.address.ip().to_canonical(),
-                        listener.address.port(),
-                    );
-                    ((protocol, port, at), listener.inode.into())
-                });
-                ports.listening.extend(found);
-                continue;
-            }
-            // For kernels without `sock_diag`, which may be a module.
-            for table in tables {
-                if let Ok(file) = File::open(format!("/proc/net/{table}")) {
-                    let _ = ports.add(protocol, BufReader::new(file));
-                }
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            for socket in listeners::listeners(ip_protocol(protocol))? {
+                let place = (
+                    protocol,
+                    socket.address.port(),
+                    socket.address.ip().to_canonical(),
+                );
+                ports.listening.insert(place, socket.inode.into());
             }
         }
-        ports
-    }
-
-    /// Adds the listeners in `/proc/net/tcp` or a similar file (proc_net_tcp.txt in the kernel
-    /// documentation).
-    fn add(&mut self, protocol: Protocol, table: impl BufRead) -> io::Result<()> {
-        for line in table.lines().skip(1).take(MAX_LINES) {
-            match listeners::parse_table_line(ip_protocol(protocol), &line?) {
-                Some((address, port, inode)) => {
-                    self.listening.insert((protocol, port, address), inode);
-                }
-                // Listeners come first in the file, and many connections may follow.
-                None if protocol == Protocol::Tcp => break,
-                None => {}
-            }
-        }
-        Ok(())
+        Ok(ports)
     }
 
     /// Returns the addresses on which programs listen; `None` stands for all addresses. UDP sockets on

@@ -188,9 +188,10 @@ impl PortObstacleTask {
             self.next_firewall_check = now + CHECK_INTERVAL;
             self.read_firewall(member.node).await;
         }
-        // Fails only after a panic in the task.
-        let ports = tokio::task::spawn_blocking(HostPorts::read).await;
-        let ports = ports.unwrap_or_default();
+        // The notices stay as they are until the next check.
+        let Ok(Ok(ports)) = tokio::task::spawn_blocking(HostPorts::read).await else {
+            return;
+        };
         let told = self.control.with_view(|view| {
             let row = view.nodes.get(&member.node)?;
             let mut notices = notices(view, row, (&ports, &self.left), &self.firewall);

@@ -208,11 +208,6 @@ impl XfrmMessage {
         message
     }
 
-    /// Requests all states or policies.
-    pub(super) fn dump(kind: u16) -> Self {
-        Self::new(kind)
-    }
-
     fn selector(&mut self, selector: &Selector) {
         self.address(selector.to.0);
         self.address(selector.from.0);

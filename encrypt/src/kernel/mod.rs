@@ -58,9 +58,9 @@ use translation::Translation;
 use watch::Watch;
 
 pub use ledger::FILE as LEDGER_FILE;
-pub use link::XfrmError;
 pub use probe::{ProbeError, probe};
 pub use steered::HandedOverSteering;
+use weft_netns::netlink::NetlinkError;
 
 /// Request ID that marks our states and templates; its digits are ASCII "wfes".
 const REQID: u32 = 0x7766_6573;
@@ -94,7 +94,7 @@ pub enum KernelError {
         /// The attempted operation.
         operation: &'static str,
         /// The kernel's error.
-        source: XfrmError,
+        source: NetlinkError,
     },
     /// The address belongs to no peer of the specification.
     #[error("{0} is not a configured peer")]
@@ -116,7 +116,7 @@ pub enum KernelError {
     },
 }
 
-fn refused(operation: &'static str) -> impl Fn(XfrmError) -> KernelError {
+fn refused(operation: &'static str) -> impl Fn(NetlinkError) -> KernelError {
     move |source| KernelError::Refused { operation, source }
 }
 

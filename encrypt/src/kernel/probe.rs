@@ -6,10 +6,11 @@ use libc::{EEXIST, ENOENT, ENOSYS, EPERM, EPROTONOSUPPORT, ESRCH};
 use weft_netns::Netns;
 
 use super::REQID;
-use super::link::{XfrmError, XfrmSocket};
+use super::link::XfrmSocket;
 use super::message::{ALGORITHM, XfrmMessage, XfrmState, kind};
 use crate::datapath::ESP_PORT;
 use crate::keys::{KEY, SALT, SaKey};
+use weft_netns::netlink::NetlinkError;
 
 /// Feature that the kernel lacks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,17 +27,17 @@ pub enum ProbeError {
         /// Kernel option and module to enable.
         module: &'static str,
         /// The kernel's error.
-        source: XfrmError,
+        source: NetlinkError,
     },
     /// The algorithm.
     #[error("the kernel has no {ALGORITHM} (CONFIG_CRYPTO_GCM, CONFIG_CRYPTO_SEQIV): {0}")]
-    Algorithm(XfrmError),
+    Algorithm(NetlinkError),
     /// CAP_NET_ADMIN.
     #[error("the kernel's ESP needs CAP_NET_ADMIN in the network namespace: {0}")]
-    NotPermitted(XfrmError),
+    NotPermitted(NetlinkError),
     /// Any other error.
     #[error("the kernel refused a test association: {0}")]
-    Other(XfrmError),
+    Other(NetlinkError),
 }
 
 /// Adds and deletes an SA with the data path's parameters, in this thread's network namespace. It connects
@@ -75,7 +76,7 @@ pub fn probe(local: IpAddr) -> Result<(), ProbeError> {
     deleted.map_err(ProbeError::Other)
 }
 
-fn lacking(local: IpAddr, source: XfrmError) -> ProbeError {
+fn lacking(local: IpAddr, source: NetlinkError) -> ProbeError {
     let (family, module) = match local {
         IpAddr::V4(_) => ("IPv4", "CONFIG_INET_ESP, module esp4"),
         IpAddr::V6(_) => ("IPv6", "CONFIG_INET6_ESP, module esp6"),

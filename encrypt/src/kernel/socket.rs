@@ -15,21 +15,16 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::LazyLock;
 
 use socket2::{Domain, Protocol, Socket, Type};
-use weft_netns::Netns;
+use weft_netns::{KernelVersion, Netns};
 
 use crate::sys;
 
 /// Whether the running kernel's offload works.
-static HAS_OFFLOAD: LazyLock<bool> = LazyLock::new(|| {
-    std::fs::read_to_string("/proc/sys/kernel/osrelease").is_ok_and(|release| has_offload(&release))
-});
+static HAS_OFFLOAD: LazyLock<bool> = LazyLock::new(|| has_offload(KernelVersion::running()));
 
 /// Whether a release has "xfrm: Fix UDP GRO handling for some corner cases" and its correction, "xfrm: Set
 /// transport header to fix UDP GRO handling". Distributions' own backports cannot be recognised.
-fn has_offload(release: &str) -> bool {
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit());
-    let mut next = || numbers.next().and_then(|number| number.parse().ok());
-    let version: [u32; 3] = std::array::from_fn(|_| next().unwrap_or(0));
+fn has_offload(KernelVersion(version): KernelVersion) -> bool {
     version >= [6, 16, 0] || ([6, 12, 41]..[6, 13, 0]).contains(&version)
 }
 
@@ -97,7 +92,7 @@ mod tests {
     #[test]
     fn offload_needs_both_fixes() {
         for release in ["6.12.41+deb13-amd64", "6.12.122", "6.16.0", "7.0\n"] {
-            assert!(has_offload(release), "{release}");
+            assert!(has_offload(KernelVersion::parse(release)), "{release}");
         }
         for release in [
             "5.14.0-570.el9.x86_64",
@@ -108,7 +103,7 @@ mod tests {
             "6.14.0-41-generic",
             "",
         ] {
-            assert!(!has_offload(release), "{release}");
+            assert!(!has_offload(KernelVersion::parse(release)), "{release}");
         }
     }
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST};
+use libc::NETLINK_SOCK_DIAG;
+use netlink_packet_core::NLM_F_ACK;
 use netlink_packet_sock_diag::constants::{IPPROTO_TCP, TCP_ESTABLISHED};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
 
-use crate::listeners::{dump, exchange};
+use crate::listeners::{dump, encode};
+use crate::netlink::Netlink;
 
 /// Type of the request that aborts a socket (linux/sock_diag.h).
 const SOCK_DESTROY: u16 = 21;
@@ -91,5 +93,7 @@ pub fn destroy(connection: &TcpConnection) -> io::Result<()> {
         states: StateFlags::all(),
         socket_id: connection.id.clone(),
     };
-    exchange(request, Some(SOCK_DESTROY), NLM_F_REQUEST | NLM_F_ACK).map(drop)
+    let mut request = encode(SOCK_DESTROY, NLM_F_ACK, request);
+    Netlink::open(NETLINK_SOCK_DIAG)?.exchange(&mut request, |_| Ok(()))?;
+    Ok(())
 }

@@ -14,6 +14,7 @@
 //! - `half_open` builds TCP connection attempts that test a port without reaching the program behind it.
 //! - `listeners` lists listening sockets.
 //! - `namespace` creates, opens and identifies network namespaces.
+//! - `netlink` is the blocking client that all netlink families share.
 //! - `nfnetlink` implements the netlink protocol of netfilter.
 //! - `nft` is the nftables client (ADR 0009).
 //! - `objects` represents addresses, routes, rules and table entries as plain values.
@@ -21,6 +22,7 @@
 //! - `rtnl` is a blocking rtnetlink socket.
 //! - `sockets` opens sockets inside a namespace.
 //! - `sysctl` reads and writes the settings below `/proc/sys/net`.
+//! - `version` reads the version of the kernel.
 
 mod background;
 pub mod challenge;
@@ -31,6 +33,7 @@ mod family;
 pub mod half_open;
 pub mod listeners;
 mod namespace;
+pub mod netlink;
 mod nfnetlink;
 pub mod nft;
 pub mod objects;
@@ -38,6 +41,7 @@ mod packet;
 pub mod rtnl;
 mod sockets;
 mod sysctl;
+mod version;
 
 pub use background::close_later;
 pub use family::{Family, from_octets, octets};
@@ -47,6 +51,7 @@ pub use namespace::{
 };
 pub use packet::{FrameReceiver, FrameSender, ReceivedFrame};
 pub use sysctl::{Sysctls, sysctls};
+pub use version::{KernelVersion, OldKernel};
 
 /// Maximum length of an interface name in bytes (`IFNAMSIZ` without the terminating zero).
 pub const IFNAME_MAX: usize = libc::IFNAMSIZ - 1;

@@ -4,15 +4,13 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
-use libc::{NETLINK_ROUTE, NETLINK_XFRM, NLMSG_DONE, NLMSG_ERROR};
-use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NlasIterator};
-use netlink_sys::{AsyncSocket as _, AsyncSocketExt as _, Socket, SocketAddr, TokioSocket};
+use libc::{NETLINK_ROUTE, NETLINK_XFRM};
+use netlink_packet_core::{NLM_F_DUMP, NlasIterator};
+use netlink_sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 use weft_netns::Netns;
+use weft_netns::netlink::{Netlink, Request};
 
 use super::route::Path;
-
-const HEADER: usize = 16;
-const DATAGRAM_MAX: usize = 64 << 10;
 
 /// `TC_H_MAKE(TC_H_CLSACT, TC_H_MIN_INGRESS)`, which the older discipline `ingress` accepts too.
 const INGRESS: u32 = 0xffff_fff2;
@@ -91,67 +89,23 @@ impl IpsecPolicy {
 
 /// Returns the policies for tunnels on this port, in the calling thread's namespace.
 pub(super) fn ipsec_policies(port: u16) -> io::Result<Vec<IpsecPolicy>> {
-    let socket = match Socket::new(NETLINK_XFRM) {
+    let mut socket = match Netlink::open(NETLINK_XFRM) {
         Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => return Ok(Vec::new()),
         socket => socket?,
     };
-    let mut policies = Vec::new();
-    dump(&socket, (XFRM_MSG_GETPOLICY, &[]), |body| {
-        policies.extend(IpsecPolicy::parse(body, port));
-    })?;
-    Ok(policies)
+    let request = Request::new(XFRM_MSG_GETPOLICY, NLM_F_DUMP, &[]);
+    Ok(socket.dump(request, |object| {
+        Ok(IpsecPolicy::parse(object.payload(), port))
+    })?)
 }
 
 /// Returns whether an interface of the calling thread's namespace has a filter at its ingress.
 pub(super) fn has_ingress_filter(index: u32) -> io::Result<bool> {
-    // `struct tcmsg`
-    let request = [0, index, 0, INGRESS, 0].map(u32::to_ne_bytes).concat();
-    let (socket, mut is_found) = (Socket::new(NETLINK_ROUTE)?, false);
-    dump(&socket, (libc::RTM_GETTFILTER, &request), |_| {
-        is_found = true
-    })?;
-    Ok(is_found)
-}
-
-/// Passes the body of each object to `take`. The library cannot parse all kinds of filters.
-fn dump(
-    socket: &Socket,
-    (kind, body): (u16, &[u8]),
-    mut take: impl FnMut(&[u8]),
-) -> io::Result<()> {
-    let length = (HEADER + body.len()) as u32;
-    let flags = NLM_F_REQUEST | NLM_F_DUMP;
-    let header = [
-        &length.to_ne_bytes()[..],
-        &kind.to_ne_bytes(),
-        &flags.to_ne_bytes(),
-        &[0; 8],
-    ];
-    socket.send_to(
-        &[&header.concat(), body].concat(),
-        &SocketAddr::new(0, 0),
-        0,
-    )?;
-    let mut buffer = vec![0; DATAGRAM_MAX];
-    loop {
-        let length = socket.recv(&mut buffer, 0)?;
-        let mut rest = &buffer[..length];
-        while !rest.is_empty() {
-            let message = NetlinkBuffer::new(rest).map_err(io::Error::other)?;
-            if matches!(message.message_type().into(), NLMSG_DONE | NLMSG_ERROR) {
-                let code = message
-                    .payload()
-                    .first_chunk()
-                    .copied()
-                    .map(i32::from_ne_bytes);
-                let failure = code.filter(|code| *code < 0);
-                return failure.map_or(Ok(()), |code| Err(io::Error::from_raw_os_error(-code)));
-            }
-            take(message.payload());
-            let next = (message.length() as usize).next_multiple_of(4);
-            rest = rest.get(next..).unwrap_or_default();
-        }
-    }
+    // `struct tcmsg`. The library cannot parse all kinds of filters.
+    let message = [0, index, 0, INGRESS, 0].map(u32::to_ne_bytes).concat();
+    let request = Request::new(libc::RTM_GETTFILTER, NLM_F_DUMP, &message);
+    let filters = Netlink::open(NETLINK_ROUTE)?.dump(request, |_| Ok(Some(())))?;
+    Ok(!filters.is_empty())
 }
 
 /// Reports changes of filters and policies.

@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use libc::NETLINK_ROUTE;
-use netlink_sys::Socket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
-use weft_netns::rtnl::{Rtnl, RtnlError, RtnlRequest};
+use weft_netns::netlink::NetlinkError;
+use weft_netns::rtnl::{Rtnl, RtnlRequest};
 
 use super::election::Election;
 use super::link::{AddressSocket, Uplink};
@@ -182,8 +181,7 @@ fn set_address(address: IpAddr, index: u32, is_held: bool) -> Result<(), String>
     } else {
         (RtnlRequest::remove_address(index, address.into()), "remove")
     };
-    let change =
-        || -> Result<(), RtnlError> { Rtnl::new(Socket::new(NETLINK_ROUTE)?)?.change(&request) };
+    let change = || -> Result<(), NetlinkError> { Rtnl::here()?.change(&request) };
     change().map_err(|error| format!("cannot {verb} the address: {error}"))?;
     info!(%address, is_held, "changed a floating IP of this host");
     Ok(())

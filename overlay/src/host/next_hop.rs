@@ -2,16 +2,15 @@
 
 use std::net::IpAddr;
 
-use libc::NETLINK_ROUTE;
 use netlink_packet_core::NLM_F_CREATE;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::neighbour::{
     NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use netlink_packet_route::route::{RouteAttribute, RouteMessage};
-use netlink_sys::Socket;
 use weft_netns::Family;
-use weft_netns::rtnl::{Rtnl, RtnlError, RtnlRequest};
+use weft_netns::netlink::NetlinkError;
+use weft_netns::rtnl::{Rtnl, RtnlRequest};
 
 use super::read::next_hops;
 use super::route_device;
@@ -38,7 +37,7 @@ impl NextHop {
     ///
     /// # Errors
     /// If the kernel cannot be asked.
-    pub fn to(address: IpAddr) -> Result<Option<Self>, RtnlError> {
+    pub fn to(address: IpAddr) -> Result<Option<Self>, NetlinkError> {
         let mut query = RouteMessage::default();
         query.header.address_family = Family::of(address).into();
         query
@@ -59,7 +58,7 @@ impl NextHop {
     ///
     /// # Errors
     /// If the kernel cannot be asked.
-    pub fn is_unresolved(&self) -> Result<bool, RtnlError> {
+    pub fn is_unresolved(&self) -> Result<bool, NetlinkError> {
         let Some(router) = self.router else {
             return Ok(false);
         };
@@ -92,6 +91,6 @@ impl NextHop {
     }
 }
 
-pub(super) fn open() -> Result<Rtnl, RtnlError> {
-    Ok(Rtnl::new(Socket::new(NETLINK_ROUTE)?)?)
+pub(super) fn open() -> Result<Rtnl, NetlinkError> {
+    Ok(Rtnl::here()?)
 }

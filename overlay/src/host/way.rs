@@ -9,7 +9,8 @@ use netlink_packet_route::link::LinkFlags;
 use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
 use nix::net::if_::if_indextoname;
 use weft_netns::Family;
-use weft_netns::rtnl::{Rtnl, RtnlError};
+use weft_netns::netlink::NetlinkError;
+use weft_netns::rtnl::Rtnl;
 
 use super::next_hop::{UNROUTED, open};
 use super::read::{devices, next_hops};
@@ -42,7 +43,7 @@ impl Ways {
     ///
     /// # Errors
     /// If the kernel cannot be asked.
-    pub fn open(local: IpAddr) -> Result<Self, RtnlError> {
+    pub fn open(local: IpAddr) -> Result<Self, NetlinkError> {
         let mut rtnl = open()?;
         let mut addresses = rtnl.interface_addresses()?;
         addresses.retain(|(_, net)| match net.addr() {
@@ -65,7 +66,7 @@ impl Ways {
     ///
     /// # Errors
     /// If the kernel cannot be asked.
-    pub fn to(&mut self, peer: IpAddr) -> Result<Way, RtnlError> {
+    pub fn to(&mut self, peer: IpAddr) -> Result<Way, NetlinkError> {
         let mut addresses = self.addresses.iter().copied();
         let Some((home, subnet)) = addresses.find(|(_, net)| net.addr() == self.local) else {
             return Ok(Way::default());
@@ -91,7 +92,7 @@ impl Ways {
     }
 
     /// Returns the entry of the routing table, which has all next hops.
-    fn route(&mut self, peer: IpAddr) -> Result<Option<RouteMessage>, RtnlError> {
+    fn route(&mut self, peer: IpAddr) -> Result<Option<RouteMessage>, NetlinkError> {
         let length = IpNet::from(peer).prefix_len();
         let mut query = RouteMessage::default();
         query.header.address_family = Family::of(peer).into();

@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use libc::{EAFNOSUPPORT, EOPNOTSUPP};
 use weft_netns::Netns;
 use weft_netns::engine::{Kind, Link, requests};
-use weft_netns::rtnl::{Rtnl, RtnlError};
+use weft_netns::netlink::NetlinkError;
+use weft_netns::rtnl::Rtnl;
 
 use super::test_device;
 use crate::names::{self, FORWARD6};
@@ -101,7 +102,7 @@ fn place() -> Result<(Netns, Rtnl), String> {
     Ok((netns, rtnl))
 }
 
-fn explain(kind: &Kind, error: &RtnlError) -> String {
+fn explain(kind: &Kind, error: &NetlinkError) -> String {
     match error.errno() {
         Some(EOPNOTSUPP | EAFNOSUPPORT) => requests::explain(kind, error),
         _ => format!("{error}; this needs CAP_NET_ADMIN"),

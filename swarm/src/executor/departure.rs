@@ -43,7 +43,9 @@ impl Executor {
                 continue;
             }
             let overdue = async {
+                // A database may need all the time that systemd allows.
                 let grace = weft_docker::longest_grace(&self.shared.config).await;
+                let grace = grace.unwrap_or(Duration::MAX);
                 sleep(grace.saturating_add(MARGIN)).await;
             };
             let stopped = async {

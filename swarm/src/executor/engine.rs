@@ -121,18 +121,22 @@ impl Executor {
             && assignment.is_none_or(|assignment| !assignment.watched.contains_key(volume))
     }
 
-    /// Also returns whether Docker has listed its volumes.
+    /// Also returns whether Docker has listed its volumes and plugins.
     async fn describe(&self) -> Result<(EngineInfo, bool), EngineError> {
         let get = |path| self.shared.engine.get::<Value>(path, TIMEOUT);
         let volumes = self.shared.engine.get("/volumes", TIMEOUT);
         let (info, plugins, volumes) = tokio::join!(get("/info"), get("/plugins"), volumes);
+        let has_plugins = !matches!(
+            plugins,
+            Err(EngineError::TimedOut(_) | EngineError::Unreachable(_))
+        );
         let mut described = description(&info?, &plugins.unwrap_or_default());
         described.is_up = self.shared.config.docker.tasks;
         let known = self.assignment().and_then(|it| it.engine.clone());
         match (volumes, known.filter(|known| known.id == described.id)) {
             (Ok(volumes), _) => {
                 add_volumes(&mut described, &volumes);
-                Ok((described, true))
+                Ok((described, has_plugins))
             }
             // Docker asks every volume plugin, and one may hang. An empty list would mean that all volumes were deleted.
             (Err(EngineError::TimedOut(_)), Some(known)) => {

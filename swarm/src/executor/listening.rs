@@ -21,7 +21,7 @@ use weft_model::{
 use weft_netns::listeners::{self, IPPROTO_TCP, IPPROTO_UDP};
 
 use super::endpoints::rows;
-use super::runner::{Fault, Progress, Step};
+use super::runner::{Fault, Progress, Step, transient};
 use crate::shared::{Shared, now_ms};
 
 /// Time for a replacement to listen if no other task serves, and its predecessor is not known to have listened. It
@@ -62,7 +62,7 @@ pub(super) async fn wait(
     let must_listen =
         task.plan.cause == Cause::Update && task.plan.follows_listener && ports.are_published;
     let started = Instant::now();
-    while let Ok(open) = ports.open(container).await {
+    while let Some(open) = ports.open(container).await.map_err(transient)? {
         let wanted = match served_ports(shared, task) {
             Some(served) => Wanted::new(served, SERVED_TIMEOUT),
             None if must_listen => Wanted::new(1, SERVED_TIMEOUT),
@@ -141,8 +141,11 @@ pub(super) async fn watch(shared: &Shared, task: &Task, container: &Container, s
         if pending.is_empty() && shared.backend.has_state() {
             return;
         }
-        let Ok(open) = ports.open(container).await.map(|open| open.len()) else {
-            return;
+        let open = match ports.open(container).await {
+            Ok(Some(open)) => open.len(),
+            Ok(None) => return,
+            // This round changes no label.
+            Err(_) => 0,
         };
         pending.retain(|row| open > 0 && labelled_ports(row) != Some(open));
         let changes = pending.iter().map(|row| {
@@ -211,8 +214,8 @@ impl ExpectedPorts {
         !self.ports.is_empty() && open >= self.ports.len()
     }
 
-    /// Fails if the container has ended.
-    async fn open(&self, container: &Container) -> io::Result<BTreeSet<TargetPort>> {
+    /// Returns `None` if the container has ended.
+    async fn open(&self, container: &Container) -> io::Result<Option<BTreeSet<TargetPort>>> {
         let mut open = BTreeSet::new();
         for protocol in [Protocol::Tcp, Protocol::Udp] {
             // Listing the thousands of sockets of a media server takes long.
@@ -222,9 +225,12 @@ impl ExpectedPorts {
             }
             let pid = container.state.pid;
             let read = move || listeners::of_process(pid, protocol_number(protocol));
-            open.extend(self.open_in(protocol, &spawn_blocking(read).await??));
+            let Some(sockets) = spawn_blocking(read).await?? else {
+                return Ok(None);
+            };
+            open.extend(self.open_in(protocol, &sockets));
         }
-        Ok(open)
+        Ok(Some(open))
     }
 
     fn open_in(&self, protocol: Protocol, sockets: &[SocketAddr]) -> BTreeSet<TargetPort> {

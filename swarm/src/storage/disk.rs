@@ -10,7 +10,7 @@ use weft_model::workload::{Details, Disk};
 
 /// Describes a path that contains no links. A missing path counts as empty, on the mount of its nearest ancestor.
 pub(super) fn details(path: &Path) -> io::Result<Details> {
-    let file = fs::metadata(path).ok();
+    let file = unless_missing(fs::metadata(path))?;
     let is_empty = match &file {
         // Each ext4 has this directory from the start.
         Some(file) if file.is_dir() => fs::read_dir(path)?
@@ -25,13 +25,29 @@ pub(super) fn details(path: &Path) -> io::Result<Details> {
     })
 }
 
+/// A failing disk or share must not pass for a missing path.
+fn unless_missing<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+    match found {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(None)
+        }
+        found => found.map(Some),
+    }
+}
+
 /// Numbers of devices and mounts change with each boot, unlike the time at which a file system's top was created.
 fn disk(path: &Path) -> io::Result<Disk> {
-    let mut ancestors = path.ancestors().enumerate().filter_map(|(distance, path)| {
-        let found = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok()?;
-        is_mount_point(&found).then_some((distance, path, found))
+    let mut mounts = path.ancestors().enumerate().filter_map(|(distance, path)| {
+        let found = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).map_err(io::Error::from);
+        let mount = unless_missing(found).map(|found| found.filter(is_mount_point));
+        Some(mount.transpose()?.map(|found| (distance, path, found)))
     });
-    let (distance, top, found) = ancestors.next().ok_or(io::ErrorKind::NotFound)?;
+    let (distance, top, found) = mounts.next().ok_or(io::ErrorKind::NotFound)??;
     let birth = found.stx_btime;
     let has_birth = found.stx_mask & StatxFlags::BTIME.bits() != 0 && birth.tv_sec != 0;
     let id = if has_birth {

@@ -38,7 +38,7 @@ impl Drop for Repacked {
 impl Undo {
     /// Prepares the return from `package`. `agent` is the running process.
     pub(super) fn prepare(package: &Path, agent: Option<u32>) -> Result<Self, CliError> {
-        match &*state() {
+        match &*state()? {
             "config-files" => return Ok(Self::Remove),
             "" | "not-installed" => return Ok(Self::Purge),
             _ => {}
@@ -72,10 +72,13 @@ impl Undo {
     }
 }
 
-/// Returns dpkg's state of the package, such as `installed`; empty if it is unknown.
-fn state() -> String {
+/// Returns dpkg's state of the package, such as `installed`; empty if dpkg does not know it.
+fn state() -> Result<String, CliError> {
+    // A query for one name would fail for an unknown package, like a query that cannot read the database.
     let mut query = Command::new("dpkg-query");
-    run(query.args(["--show", "--showformat=${db:Status-Status}", "weft"])).unwrap_or_default()
+    let all = run(query.args(["--show", "--showformat=${Package} ${db:Status-Status}\n"]))?;
+    let state = all.lines().find_map(|line| line.strip_prefix("weft "));
+    Ok(state.unwrap_or_default().to_owned())
 }
 
 pub(super) fn install(package: &Path) -> Result<(), CliError> {

@@ -34,9 +34,18 @@ pub(crate) fn uninstall(args: UninstallArgs, agent: Agent) -> Result<ExitCode, C
     super::check_host("uninstall", "apt purge weft")?;
     let _lock = InstallLock::acquire()?;
     let (config, program) = (settings::config()?, layout::program());
-    // Tasks end with the membership. Removed by hand, they would only start again.
-    let tasks = block_on(weft_docker::task_containers(&config))?;
-    let users = &block_on(weft_docker::users(&config))? - &tasks;
+    let users = block_on(async {
+        // Tasks end with the membership. Removed by hand, they would only start again.
+        let tasks = weft_docker::task_containers(&config).await?;
+        weft_docker::users(&config)
+            .await
+            .map(|users| &users - &tasks)
+    })?;
+    let users = users.map_err(|error| {
+        CliError::failed(format!(
+            "cannot find the containers that use weft: {error}; restart or stop Docker, and repeat the command"
+        ))
+    })?;
     if !users.is_empty() && !args.force {
         let names = users.into_iter().collect::<Vec<_>>().join(" ");
         return Err(CliError::failed(format!(

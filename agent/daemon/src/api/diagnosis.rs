@@ -246,7 +246,7 @@ async fn esp_port_user(daemon: &Daemon) -> Option<String> {
     let local =
         { &daemon.control }.with_view(|view| Some(view.nodes.get(&this)?.data_path_addr))?;
     let port = daemon.control.with_view(View::esp_port);
-    let find = move || HostPorts::read().program(Protocol::Udp, port, local);
+    let find = move || HostPorts::read().ok()?.program(Protocol::Udp, port, local);
     let program = tokio::task::spawn_blocking(find).await.ok()??;
     (!program.starts_with("weft")).then_some(program)
 }

@@ -86,7 +86,9 @@ fn check_host(ports: &[HostPort], are_reserved: bool) -> Result<(), ApiError> {
     if are_reserved {
         return Ok(());
     }
-    let mut displaced = HostPorts::read().displaced_by(ports).into_iter();
+    let host = HostPorts::read()
+        .map_err(|error| ApiError::failed(format!("cannot list this host's ports: {error}")))?;
+    let mut displaced = host.displaced_by(ports).into_iter();
     match displaced.find(|listener| !RUNTIMES.contains(&listener.program.as_str())) {
         None => Ok(()),
         Some(listener) => {

@@ -119,7 +119,7 @@ async fn managers(
 
 /// Names the program that has the port of ESP.
 async fn esp_port_taken(vtep: IpAddr, port: u16) -> ApiError {
-    let find = move || HostPorts::read().program(Protocol::Udp, port, vtep);
+    let find = move || HostPorts::read().ok()?.program(Protocol::Udp, port, vtep);
     let program = tokio::task::spawn_blocking(find).await.ok().flatten();
     let program = program.as_deref().unwrap_or("another program");
     let advice = Advice::new(

@@ -257,8 +257,8 @@ impl PriorState {
         if !ports.is_empty() {
             host_ports::report(&daemon.control).await;
         }
-        // Fails only if the closure panics.
-        let host = tokio::task::spawn_blocking(HostPorts::read).await;
+        // It only serves warnings. Each node protects its own programs.
+        let host = tokio::task::spawn_blocking(|| HostPorts::read().unwrap_or_default()).await;
         Self {
             host: host.unwrap_or_default(),
             ports: Vec::new(),

@@ -12,7 +12,8 @@ use rtnetlink::sys::Socket;
 use weft_base::mutex;
 use weft_lb::dns::ContainerZones;
 use weft_netns::Netns;
-use weft_netns::rtnl::{Rtnl, RtnlError};
+use weft_netns::netlink::NetlinkError;
+use weft_netns::rtnl::Rtnl;
 use weft_overlay::gateway::layout::LEG;
 use weft_overlay::names::DOCKER_GATEWAY;
 
@@ -37,7 +38,7 @@ impl ContainerLinks {
         Self::read_from(&mut inside, &mut host).map_err(|error| error.to_string())
     }
 
-    fn read_from(inside: &mut Rtnl, host: &mut Rtnl) -> Result<Self, RtnlError> {
+    fn read_from(inside: &mut Rtnl, host: &mut Rtnl) -> Result<Self, NetlinkError> {
         let addresses = inside.addresses()?;
         let mut links = Vec::new();
         for link in inside.links(&[], Link::of)? {
@@ -96,7 +97,7 @@ impl Link {
     }
 
     /// Whether Docker's names on this link of a container precede weft's.
-    fn is_private(&self, host: &mut Rtnl) -> Result<bool, RtnlError> {
+    fn is_private(&self, host: &mut Rtnl) -> Result<bool, NetlinkError> {
         let mut at = |index: Option<u32>| match index.filter(|index| *index != 0) {
             Some(index) => host.link_at(index).map(|link| link.map(Self::of)),
             None => Ok(None),

@@ -328,7 +328,8 @@ impl ResolverState {
                 self.error = None;
             }
             Err(error) => {
-                self.conf = ResolvConf::default();
+                // The known servers stay, and the next check reads the file again.
+                self.stamp = None;
                 self.error = Some(format!("cannot read {}: {error}", self.path.display()));
             }
         }

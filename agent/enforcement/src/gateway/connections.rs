@@ -11,7 +11,8 @@ use weft_netns::listeners::{IPPROTO_TCP, used_ports};
 use weft_policy::gateway::{Crossing, GatewayRules, Passage, TrackedFlow};
 use weft_policy::{Direction, Outcome};
 
-use crate::container::{self, abort, ends, is_in_use};
+use crate::container::Namespace;
+use crate::container::{abort, ends, is_in_use};
 use crate::denials::{DenialLedger, Sighting};
 
 /// Visits each check of each tracked flow.
@@ -125,9 +126,10 @@ impl UsedPorts {
         let known =
             self.0
                 .entry((row.id, protocol))
-                .or_insert_with(|| match container::open(row) {
-                    Some(netns) => netns.visit(|| used_ports(protocol)).ok()?.ok(),
-                    None => Some(BTreeSet::new()),
+                .or_insert_with(|| match Namespace::of_endpoint(row) {
+                    Namespace::Open(netns) => netns.visit(|| used_ports(protocol)).ok()?.ok(),
+                    Namespace::Ended => Some(BTreeSet::new()),
+                    Namespace::Unreadable => None,
                 });
         known.as_ref().is_none_or(|ports| ports.contains(&port))
     }

@@ -67,7 +67,10 @@ async fn compare(control: &ControlPlane, seen: &mut ListenerSightings, may_add: 
     };
     let (look, before) = (control.clone(), std::mem::take(seen));
     let found = tokio::task::spawn_blocking(move || {
-        let host = HostPorts::read();
+        // The cluster keeps the last report.
+        let Ok(host) = HostPorts::read() else {
+            return (None, before);
+        };
         let places = look.with_view(|view| host.places(view));
         let looks = |socket| {
             before
@@ -256,7 +259,7 @@ mod tests {
     fn program_is_reported_until_it_ends() {
         let open = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = open.local_addr().unwrap().port();
-        let host = HostPorts::read();
+        let host = HostPorts::read().unwrap();
         let at = (Protocol::Tcp, port, "127.0.0.1".parse().unwrap());
         let places = || FoundListeners::from([(place(Protocol::Tcp, 80), host.listening[&at])]);
         let told = listeners(places(), Vec::new(), &ListenerSightings::new()).unwrap();

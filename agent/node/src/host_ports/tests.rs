@@ -2,29 +2,22 @@ use weft_api::publish;
 
 use super::*;
 
-/// Format of a little-endian host.
-const TCP: &str = "\
-  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
-   0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1 1
-   1: 00000000:0016 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 2 1
-   2: 0100007F:1F91 0100007F:C350 01 00000000:00000000 00:00000000 00000000     0        0 3 1
-";
-const UDP6: &str = "\
-  sl  local_address                         remote_address                        st tx_queue
-  10: 00000000000000000000000000000000:0035 00000000000000000000000000000000:0000 07 00000000:00
-  11: B80D0120000000000000000001000000:0043 00000000000000000000000000000000:0000 07 00000000:00
-  12: 0000000000000000FFFF0000010200C0:0044 00000000000000000000000000000000:0000 07 00000000:00
-";
-
 fn host() -> HostPorts {
-    let mut host = HostPorts {
+    let listening = [
+        (Protocol::Tcp, 22, "0.0.0.0", 2),
+        (Protocol::Tcp, 8080, "127.0.0.1", 1),
+        (Protocol::Udp, 53, "::", 0),
+        (Protocol::Udp, 67, "2001:db8::1", 0),
+        (Protocol::Udp, 68, "192.0.2.1", 0),
+    ];
+    let listening =
+        listening.map(|(protocol, port, ip, inode)| ((protocol, port, ip.parse().unwrap()), inode));
+    HostPorts {
+        listening: listening.into(),
         ephemeral: ephemeral("32768\t60999\n"),
         reserved: reserved("8080,40000-40002\n"),
         ..HostPorts::default()
-    };
-    host.add(Protocol::Tcp, TCP.as_bytes()).unwrap();
-    host.add(Protocol::Udp, UDP6.as_bytes()).unwrap();
-    host
+    }
 }
 
 fn warnings(spec: &str) -> Vec<String> {
@@ -33,41 +26,17 @@ fn warnings(spec: &str) -> Vec<String> {
 }
 
 #[test]
-#[cfg(target_endian = "little")]
-fn kernel_socket_tables_are_parsed() {
-    let address = |text: &str| text.parse::<IpAddr>().unwrap();
-    let expected = [
-        ((Protocol::Tcp, 22, address("0.0.0.0")), 2),
-        ((Protocol::Tcp, 8080, address("127.0.0.1")), 1),
-        ((Protocol::Udp, 0x35, address("::")), 0),
-        ((Protocol::Udp, 0x43, address("2001:db8::1")), 0),
-        ((Protocol::Udp, 0x44, address("192.0.2.1")), 0),
-    ];
-    assert_eq!(host().listening, BTreeMap::from(expected));
+fn ranges_of_ports_are_parsed() {
     assert_eq!(host().ephemeral, Some(32768..=60999));
     assert_eq!(host().reserved, BTreeSet::from([8080, 40000, 40001, 40002]));
 }
 
 #[test]
-fn invalid_socket_table_is_skipped() {
+fn invalid_ranges_are_skipped() {
     assert_eq!(ephemeral(""), None);
     assert_eq!(ephemeral("1 x"), None);
     assert_eq!(reserved("\n"), BTreeSet::new());
     assert_eq!(reserved("1-x,7"), BTreeSet::from([7]));
-    for line in [
-        "",
-        "0:",
-        "0: 00:1 x 0A",
-        "0: +0000000:1 x 0A",
-        "0: 0100007F 0 0A",
-        "0: zz:1F90 0 0A",
-    ] {
-        assert_eq!(
-            listeners::parse_table_line(listeners::IPPROTO_TCP, line),
-            None,
-            "{line}"
-        );
-    }
 }
 
 #[test]
@@ -132,7 +101,7 @@ fn this_host_is_read() {
     let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let published = publish::parse(&format!("{port}:80")).unwrap();
-    let warnings = HostPorts::read().warnings(&published, |_| true);
+    let warnings = HostPorts::read().unwrap().warnings(&published, |_| true);
     assert!(
         warnings[0]
             .reason

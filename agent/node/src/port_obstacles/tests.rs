@@ -65,7 +65,7 @@ fn notices_are_limited_with_host_first() {
     let found = notices(
         &known.view,
         row(&known),
-        (&HostPorts::read(), &BTreeSet::new()),
+        (&HostPorts::read().unwrap(), &BTreeSet::new()),
         &firewall,
     );
     assert_eq!(found.len(), limits::NODE_NOTICES);

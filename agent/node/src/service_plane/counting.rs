@@ -157,7 +157,7 @@ impl Counting {
     fn record_result(&mut self, (place, outcome): (NamespaceIdentity, CountingOutcome)) -> usize {
         let why = match outcome {
             CountingOutcome::Counting(held, ops) => {
-                self.held.insert(place, held);
+                self.held.insert(place, *held);
                 self.failed.remove(&place);
                 return ops;
             }
@@ -201,7 +201,7 @@ fn sweeps(
 /// Result of a [`CountingJob`].
 enum CountingOutcome {
     /// The counters exist, after this number of changes.
-    Counting(CountingTable, usize),
+    Counting(Box<CountingTable>, usize),
     /// No counters are wanted, or the container has ended.
     None,
     /// The job failed for this reason.
@@ -223,7 +223,9 @@ fn perform(job: CountingJob) -> (NamespaceIdentity, CountingOutcome) {
         return (place, CountingOutcome::None);
     };
     let outcome = match make(&netns, stats, &spec) {
-        Ok((stats, ops)) => CountingOutcome::Counting(CountingTable { stats, spec, netns }, ops),
+        Ok((stats, ops)) => {
+            CountingOutcome::Counting(Box::new(CountingTable { stats, spec, netns }), ops)
+        }
         Err(NamespaceUnavailable::Gone) => CountingOutcome::None,
         Err(NamespaceUnavailable::Failed(why)) => CountingOutcome::Failed(why),
     };

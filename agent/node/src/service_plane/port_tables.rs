@@ -105,8 +105,9 @@ impl PortTables {
             None => found.contains(key),
         };
         if self.programs.needs_listeners(&wanted.yielding, is_served) {
-            let (host, now) = (HostPorts::read(), Instant::now());
-            self.programs.yield_ports(wanted, is_served, &host, now);
+            let host = HostPorts::read()?;
+            self.programs
+                .yield_ports(wanted, is_served, &host, Instant::now());
         }
         Ok(())
     }

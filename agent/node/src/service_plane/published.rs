@@ -212,7 +212,9 @@ impl PublishedPorts {
         }
         self.next_program_check = Some(weft_base::tick::next(CHECK_INTERVAL));
         let tables = self.tables.as_ref();
-        tables.is_some_and(|tables| tables.programs.have_changed(&HostPorts::read()))
+        tables.is_some_and(|tables| {
+            HostPorts::read().is_ok_and(|host| tables.programs.have_changed(&host))
+        })
     }
 
     /// Returns published services with load-based scheduling.

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info};
 use weft_base::mutex::lock;
 use weft_model::{NodeId, View, is_public};
-use weft_netns::rtnl::RtnlError;
+use weft_netns::netlink::NetlinkError;
 use weft_overlay::guard::{FoundPaths, TestedPaths};
 use weft_overlay::host::{Way, Ways};
 use weft_overlay::reach::TEST_VNI;
@@ -132,7 +132,7 @@ impl PlainPaths {
         &self,
         wanted: &PlainTunnels,
         found: Option<FoundPaths>,
-    ) -> Result<(), RtnlError> {
+    ) -> Result<(), NetlinkError> {
         let origin = wanted.origin;
         let mut pairs = lock(&self.0.pairs);
         let former = pairs.origin;
@@ -169,7 +169,7 @@ impl PlainPaths {
     }
 
     /// Looks up all routes again, after a change of the host's links, addresses or routes.
-    pub(crate) fn reroute(&self) -> Result<(), RtnlError> {
+    pub(crate) fn reroute(&self) -> Result<(), NetlinkError> {
         let mut pairs = lock(&self.0.pairs);
         let Some(origin) = pairs.origin else {
             return Ok(());

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::nfnetlink::attr::{Attr, AttrWriter, Attrs, Malformed};
+use crate::netlink::attr::{Attr, AttrWriter, Attrs, Malformed};
 use crate::nft::condition::TCP;
 use crate::octets;
 

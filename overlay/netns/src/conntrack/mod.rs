@@ -10,7 +10,7 @@ pub use flow::{Flow, FlowEndpoint, Match, Tuple};
 use std::net::{IpAddr, SocketAddr};
 
 use crate::Netns;
-use crate::nfnetlink::attr::{AttrWriter, Attrs};
+use crate::netlink::attr::{AttrWriter, Attrs};
 use crate::nfnetlink::{NetfilterRequest, NetfilterSocket, NftError};
 
 /// `NFNL_SUBSYS_CTNETLINK`.

@@ -12,8 +12,9 @@ use netlink_packet_route::nsid::NsIdAttribute;
 use super::read::{about, text};
 use super::{Change, Kind, Link, Op, Place, RouteMode, Session, Setting, requests};
 use crate::background;
+use crate::netlink::NetlinkError;
 use crate::objects::{Entry, Route, RoutingRule, is_link_local};
-use crate::rtnl::{Rtnl, RtnlError, RtnlRequest};
+use crate::rtnl::{Rtnl, RtnlRequest};
 
 /// Interval between checks whether a deleted link has disappeared.
 const DELETION_POLL: Duration = Duration::from_micros(500);
@@ -270,7 +271,7 @@ impl Session {
 /// Creates a link with an index that derives from `key`, far above those that the kernel assigns in each namespace.
 /// The kernel takes a link whose peer or parent has the same index for one without a lower device, and reports its
 /// carrier up to a second late (`linkwatch_urgent_event`). Until then, it forwards nothing.
-fn create_with_index(rtnl: &mut Rtnl, request: RtnlRequest, key: &str) -> Result<(), RtnlError> {
+fn create_with_index(rtnl: &mut Rtnl, request: RtnlRequest, key: &str) -> Result<(), NetlinkError> {
     const INDICES_FROM: u32 = 1_000_000;
     let mut indexed = request.clone();
     if let RouteNetlinkMessage::NewLink(message) = &mut indexed.message {

@@ -11,11 +11,11 @@ use netlink_packet_route::nsid::{NsIdAttribute, NsIdMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::{Kind, LinkView, Objects, Place, Session, requests};
+use crate::netlink::NetlinkError;
 use crate::objects::{Entry, Mac, Route, RoutingRule};
-use crate::rtnl::RtnlError;
 use crate::{Family, Netns};
 
-pub(super) fn text(error: RtnlError) -> String {
+pub(super) fn text(error: NetlinkError) -> String {
     error.to_string()
 }
 

@@ -14,7 +14,8 @@ use netlink_packet_route::link::{
 use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage};
 
 use super::{Kind, Link, Place, SegmentDevice, Setting};
-use crate::rtnl::{RtnlError, RtnlRequest};
+use crate::netlink::NetlinkError;
+use crate::rtnl::RtnlRequest;
 use crate::{Family, Netns};
 
 /// Outer hop limit of tunnels. Constant, so that it does not reveal the inner one.
@@ -181,7 +182,7 @@ pub fn raise(index: u32) -> RtnlRequest {
 }
 
 /// Describes why the kernel did not create a link, with the remedy if one is known.
-pub fn explain(kind: &Kind, error: &RtnlError) -> String {
+pub fn explain(kind: &Kind, error: &NetlinkError) -> String {
     use SegmentDevice::{Ipvlan, Macvlan};
     match (error.errno(), kind) {
         (Some(EOPNOTSUPP | EAFNOSUPPORT), _) => {

@@ -1,7 +1,6 @@
 use std::io;
 
-use super::attr::Malformed;
-use super::message::NetlinkRefusal;
+use crate::netlink::{NetlinkError, NetlinkRefusal};
 
 /// Reason why a request to nf_tables or connection tracking failed.
 #[derive(Debug, thiserror::Error)]
@@ -112,16 +111,19 @@ impl NftError {
         }
     }
 
-    pub(crate) fn malformed(operation: &str) -> impl Fn(Malformed) -> Self {
-        move |_| Self::Malformed {
-            operation: operation.to_owned(),
-        }
-    }
-
-    pub(crate) fn io(operation: &str) -> impl Fn(io::Error) -> Self {
-        move |source| Self::Io {
-            operation: operation.to_owned(),
-            source,
+    pub(crate) fn of(operation: &str) -> impl Fn(NetlinkError) -> Self {
+        move |error| {
+            let operation = operation.to_owned();
+            match error {
+                NetlinkError::Refused(refusal) => Self::refused(&operation, refusal),
+                NetlinkError::TooLarge(bytes) => Self::TooLarge { bytes },
+                NetlinkError::NoAnswer => Self::NoAnswer { operation },
+                NetlinkError::Malformed => Self::Malformed { operation },
+                NetlinkError::Unsteady | NetlinkError::Socket(_) => Self::Io {
+                    operation,
+                    source: error.into(),
+                },
+            }
         }
     }
 }

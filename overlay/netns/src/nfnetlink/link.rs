@@ -6,26 +6,20 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use libc::NETLINK_NETFILTER;
-use netlink_sys::{Socket, SocketAddr};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
 use nix::sys::socket::{NetlinkAddr, getsockname, setsockopt, sockopt};
-use nix::sys::time::TimeVal;
-use rustix::buffer::spare_capacity;
-use rustix::net::{RecvFlags, SendFlags, recv, send};
 
-use super::attr::{AttrWriter, Attrs, Malformed};
 use super::error::NftError;
-use super::message::{ACK, CREATE_EXCLUSIVE, DUMP, MessageBody, Messages, REQUEST, request};
 use crate::Netns;
+use crate::netlink::attr::{AttrWriter, Attrs, Malformed};
+use crate::netlink::{self, Consistency, Netlink, NetlinkError, Object, Request};
 
+/// `struct nfgenmsg`: family, version, resource id.
+const NFGENMSG_LEN: usize = 4;
 /// Send buffer in bytes: a transaction is one datagram and must fit. 300,000 elements take 12 MB.
 const SEND_BUFFER: usize = 64 << 20;
 /// Receive buffer in bytes: holds all errors of a failed transaction at once.
 const RECEIVE_BUFFER: usize = 4 << 20;
-/// Size of the read buffer in bytes; the kernel sends dumps in datagrams of at most 32 KiB.
-const READ_LEN: usize = 64 << 10;
-/// Response timeout in seconds. The kernel responds before the request's system call returns; the timeout
-/// only matters if it drops a response for lack of memory.
-const ANSWER_TIMEOUT_S: i64 = 5;
 /// Limit for objects in one dump.
 const OBJECTS_MAX: usize = 4_000_000;
 
@@ -43,9 +37,8 @@ pub(crate) fn is_own_port(port: u32) -> bool {
 /// A netfilter netlink socket. It belongs to the network namespace in which it was opened.
 #[derive(Debug)]
 pub(crate) struct NetfilterSocket {
-    socket: OwnedFd,
+    pub(crate) netlink: Netlink,
     port: u32,
-    sequence: u32,
     /// Whether the ruleset changed during a dump since this flag was last cleared.
     pub(crate) interrupted: bool,
 }
@@ -67,17 +60,9 @@ impl NetfilterSocket {
     /// # Errors
     /// [`NftError::Open`], for example if the kernel has no netfilter netlink.
     pub(crate) fn open() -> Result<Self, NftError> {
-        let socket = Socket::new(NETLINK_NETFILTER).map_err(NftError::Open)?;
-        socket.bind_auto().map_err(NftError::Open)?;
-        socket
-            .connect(&SocketAddr::new(0, 0))
-            .map_err(NftError::Open)?;
-        // Optional: shorter and more detailed error responses.
-        let _ = socket.set_cap_ack(true);
-        let _ = socket.set_ext_ack(true);
-        enlarge(&socket).map_err(NftError::Open)?;
-        let descriptor = socket.as_fd().try_clone_to_owned();
-        Self::new(descriptor.map_err(NftError::Open)?)
+        let netlink = Netlink::open(NETLINK_NETFILTER).map_err(NftError::Open)?;
+        enlarge(&netlink).map_err(NftError::Open)?;
+        Self::new(netlink)
     }
 
     /// Continues with a socket that another process has opened.
@@ -85,20 +70,19 @@ impl NetfilterSocket {
     /// # Errors
     /// [`NftError::Open`], if it is no netlink socket.
     pub(crate) fn inherit(socket: OwnedFd) -> Result<Self, NftError> {
-        let mut inherited = Self::new(socket)?;
+        let inherited = Self::new(Netlink::adopt(socket))?;
         // That process may have ended before it has read its responses.
-        inherited.drain();
+        inherited.netlink.drain();
         Ok(inherited)
     }
 
-    fn new(socket: OwnedFd) -> Result<Self, NftError> {
-        let address = getsockname::<NetlinkAddr>(socket.as_raw_fd());
+    fn new(netlink: Netlink) -> Result<Self, NftError> {
+        let address = getsockname::<NetlinkAddr>(netlink.as_fd().as_raw_fd());
         let port = address.map_err(|errno| NftError::Open(errno.into()))?.pid();
         *own_ports().entry(port).or_default() += 1;
         Ok(Self {
-            socket,
+            netlink,
             port,
-            sequence: 0,
             interrupted: false,
         })
     }
@@ -118,16 +102,6 @@ impl NetfilterSocket {
         self.port
     }
 
-    /// Returns the sequence number of the next request.
-    pub(crate) fn next_sequence(&self) -> u32 {
-        self.sequence.wrapping_add(1)
-    }
-
-    /// Reserves `count` sequence numbers.
-    pub(crate) fn reserve(&mut self, count: u32) {
-        self.sequence = self.sequence.wrapping_add(count);
-    }
-
     /// Sends a request and reads all responses, up to the end of a dump or the acknowledgement.
     ///
     /// # Errors
@@ -139,7 +113,7 @@ impl NetfilterSocket {
         content: impl FnOnce(&mut AttrWriter),
         answer: impl FnMut(u16, Attrs<'_>) -> Result<(), Malformed>,
     ) -> Result<(), NftError> {
-        let flags = if query.dump { DUMP } else { ACK };
+        let flags = if query.dump { NLM_F_DUMP } else { NLM_F_ACK };
         self.exchange(operation, query, flags, content, answer)
     }
 
@@ -150,9 +124,13 @@ impl NetfilterSocket {
         query: NetfilterRequest,
         content: impl FnOnce(&mut AttrWriter),
     ) -> Result<(), NftError> {
-        self.exchange(operation, query, ACK | CREATE_EXCLUSIVE, content, |_, _| {
-            Ok(())
-        })
+        self.exchange(
+            operation,
+            query,
+            NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL,
+            content,
+            |_, _| Ok(()),
+        )
     }
 
     fn exchange(
@@ -163,95 +141,60 @@ impl NetfilterSocket {
         content: impl FnOnce(&mut AttrWriter),
         mut answer: impl FnMut(u16, Attrs<'_>) -> Result<(), Malformed>,
     ) -> Result<(), NftError> {
-        self.sequence = self.sequence.wrapping_add(1);
+        let mut message = Vec::new();
         let kind = query.subsystem << 8 | query.kind;
-        let nfgenmsg = [query.family, 0, 0, 0];
-        let bytes = request(kind, REQUEST | flags, self.sequence, nfgenmsg, content)
-            .ok_or(NftError::Overlong)?;
-        self.send(operation, &bytes)?;
+        append_request(
+            &mut message,
+            kind,
+            flags,
+            0,
+            [query.family, 0, 0, 0],
+            content,
+        )?;
         let mut count = 0;
-        loop {
-            let datagram = self.receive(operation)?;
-            for message in Messages::new(&datagram) {
-                let message = message.map_err(NftError::malformed(operation))?;
-                if message.sequence != self.sequence {
-                    continue;
-                }
-                self.interrupted |= message.interrupted;
-                match message.body {
-                    MessageBody::Ack | MessageBody::Done => return Ok(()),
-                    MessageBody::Refused(refusal) => {
-                        return Err(NftError::refused(operation, refusal));
-                    }
-                    MessageBody::Object { kind, attrs }
-                        if kind >> 8 == query.subsystem && count < OBJECTS_MAX =>
-                    {
-                        answer(kind & 0xff, Attrs::new(attrs))
-                            .map_err(NftError::malformed(operation))?;
-                        count += 1;
-                    }
-                    MessageBody::Object { .. } => {
-                        return Err(NftError::malformed(operation)(Malformed));
-                    }
-                    MessageBody::Other => {}
-                }
+        let take = |object: Object<'_>| {
+            count += 1;
+            if object.kind >> 8 != query.subsystem || count > OBJECTS_MAX {
+                return Err(NetlinkError::Malformed);
             }
-        }
+            Ok(answer(object.kind & 0xff, attributes(object)?)?)
+        };
+        let consistency = self
+            .netlink
+            .exchange(&mut Request::of_message(&message, flags), take);
+        self.interrupted |=
+            consistency.map_err(NftError::of(operation))? == Consistency::Interrupted;
+        Ok(())
     }
+}
 
-    pub(crate) fn send(&self, operation: &str, bytes: &[u8]) -> Result<(), NftError> {
-        match send(&self.socket, bytes, SendFlags::empty()).map_err(io::Error::from) {
-            Ok(_) => Ok(()),
-            Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
-                Err(NftError::TooLarge { bytes: bytes.len() })
-            }
-            Err(error) => Err(NftError::io(operation)(error)),
-        }
-    }
+/// Appends a request to a datagram.
+///
+/// # Errors
+/// [`NftError::Overlong`].
+pub(crate) fn append_request(
+    datagram: &mut Vec<u8>,
+    kind: u16,
+    flags: u16,
+    sequence: u32,
+    nfgenmsg: [u8; NFGENMSG_LEN],
+    content: impl FnOnce(&mut AttrWriter),
+) -> Result<(), NftError> {
+    let mut attrs = AttrWriter::default();
+    content(&mut attrs);
+    let attrs = attrs.finish().ok_or(NftError::Overlong)?;
+    netlink::append(datagram, kind, flags, sequence, &[&nfgenmsg, &attrs]);
+    Ok(())
+}
 
-    /// Receives one datagram. Only the kernel can send to a connected netlink socket.
-    pub(crate) fn receive(&mut self, operation: &str) -> Result<Vec<u8>, NftError> {
-        // Not kept, because each container may have several idle sockets.
-        let mut buffer = Vec::with_capacity(READ_LEN);
-        loop {
-            let received = recv(
-                &self.socket,
-                spare_capacity(&mut buffer),
-                RecvFlags::empty(),
-            );
-            match received.map_err(io::Error::from) {
-                Ok((_, len)) if len <= READ_LEN => return Ok(buffer),
-                Ok(_) => return Err(NftError::malformed(operation)(Malformed)),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // The receive buffer overflowed. The first responses are still queued.
-                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Err(NftError::NoAnswer {
-                        operation: operation.to_owned(),
-                    });
-                }
-                Err(error) => return Err(NftError::io(operation)(error)),
-            }
-        }
-    }
-
-    /// Discards queued responses to free the receive buffer.
-    pub(crate) fn drain(&mut self) {
-        loop {
-            let read =
-                recv(&self.socket, &mut [0_u8], RecvFlags::DONTWAIT).map_err(io::Error::from);
-            // The socket reports an earlier overflow once.
-            let overflow = |error: &io::Error| error.raw_os_error() == Some(libc::ENOBUFS);
-            if read.is_err_and(|error| !overflow(&error)) {
-                return;
-            }
-        }
-    }
+/// Returns the attributes of an object of a netfilter subsystem.
+pub(crate) fn attributes(object: Object<'_>) -> Result<Attrs<'_>, Malformed> {
+    object.after(NFGENMSG_LEN).map(Attrs::new)
 }
 
 impl AsFd for NetfilterSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.as_fd()
+        self.netlink.as_fd()
     }
 }
 
@@ -266,16 +209,10 @@ impl Drop for NetfilterSocket {
 
 /// Enlarges the socket's buffers beyond the system's limits, or up to them if the process lacks the
 /// privilege, as in a user namespace.
-pub(crate) fn enlarge(socket: &Socket) -> io::Result<()> {
-    let fd = socket.as_fd();
-    setsockopt(&fd, sockopt::SndBufForce, &SEND_BUFFER)
-        .or_else(|_| setsockopt(&fd, sockopt::SndBuf, &SEND_BUFFER))?;
-    setsockopt(&fd, sockopt::RcvBufForce, &RECEIVE_BUFFER)
-        .or_else(|_| setsockopt(&fd, sockopt::RcvBuf, &RECEIVE_BUFFER))?;
-    setsockopt(
-        &fd,
-        sockopt::ReceiveTimeout,
-        &TimeVal::new(ANSWER_TIMEOUT_S, 0),
-    )?;
+pub(crate) fn enlarge(socket: &impl AsFd) -> io::Result<()> {
+    setsockopt(socket, sockopt::SndBufForce, &SEND_BUFFER)
+        .or_else(|_| setsockopt(socket, sockopt::SndBuf, &SEND_BUFFER))?;
+    setsockopt(socket, sockopt::RcvBufForce, &RECEIVE_BUFFER)
+        .or_else(|_| setsockopt(socket, sockopt::RcvBuf, &RECEIVE_BUFFER))?;
     Ok(())
 }

@@ -4,9 +4,10 @@ use super::foreign_tables::TableFamily;
 use super::map::{Map, MapElement, MapElements};
 use super::object::{Chain, NftObject, Rule, Set, SetElements, Table};
 use super::timeout::{TYPE_TIMEOUT, Timeout};
+use crate::netlink::attr::AttrWriter;
 use crate::nfnetlink::NftError;
-use crate::nfnetlink::attr::AttrWriter;
-use crate::nfnetlink::message::{ACK, REQUEST, request};
+use crate::nfnetlink::append_request;
+use netlink_packet_core::NLM_F_ACK;
 
 /// Address family of a weft table (`enum nfproto`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -272,8 +273,8 @@ impl NftBatch {
         }
         if let Some((start, _)) = self.messages.last() {
             let field = start + FLAGS_OFFSET;
-            self.bytes[field] |= ACK.to_ne_bytes()[0];
-            self.bytes[field + 1] |= ACK.to_ne_bytes()[1];
+            self.bytes[field] |= NLM_F_ACK.to_ne_bytes()[0];
+            self.bytes[field + 1] |= NLM_F_ACK.to_ne_bytes()[1];
         }
         self.bound(BATCH_END, None, "commit the transaction");
         let mut sequence = first;
@@ -301,25 +302,30 @@ impl NftBatch {
         content: impl FnOnce(&mut AttrWriter),
     ) {
         let kind = SUBSYSTEM << 8 | kind;
-        match request(kind, REQUEST | flags, 0, [self.family, 0, 0, 0], content) {
-            Some(message) => {
-                self.messages.push((self.bytes.len(), label));
-                self.bytes.extend(message);
-            }
-            None => self.overlong = true,
+        let start = self.bytes.len();
+        match append_request(
+            &mut self.bytes,
+            kind,
+            flags,
+            0,
+            [self.family, 0, 0, 0],
+            content,
+        ) {
+            Ok(()) => self.messages.push((start, label)),
+            Err(_) => self.overlong = true,
         }
     }
 
     /// Adds the begin or end message: no address family, and the subsystem instead of the resource id.
     fn bound(&mut self, kind: u16, generation: Option<u32>, label: &str) {
         let [high, low] = SUBSYSTEM.to_be_bytes();
-        let message = request(kind, REQUEST, 0, [0, 0, high, low], |attrs| {
+        self.messages.push((self.bytes.len(), label.to_owned()));
+        let appended = append_request(&mut self.bytes, kind, 0, 0, [0, 0, high, low], |attrs| {
             if let Some(generation) = generation {
                 attrs.u32(1, generation);
             }
         });
-        self.messages.push((self.bytes.len(), label.to_owned()));
-        self.bytes.extend(message.unwrap_or_default());
+        self.overlong |= appended.is_err();
     }
 }
 
@@ -336,7 +342,7 @@ fn spread(table: &str, set: &str, keys: &[Vec<u8>]) -> impl Iterator<Item = SetE
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nfnetlink::message::Messages;
+    use crate::netlink::Messages;
 
     fn sequences(bytes: &[u8]) -> Vec<u32> {
         Messages::new(bytes)

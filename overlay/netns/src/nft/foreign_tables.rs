@@ -6,7 +6,7 @@ use super::expr::{Expr, LIST_ELEM};
 use super::map::{MapElement, MapElements};
 use super::object::{Chain, NftObject};
 use super::socket::{NftSocket, absent_is_empty};
-use crate::nfnetlink::attr::{Attr, Attrs, Malformed};
+use crate::netlink::attr::{Attr, Attrs, Malformed};
 use crate::nfnetlink::{NetfilterRequest, NftError};
 
 /// `NFT_SET_INTERVAL`.

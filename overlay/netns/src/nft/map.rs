@@ -3,7 +3,7 @@
 use super::expr::{Counter, DATA_VALUE, Expr, LIST_ELEM, Verdict, read_verdict, write_verdict};
 use super::object::{KeyType, NftObject};
 use super::timeout::TYPE_TIMEOUT;
-use crate::nfnetlink::attr::{Attr, AttrWriter, Attrs, Malformed};
+use crate::netlink::attr::{Attr, AttrWriter, Attrs, Malformed};
 
 /// `NFT_SET_INTERVAL`.
 const FLAG_INTERVAL: u32 = 0x4;

@@ -46,4 +46,5 @@ pub use socket::{NftSocket, Reading};
 pub use table_error::{TableError, TableWording};
 pub use timeout::{FlowState, Timeout};
 
-pub use crate::nfnetlink::{FailureCause, NetlinkRefusal, NftError};
+pub use crate::netlink::NetlinkRefusal;
+pub use crate::nfnetlink::{FailureCause, NftError};

@@ -9,9 +9,9 @@ use socket2::{SockFilter, SockRef};
 
 use super::batch::SUBSYSTEM;
 use crate::Netns;
-use crate::nfnetlink::attr::Attrs;
+use crate::netlink::{MessageBody, Messages};
+use crate::nfnetlink::attributes;
 use crate::nfnetlink::is_own_port;
-use crate::nfnetlink::message::{MessageBody, Messages};
 
 /// `NFNLGRP_NFTABLES`: multicast group of a `NETLINK_NETFILTER` socket for changes of tables.
 pub const GROUP: u32 = 7;
@@ -96,10 +96,13 @@ pub fn changed_tables(datagram: &[u8]) -> impl Iterator<Item = TableChange> + '_
             return Some(TableChange::default());
         };
         match message.body {
-            MessageBody::Object { kind, attrs }
-                if kind >> 8 == SUBSYSTEM && kind & 0xff != NEWGEN =>
+            MessageBody::Object(object)
+                if object.kind >> 8 == SUBSYSTEM && object.kind & 0xff != NEWGEN =>
             {
-                let name = Attrs::new(attrs).find(TABLE_NAME).ok().flatten();
+                let name = attributes(object)
+                    .and_then(|attrs| attrs.find(TABLE_NAME))
+                    .ok()
+                    .flatten();
                 Some(TableChange {
                     table: name.map(|name| name.string()),
                     is_own: is_own_port(message.port),

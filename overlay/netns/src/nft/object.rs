@@ -2,7 +2,7 @@
 
 use super::expr::{DATA_VALUE, Expr, LIST_ELEM};
 use crate::Family;
-use crate::nfnetlink::attr::{AttrWriter, Attrs, Malformed};
+use crate::netlink::attr::{AttrWriter, Attrs, Malformed};
 
 /// A table.
 #[derive(Clone, Debug, PartialEq, Eq)]

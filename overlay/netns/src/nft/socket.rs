@@ -7,8 +7,8 @@ use super::map::{Map, MapElement, MapElements};
 use super::object::{Chain, NftObject, Rule, Set, SetElements, Table};
 use super::timeout::{TYPE_TIMEOUT, Timeout};
 use crate::Netns;
-use crate::nfnetlink::attr::{AttrWriter, Attrs, Malformed};
-use crate::nfnetlink::message::{MessageBody, Messages};
+use crate::netlink::MessageBody;
+use crate::netlink::attr::{AttrWriter, Attrs, Malformed};
 use crate::nfnetlink::{NetfilterRequest, NetfilterSocket, NftError};
 
 /// Attempts to read a consistent dump while the ruleset changes.
@@ -85,31 +85,27 @@ impl NftSocket {
         if batch.is_empty() {
             return Ok(());
         }
-        let first = self.link.next_sequence();
-        let encoded = batch.encode(first)?;
+        let netlink = &mut self.link.netlink;
+        let encoded = batch.encode(netlink.next_sequence())?;
         let count = u32::try_from(encoded.labels.len()).map_err(|_| NftError::Overlong)?;
-        self.link.reserve(count);
-        self.link.send(operation, &encoded.bytes)?;
+        let first = netlink.reserve(count);
+        netlink
+            .send(&encoded.bytes)
+            .map_err(NftError::of(operation))?;
         // The kernel has committed or aborted; its responses are queued.
-        loop {
-            let datagram = self.link.receive(operation)?;
-            for message in Messages::new(&datagram) {
-                let message = message.map_err(NftError::malformed(operation))?;
-                let index = message.sequence.wrapping_sub(first);
-                // Unknown sequence numbers belong to an earlier transaction that was abandoned.
-                let label = usize::try_from(index)
-                    .ok()
-                    .and_then(|i| encoded.labels.get(i));
-                match (label, message.body) {
-                    (Some(label), MessageBody::Refused(refusal)) => {
-                        self.link.drain();
-                        return Err(NftError::refused(label, refusal));
-                    }
-                    (Some(_), MessageBody::Ack) if index == count - 2 => return Ok(()),
-                    _ => {}
-                }
+        let outcome = netlink.receive_until(|message| {
+            let index = message.sequence.wrapping_sub(first);
+            // Unknown sequence numbers belong to an earlier transaction that was abandoned.
+            let label = encoded.labels.get(index as usize)?;
+            match message.body {
+                MessageBody::Refused(refusal) => Some(Err(NftError::refused(label, refusal))),
+                MessageBody::Ack if index == count - 2 => Some(Ok(())),
+                _ => None,
             }
-        }
+        });
+        outcome
+            .map_err(NftError::of(operation))?
+            .inspect_err(|_| netlink.drain())
     }
 
     /// Reads the ruleset's generation, which every transaction in the namespace increments.

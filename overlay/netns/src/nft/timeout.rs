@@ -1,7 +1,7 @@
 //! Conntrack timeout policies, as objects that rules assign to flows.
 
 use super::object::NftObject;
-use crate::nfnetlink::attr::{Attr, AttrWriter, Attrs, Malformed};
+use crate::netlink::attr::{Attr, AttrWriter, Attrs, Malformed};
 
 /// `NFT_OBJECT_CT_TIMEOUT`.
 pub(super) const TYPE_TIMEOUT: u32 = 7;

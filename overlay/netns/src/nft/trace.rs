@@ -10,9 +10,10 @@ use super::Verdict;
 use super::batch::SUBSYSTEM;
 use super::expr::read_verdict_fields;
 use crate::Netns;
-use crate::nfnetlink::attr::{Attrs, Malformed};
+use crate::netlink::attr::{Attrs, Malformed};
+use crate::netlink::{MessageBody, Messages, Object};
+use crate::nfnetlink::attributes;
 use crate::nfnetlink::enlarge;
-use crate::nfnetlink::message::{MessageBody, Messages};
 
 /// `NFNLGRP_NFTRACE`.
 const GROUP: u32 = 9;
@@ -53,7 +54,8 @@ pub struct TraceMessage {
 impl TraceMessage {
     /// Decodes a datagram, which has one message. Returns `None` for malformed and other messages.
     pub fn decode(datagram: &[u8]) -> Option<Self> {
-        let MessageBody::Object { kind: KIND, attrs } = Messages::new(datagram).next()?.ok()?.body
+        let MessageBody::Object(object @ Object { kind: KIND, .. }) =
+            Messages::new(datagram).next()?.ok()?.body
         else {
             return None;
         };
@@ -65,7 +67,7 @@ impl TraceMessage {
             libc::NFPROTO_NETDEV => "netdev",
             _ => return None,
         };
-        Self::read(family, Attrs::new(attrs)).ok()
+        Self::read(family, attributes(object).ok()?).ok()
     }
 
     /// Reads `enum nft_trace_attributes`.

@@ -8,7 +8,8 @@ use netlink_packet_route::address::{
 };
 
 use crate::Family;
-use crate::rtnl::{Rtnl, RtnlError, RtnlRequest};
+use crate::netlink::NetlinkError;
+use crate::rtnl::{Rtnl, RtnlRequest};
 
 /// Marks weft's floating IPs: "wf" in ASCII. Such an address has no route, so its metric has no effect. Labels exist
 /// only for IPv4, and `IFA_PROTO` only since Linux 5.18.
@@ -18,8 +19,8 @@ impl Rtnl {
     /// Returns the addresses of all interfaces with their prefix lengths, each with the interface's index.
     ///
     /// # Errors
-    /// [`RtnlError`].
-    pub fn interface_addresses(&mut self) -> Result<Vec<(u32, IpNet)>, RtnlError> {
+    /// [`NetlinkError`].
+    pub fn interface_addresses(&mut self) -> Result<Vec<(u32, IpNet)>, NetlinkError> {
         let messages = self.addresses()?;
         let addresses = messages.iter();
         let addresses = addresses.filter_map(|m| Some((m.header.index, interface_address(m)?)));

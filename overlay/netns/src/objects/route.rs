@@ -8,7 +8,8 @@ use netlink_packet_route::route::{
 };
 
 use crate::Family;
-use crate::rtnl::{Rtnl, RtnlError};
+use crate::netlink::NetlinkError;
+use crate::rtnl::Rtnl;
 
 /// `RT_TABLE_MAIN`.
 pub const MAIN_TABLE: u32 = 254;
@@ -210,8 +211,8 @@ impl Rtnl {
     /// Returns the routes with a protocol number.
     ///
     /// # Errors
-    /// [`RtnlError`].
-    pub fn routes_by(&mut self, protocol: u8) -> Result<Vec<Route<u32>>, RtnlError> {
+    /// [`NetlinkError`].
+    pub fn routes_by(&mut self, protocol: u8) -> Result<Vec<Route<u32>>, NetlinkError> {
         let mut query = RouteMessage::default();
         query.header.protocol = protocol.into();
         let mut messages = self.routes(&Family::ALL, &query)?;
@@ -224,7 +225,7 @@ impl Rtnl {
     pub(crate) fn routes_in(
         &mut self,
         table: u32,
-    ) -> Result<Vec<(Route<u32>, RouteMessage)>, RtnlError> {
+    ) -> Result<Vec<(Route<u32>, RouteMessage)>, NetlinkError> {
         let mut query = RouteMessage::default();
         query.attributes.push(RouteAttribute::Table(table));
         let messages = self.routes(&Family::ALL, &query)?.into_iter();
@@ -233,7 +234,10 @@ impl Rtnl {
     }
 
     /// Returns the messages that remove the routes which router advertisements created on an interface.
-    pub(crate) fn advertised_routes(&mut self, index: u32) -> Result<Vec<RouteMessage>, RtnlError> {
+    pub(crate) fn advertised_routes(
+        &mut self,
+        index: u32,
+    ) -> Result<Vec<RouteMessage>, NetlinkError> {
         let is_advertised = |message: &&RouteMessage| {
             // Routes of on-link prefixes have the kernel's protocol number; only advertised ones expire.
             let expires = { message.attributes.iter() }

@@ -9,8 +9,9 @@ use netlink_packet_route::rule::{
 };
 
 use crate::Family;
+use crate::netlink::NetlinkError;
 use crate::nft::{device_key, device_name};
-use crate::rtnl::{Rtnl, RtnlError};
+use crate::rtnl::Rtnl;
 
 /// Policy routing rule (ip-rule(8)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -340,8 +341,11 @@ impl Rtnl {
     /// rule whatever attributes it has.
     ///
     /// # Errors
-    /// [`RtnlError`].
-    pub fn rules_by(&mut self, protocol: u8) -> Result<Vec<(RoutingRule, RuleMessage)>, RtnlError> {
+    /// [`NetlinkError`].
+    pub fn rules_by(
+        &mut self,
+        protocol: u8,
+    ) -> Result<Vec<(RoutingRule, RuleMessage)>, NetlinkError> {
         let messages = self.rules()?.into_iter();
         let mut seen = BTreeSet::new();
         let ours = messages.filter_map(|message| {

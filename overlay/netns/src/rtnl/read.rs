@@ -8,15 +8,16 @@ use netlink_packet_route::route::RouteMessage;
 use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::{Rtnl, RtnlError};
+use super::Rtnl;
 use crate::Family;
+use crate::netlink::NetlinkError;
 
 impl Rtnl {
     /// Returns the link with this name.
     ///
     /// # Errors
-    /// [`RtnlError`]; a missing link is no error.
-    pub fn link(&mut self, name: &str) -> Result<Option<LinkMessage>, RtnlError> {
+    /// [`NetlinkError`]; a missing link is no error.
+    pub fn link(&mut self, name: &str) -> Result<Option<LinkMessage>, NetlinkError> {
         self.get_link(link_query(&[LinkAttribute::IfName(name.to_owned())]))
     }
 
@@ -24,13 +25,13 @@ impl Rtnl {
     ///
     /// # Errors
     /// As for [`link`](Self::link).
-    pub fn link_at(&mut self, index: u32) -> Result<Option<LinkMessage>, RtnlError> {
+    pub fn link_at(&mut self, index: u32) -> Result<Option<LinkMessage>, NetlinkError> {
         let mut query = link_query(&[]);
         query.header.index = index;
         self.get_link(query)
     }
 
-    fn get_link(&mut self, query: LinkMessage) -> Result<Option<LinkMessage>, RtnlError> {
+    fn get_link(&mut self, query: LinkMessage) -> Result<Option<LinkMessage>, NetlinkError> {
         let found = self.get(RouteNetlinkMessage::GetLink(query), &[ENODEV])?;
         Ok(found.and_then(as_link))
     }
@@ -38,12 +39,12 @@ impl Rtnl {
     /// Returns the `view` of all links, or of those that match the attributes.
     ///
     /// # Errors
-    /// [`RtnlError`].
+    /// [`NetlinkError`].
     pub fn links<T>(
         &mut self,
         attributes: &[LinkAttribute],
         view: fn(LinkMessage) -> T,
-    ) -> Result<Vec<T>, RtnlError> {
+    ) -> Result<Vec<T>, NetlinkError> {
         let query = RouteNetlinkMessage::GetLink(link_query(attributes));
         self.dump(&query, |object| as_link(object).map(view))
     }
@@ -51,8 +52,8 @@ impl Rtnl {
     /// Returns the addresses of all interfaces.
     ///
     /// # Errors
-    /// [`RtnlError`].
-    pub fn addresses(&mut self) -> Result<Vec<AddressMessage>, RtnlError> {
+    /// [`NetlinkError`].
+    pub fn addresses(&mut self) -> Result<Vec<AddressMessage>, NetlinkError> {
         let query = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         self.read(&query, |object| match object {
             RouteNetlinkMessage::NewAddress(message) => Some(message),
@@ -64,12 +65,12 @@ impl Rtnl {
     /// socket is [`strict`](Self::strict); otherwise it may return more routes.
     ///
     /// # Errors
-    /// [`RtnlError`].
+    /// [`NetlinkError`].
     pub fn routes(
         &mut self,
         families: &[Family],
         query: &RouteMessage,
-    ) -> Result<Vec<RouteMessage>, RtnlError> {
+    ) -> Result<Vec<RouteMessage>, NetlinkError> {
         let mut routes = Vec::new();
         for family in families {
             let mut query = query.clone();
@@ -89,8 +90,8 @@ impl Rtnl {
     /// Returns the routing rules of both IP families.
     ///
     /// # Errors
-    /// [`RtnlError`].
-    pub fn rules(&mut self) -> Result<Vec<RuleMessage>, RtnlError> {
+    /// [`NetlinkError`].
+    pub fn rules(&mut self) -> Result<Vec<RuleMessage>, NetlinkError> {
         let mut rules = Vec::new();
         for family in Family::ALL {
             let mut query = RuleMessage::default();
@@ -110,11 +111,11 @@ impl Rtnl {
     /// Returns the neighbour entries of a family; for [`AddressFamily::Bridge`], the forwarding entries.
     ///
     /// # Errors
-    /// [`RtnlError`].
+    /// [`NetlinkError`].
     pub fn neighbours(
         &mut self,
         family: AddressFamily,
-    ) -> Result<Vec<NeighbourMessage>, RtnlError> {
+    ) -> Result<Vec<NeighbourMessage>, NetlinkError> {
         let mut query = NeighbourMessage::default();
         query.header.family = family;
         self.read(
@@ -131,7 +132,7 @@ impl Rtnl {
         &mut self,
         query: &RouteNetlinkMessage,
         kind: impl Fn(RouteNetlinkMessage) -> Option<T>,
-    ) -> Result<Vec<T>, RtnlError> {
+    ) -> Result<Vec<T>, NetlinkError> {
         match self.dump(query, kind) {
             Err(e) if matches!(e.errno(), Some(EAFNOSUPPORT | EOPNOTSUPP | ENOENT)) => {
                 Ok(Vec::new())

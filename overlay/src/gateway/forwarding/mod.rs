@@ -25,6 +25,7 @@ use std::fs::File;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use weft_netns::NetnsError;
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use weft_netns::nft::{OwnedTable, TableError};
@@ -82,6 +83,8 @@ struct ForwardingRules {
     table: OwnedTable,
     /// Interfaces to restore if another program flushes the table on a kernel without owned tables.
     interfaces: Interfaces,
+    /// The bridges of Docker that it protects, as they were last read.
+    exposed: Option<BTreeSet<String>>,
 }
 
 /// Result of a reconciliation.
@@ -108,11 +111,17 @@ impl Forwarding {
         let mut report = ForwardingReport::default();
         let mut sysctls = Sysctls::default();
         for (family, held) in Family::ALL.into_iter().zip(&mut self.held) {
-            let wanted = is_on(&mut sysctls, family) && !taken.contains(&family);
-            let done = keep(family, held, wanted, member, &mut report);
-            done.map_err(|error| {
-                ApplyError::new("prevent the host from routing between its networks", error)
-            })?;
+            let doing = "prevent the host from routing between its networks";
+            let is_on =
+                is_on(&mut sysctls, family).map_err(|error| ApplyError::new(doing, error))?;
+            let done = keep(
+                family,
+                held,
+                is_on && !taken.contains(&family),
+                member,
+                &mut report,
+            );
+            done.map_err(|error| ApplyError::new(doing, error))?;
         }
         Ok(report)
     }
@@ -125,6 +134,7 @@ fn keep(
     member: bool,
     report: &mut ForwardingReport,
 ) -> Result<(), TableError> {
+    let last_exposed = held.as_ref().and_then(|held| held.exposed.clone());
     let (mut table, remembered) = match held.take() {
         Some(held) => (held.table, Some(held.interfaces)),
         None => (OwnedTable::open(forwarding_table(family))?, None),
@@ -140,19 +150,27 @@ fn keep(
     };
     let exposed = exposed_bridges(family, member).unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot read Docker's rules");
-        None
+        last_exposed
     });
     let content = rules::content(family, &interfaces, exposed.as_ref());
     report.ops += table.reconcile(&content)?.ops;
     report.dropped += found.as_ref().map_or(0, rules::dropped);
-    *held = Some(ForwardingRules { table, interfaces });
+    *held = Some(ForwardingRules {
+        table,
+        interfaces,
+        exposed,
+    });
     Ok(())
 }
 
-fn is_on(sysctls: &mut Sysctls, family: Family) -> bool {
+fn is_on(sysctls: &mut Sysctls, family: Family) -> Result<bool, NetnsError> {
     let name = names(family).first().copied().unwrap_or_default();
-    let value = sysctls.read(name).ok().flatten();
-    value.is_some_and(|value| value != "0")
+    Ok(sysctls.read(name)?.is_some_and(|value| value != "0"))
+}
+
+/// A failed read must not hand forwarding to another program, which would end the filter.
+fn is_surely_on(sysctls: &mut Sysctls, family: Family) -> bool {
+    is_on(sysctls, family).unwrap_or(false)
 }
 
 /// Detects that another program enables forwarding, which leaves no trace if forwarding is already on.
@@ -215,7 +233,7 @@ impl ForwardingWatch {
     /// Call this before [`Gateway`](super::Gateway) may enable forwarding.
     pub fn before(&mut self) {
         let sysctls = &mut self.sysctls;
-        let off = { Family::ALL.into_iter() }.filter(|family| !is_on(sysctls, *family));
+        let off = { Family::ALL.into_iter() }.filter(|family| !is_surely_on(sysctls, *family));
         self.off = off.collect();
     }
 
@@ -223,8 +241,9 @@ impl ForwardingWatch {
     pub fn after(&mut self) {
         self.has_news();
         let off = std::mem::take(&mut self.off);
-        self.written
-            .retain(|family| !off.contains(family) || !is_on(&mut self.sysctls, *family));
+        self.written.retain(|family| {
+            !off.contains(family) || is_on(&mut self.sysctls, *family).is_ok_and(|is_on| !is_on)
+        });
     }
 
     /// Returns the IP versions whose forwarding another program has enabled since the last call.
@@ -233,7 +252,7 @@ impl ForwardingWatch {
         let written = std::mem::take(&mut self.written);
         written
             .into_iter()
-            .filter(|family| is_on(&mut self.sysctls, *family))
+            .filter(|family| is_surely_on(&mut self.sysctls, *family))
             .collect()
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn observe(
         Some(_) => {
             let host = reader.session.netns(&Place::Host)?;
             let forwarding = host.sysctl(names::FORWARD6);
-            reader.observed.ipv6 = forwarding.is_ok_and(|value| value.is_some());
+            reader.observed.ipv6 = forwarding.map_err(|error| error.to_string())?.is_some();
         }
     }
     if let Some(spec) = spec.filter(|spec| keys.is_none() && !spec.shadowed.is_empty()) {

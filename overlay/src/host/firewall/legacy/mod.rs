@@ -24,7 +24,12 @@ pub(super) fn read(family: Family) -> io::Result<Option<LegacyTable>> {
         Family::V4 => "/proc/thread-self/net/ip_tables_names",
         Family::V6 => "/proc/thread-self/net/ip6_tables_names",
     });
-    if !names.is_ok_and(|names| names.lines().any(|name| name == TABLE)) {
+    let names = match names {
+        // The module is not loaded.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        names => names?,
+    };
+    if !names.lines().any(|name| name == TABLE) {
         return Ok(None);
     }
     let socket = TableSocket::open(family)?;
