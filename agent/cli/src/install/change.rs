@@ -7,6 +7,7 @@ use std::process::Command;
 
 use weft_api::exit::CliError;
 use weft_api::types::{Advice, Cause};
+use weft_enforcement::{LOAD_BRIDGE_NETFILTER, tracks_bridges};
 use weft_host::config::{Config, DEFAULT_FILE};
 use weft_raft::control::DataDir;
 
@@ -226,6 +227,11 @@ impl Change {
             )));
         }
         self.warnings.extend(service::restart()?);
+        // A failed probe needs no warning: a policy that cannot be enforced reports that itself.
+        if tracks_bridges().is_ok_and(|does| !does) {
+            let reason = "this kernel tracks no connections on bridges, so a network policy would close its containers";
+            self.warn(reason.to_owned(), LOAD_BRIDGE_NETFILTER);
+        }
         self.done.push(if self.before.pid.is_some() {
             "Restarted weft.service; packets continued to flow".to_owned()
         } else {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access};
 use weft_api::types::{Finding, Severity};
 use weft_host::config::{Config, DEFAULT_FILE, Overrides};
+use weft_netns::KernelVersion;
 
 use super::layout::{self, OPT_PROGRAM, PACKAGED_PROGRAM, PROGRAM, UNIT, nearest};
 use super::unit::{self, UnitKind};
@@ -34,7 +35,22 @@ pub(crate) fn obstacles(program: &Program, config: &Config) -> Vec<Finding> {
     }
     let disks = needed.into_iter();
     let disks = disks.filter_map(|(dir, bytes)| disk(&dir?, bytes));
-    disks.chain(unit_obstacle(program)).collect()
+    old_kernel()
+        .into_iter()
+        .chain(disks)
+        .chain(unit_obstacle(program))
+        .collect()
+}
+
+fn old_kernel() -> Option<Finding> {
+    let error = KernelVersion::running().check().err()?;
+    let remedy = "install a newer kernel or system, such as Debian 11 or Ubuntu 22.04";
+    Some(Finding::new(
+        Severity::Error,
+        "kernel",
+        error.to_string(),
+        remedy,
+    ))
 }
 
 fn disk(dir: &Path, bytes: u64) -> Option<Finding> {
