@@ -36,8 +36,8 @@ pub struct BootstrapArgs {
     /// Keep Swarm's roles, and finish with 'weft migrate'
     #[arg(long)]
     pub migrate: bool,
-    /// Binary, .deb or .tar.gz to install [default: this binary]
-    #[arg(long, value_name = "FILE")]
+    /// A release's directory, or one file [default: this binary]
+    #[arg(long, value_name = "PATH")]
     pub package: Option<PathBuf>,
     /// Examine the hosts and print the plan
     #[arg(long)]
@@ -113,13 +113,13 @@ pub struct MigrateArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  weft upgrade weft_0.6.0_amd64.deb root@h1 root@h2 root@h3
+  weft upgrade target/dist root@h1 root@h2 root@h3
   weft upgrade ./weft                              on a host of the cluster
 
 Hosts are upgraded one after the other while packets flow. If one fails, it and those before it
 return to the previous version.")]
 pub struct UpgradeArgs {
-    /// Binary, .deb or release's .tar.gz to install
+    /// A release's directory, or one binary, .deb or .tar.gz
     #[arg(value_name = "PACKAGE")]
     pub package: PathBuf,
     /// Hosts to upgrade, as for ssh [default: all nodes, by their addresses]

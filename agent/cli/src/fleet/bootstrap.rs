@@ -12,8 +12,8 @@ use super::enrol::{Task, enrol};
 use super::host::{Host, HostState};
 use super::layout::{self, Layout};
 use super::migration::Preview;
-use super::package::Package;
 use super::plan::Action;
+use super::release::Release;
 use super::request::Request;
 use super::ssh::Ssh;
 use super::verify::{self, Expected};
@@ -28,18 +28,18 @@ use crate::table::Table;
 /// Runs `weft bootstrap`.
 pub(crate) async fn bootstrap(args: BootstrapArgs, out: &mut dyn Write) -> Result<(), CliError> {
     let mut signals = Signals::new()?;
-    let package = Package::read(args.package.as_deref())?;
+    let release = Release::open(args.package.as_deref())?;
     let destinations: Vec<String> = args.join.iter().chain(&args.hosts).cloned().collect();
     let program = std::env::args_os().next().unwrap_or_default();
     let request = Request {
         program: program.to_string_lossy().into_owned(),
         args,
-        is_deb: package.is_deb,
+        format: release.format(),
     };
     let interrupted = async || signals.next().await;
     super::run(
         &request,
-        &Ssh::new(package),
+        &Ssh::new(release),
         &destinations,
         interrupted,
         out,

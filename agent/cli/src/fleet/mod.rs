@@ -23,6 +23,7 @@ mod package;
 mod plan;
 mod problems;
 mod reach;
+mod release;
 mod request;
 mod rolling;
 mod rule_changes;

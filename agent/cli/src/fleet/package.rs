@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
 
 use flate2::read::GzDecoder;
 use weft_api::exit::CliError;
@@ -15,11 +16,39 @@ const DEB: &[u8] = b"!<arch>\n";
 const GZIP: &[u8] = b"\x1f\x8b";
 /// Limit for a package and for an unpacked archive, far above a program with debug information.
 const BYTES_MAX: u64 = 2 << 30;
+/// Offset of `e_machine` in a program (elf(5)).
+const ELF_MACHINE: usize = 18;
+
+/// A processor for which releases have a program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Architecture {
+    Amd64,
+    Arm64,
+}
+
+impl Architecture {
+    pub(super) const ALL: [Self; 2] = [Self::Amd64, Self::Arm64];
+
+    /// Returns the name that `uname -m` prints.
+    pub(super) fn machine(self) -> &'static str {
+        match self {
+            Self::Amd64 => "x86_64",
+            Self::Arm64 => "aarch64",
+        }
+    }
+
+    pub(super) fn debian_name(self) -> &'static str {
+        match self {
+            Self::Amd64 => "amd64",
+            Self::Arm64 => "arm64",
+        }
+    }
+}
 
 /// Content of a file to install.
 #[derive(Debug)]
 pub(super) struct Package {
-    pub(super) bytes: Vec<u8>,
+    pub(super) bytes: Arc<[u8]>,
     /// Whether dpkg installs it.
     pub(super) is_deb: bool,
 }
@@ -38,7 +67,18 @@ impl Package {
                 file.display()
             )));
         }
+        let bytes = bytes.into();
         Ok(Self { bytes, is_deb })
+    }
+
+    /// Returns the architecture of a program; `None` for a .deb, and for an architecture that no release has.
+    pub(super) fn architecture(&self) -> Option<Architecture> {
+        let header = self.bytes.starts_with(PROGRAM).then_some(&self.bytes)?;
+        match u16::from_le_bytes(*header.get(ELF_MACHINE..)?.first_chunk()?) {
+            nix::libc::EM_X86_64 => Some(Architecture::Amd64),
+            nix::libc::EM_AARCH64 => Some(Architecture::Arm64),
+            _ => None,
+        }
     }
 }
 

@@ -209,11 +209,12 @@ fn unsuitable(host: &Candidate<'_>, request: &Request) -> Vec<Finding> {
     let mut problems: Vec<Finding> = errors
         .map(|finding| finding.clone().of(host.name))
         .collect();
-    if report.is_packaged && !request.is_deb && !report.is_current {
+    let is_deb = request.format.is_deb(report.is_packaged);
+    if report.is_packaged && !is_deb && !report.is_current {
         let message = "a package maintains weft on this host".to_owned();
         problems.push(host.problem("package", message, "use --package with a .deb"));
     }
-    if report.is_installed && !report.is_packaged && request.is_deb {
+    if report.is_installed && !report.is_packaged && is_deb {
         let message = "weft was installed without a package on this host".to_owned();
         let remedy = "use a program, or install the .deb once with apt";
         problems.push(host.problem("package", message, remedy));

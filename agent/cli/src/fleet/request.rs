@@ -1,5 +1,6 @@
 //! The command line of `weft bootstrap`, and variants of it for remedies.
 
+use super::release::Format;
 use super::shell::quoted;
 use crate::args::BootstrapArgs;
 
@@ -9,8 +10,7 @@ pub(super) struct Request {
     /// The name by which this program was called.
     pub(super) program: String,
     pub(super) args: BootstrapArgs,
-    /// Whether the package is a .deb.
-    pub(super) is_deb: bool,
+    pub(super) format: Format,
 }
 
 impl Request {

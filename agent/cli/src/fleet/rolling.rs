@@ -82,9 +82,8 @@ pub(super) fn problems(reports: &[&HostReport], upgrade: Upgrade) -> Vec<(usize,
     let mut seen = BTreeSet::new();
     let mut problems = Vec::new();
     for (index, report) in reports.iter().enumerate() {
-        let mut found: Vec<Finding> = unsuitable(report, cluster, upgrade.is_deb)
-            .into_iter()
-            .collect();
+        let is_deb = upgrade.format.is_deb(report.is_packaged);
+        let mut found: Vec<Finding> = unsuitable(report, cluster, is_deb).into_iter().collect();
         if report.node().is_some_and(|node| !seen.insert(node)) {
             found.push(problem(
                 "membership",
@@ -180,6 +179,7 @@ mod tests {
 
     use super::*;
     use crate::fleet::plan::tests::{member, report};
+    use crate::fleet::release::Format;
 
     fn cluster() -> Vec<HostReport> {
         let ids = ["n1", "n2", "n3"];
@@ -251,11 +251,11 @@ mod tests {
 
     #[test]
     fn unsuitable_hosts_and_packages_are_refused() {
-        let checks = |reports: &[HostReport], is_deb| {
+        let checks = |reports: &[HostReport], format| {
             let found = problems(
                 &all(reports),
                 Upgrade {
-                    is_deb,
+                    format,
                     ..Upgrade::default()
                 },
             )
@@ -265,11 +265,14 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let mut reports = cluster();
-        assert_eq!(checks(&reports, false), []);
-        assert_eq!(checks(&reports, true).len(), 3);
+        assert_eq!(checks(&reports, Format::Program), []);
+        assert_eq!(checks(&reports, Format::Deb).len(), 3);
+        reports[0].is_packaged = true;
+        assert_eq!(checks(&reports, Format::AsInstalled), []);
+        reports[0].is_packaged = false;
         reports[1].protocol = 13;
         reports[2] = report();
         let expected = [(1, "protocol".to_owned()), (2, "agent".to_owned())];
-        assert_eq!(checks(&reports, false), expected);
+        assert_eq!(checks(&reports, Format::Program), expected);
     }
 }

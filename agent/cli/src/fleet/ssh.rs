@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::process::{ExitCode, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -17,10 +16,12 @@ use weft_model::protocol::OLDEST_PEER_RELEASE;
 
 use super::package::Package;
 use super::problems::problem;
+use super::release::{Platform, Release};
 use super::shell::{Shell, quoted};
 use super::step::{Answer, READY, Step};
 use super::transport::{Connection, Transport};
 use crate::install::THIS_PROGRAM;
+use crate::install::layout::PACKAGED_UNIT;
 
 /// Destination that runs commands on this machine, without `ssh`.
 pub(super) const LOCALHOST: &str = "localhost";
@@ -50,18 +51,16 @@ const CONNECTING_MAX: usize = 8;
 /// Connects to real hosts.
 #[derive(Debug)]
 pub(super) struct Ssh {
-    package: Arc<[u8]>,
-    is_deb: bool,
+    release: Release,
     connecting: Semaphore,
 }
 
 impl Ssh {
-    pub(super) fn new(package: Package) -> Self {
+    pub(super) fn new(release: Release) -> Self {
         // Each host takes three pipes.
         weft_base::limits::raise_descriptor_limit();
         Self {
-            package: package.bytes.into(),
-            is_deb: package.is_deb,
+            release,
             connecting: Semaphore::new(CONNECTING_MAX),
         }
     }
@@ -93,9 +92,26 @@ impl Ssh {
         }
     }
 
+    /// Asks a host for its platform, and returns its file.
+    async fn select(&self, shell: &mut Shell, mark: &str) -> Result<&Package, Finding> {
+        let question =
+            format!("echo; echo {mark} $(uname -m) $([ ! -e {PACKAGED_UNIT} ] || echo packaged)\n");
+        shell.send(question.into_bytes()).await;
+        let answer = shell.answer(LOGIN).await;
+        let answer = answer.map_err(|reason| unprepared("", &reason))?;
+        let mut words = answer.split_whitespace();
+        let platform = Platform {
+            machine: words.next().unwrap_or_default(),
+            is_packaged: words.next().is_some(),
+        };
+        self.release.package(platform).map_err(|problem| *problem)
+    }
+
     /// Runs [`PREPARE`] until the package's program responds.
     async fn prepare(&self, shell: &mut Shell, mark: &str) -> Result<(), Finding> {
-        let (package_bytes, is_deb) = (self.package.len(), self.is_deb);
+        let package = self.select(shell, mark).await?;
+        let package_bytes = package.bytes.len();
+        let is_deb = package.is_deb;
         // In braces, so that the shell reads all of it first, and nothing runs if a part is missing.
         let script = format!(
             "{{\nmark={mark} package_bytes={package_bytes} is_deb={is_deb}\n{PREPARE}exit\n}}\n"
@@ -105,7 +121,7 @@ impl Ssh {
         for _ in 0..2 {
             let answer = shell.answer(TRANSFER).await;
             match &*answer.map_err(|reason| unprepared("", &reason))? {
-                "send package" => shell.send(self.package.clone()).await,
+                "send package" => shell.send(package.bytes.clone()).await,
                 READY => {
                     shell.keep_alive().await;
                     shell.forget_remarks();
@@ -227,12 +243,12 @@ fn unprepared(stage: &str, said: &str) -> Finding {
         "program" if said.contains("GLIBC_") => (
             "program",
             format!("the program needs a newer C library than this host has: {said}"),
-            "use the files of 'deploy/release', which need glibc 2.31, or a statically linked program",
+            "build a static program with 'cargo static', or use the files of a release",
         ),
         "program" => (
             "program",
             format!("the program does not run on this host: {said}"),
-            "use a package for this host's architecture and C library",
+            "use the directory of a release, which has a static program for each architecture",
         ),
         "foreign" => (
             "program",
@@ -296,7 +312,7 @@ mod tests {
                 "!requiretty",
             ),
             ("sudo", "sudo: a password is required", "NOPASSWD"),
-            ("program", "version `GLIBC_2.38' not found", "glibc 2.31"),
+            ("program", "version `GLIBC_2.38' not found", "cargo static"),
             ("program", "Exec format error", "architecture"),
         ] {
             let found = unprepared(stage, said);

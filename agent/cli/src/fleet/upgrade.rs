@@ -10,7 +10,7 @@ use weft_api::types::Finding;
 use weft_api::types::{Node, NodeStatus};
 
 use super::host::{Host, HostState};
-use super::package::Package;
+use super::release::{Format, Release};
 use super::rule_changes::RuleChanges;
 use super::ssh::{LOCALHOST, Ssh};
 use super::step::Step;
@@ -24,7 +24,7 @@ use crate::table::Table;
 /// Options of an upgrade.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Upgrade {
-    pub(super) is_deb: bool,
+    pub(super) format: Format,
     pub(super) dry_run: bool,
     /// Whether the cluster may lose its quorum while a manager restarts.
     pub(super) force: bool,
@@ -36,13 +36,13 @@ pub(crate) async fn upgrade(
     args: UpgradeArgs,
     out: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let package = Package::read(Some(&args.package))?;
+    let release = Release::open(Some(&args.package))?;
     let mut destinations = args.hosts;
     if destinations.is_empty() {
         destinations = all_nodes(client).await?;
     }
     let upgrade = Upgrade {
-        is_deb: package.is_deb,
+        format: release.format(),
         dry_run: args.dry_run,
         force: args.force,
     };
@@ -50,7 +50,7 @@ pub(crate) async fn upgrade(
     let interrupted = async || signals.next().await;
     super::run(
         &upgrade,
-        &Ssh::new(package),
+        &Ssh::new(release),
         &destinations,
         interrupted,
         out,

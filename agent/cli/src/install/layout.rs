@@ -17,7 +17,7 @@ pub(super) const PACKAGED_PROGRAM: &str = "/usr/bin/weft";
 /// The installed unit.
 pub(super) const UNIT: &str = "/etc/systemd/system/weft.service";
 /// Unit of a distribution's package.
-pub(super) const PACKAGED_UNIT: &str = "/lib/systemd/system/weft.service";
+pub(crate) const PACKAGED_UNIT: &str = "/lib/systemd/system/weft.service";
 /// Directories of the unit's drop-ins.
 pub(super) const DROP_INS: [&str; 2] = [
     "/etc/systemd/system/weft.service.d",

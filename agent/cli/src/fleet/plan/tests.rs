@@ -56,7 +56,7 @@ pub(in crate::fleet) fn request(line: &str) -> Request {
     Request {
         program: "weft".to_owned(),
         args,
-        is_deb: false,
+        format: Default::default(),
     }
 }
 
