@@ -5,6 +5,7 @@ import io
 import tarfile
 
 from build import REPOSITORY
+from release import glibc_notice
 
 DOCUMENTS = ["CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"]
 README = """weft {version}
@@ -58,6 +59,7 @@ def write(release, directory):
     tar.add(f"{top}/weft", release.program.read_bytes(), 0o755)
     for name in DOCUMENTS:
         tar.add(f"{top}/{name}", (REPOSITORY / name).read_bytes())
+    tar.add(f"{top}/NOTICE", glibc_notice())
     for shell, script in release.completions.items():
         tar.add(f"{top}/completions/weft.{shell}", script)
     for page in sorted(release.manual.iterdir()):

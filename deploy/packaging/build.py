@@ -1,30 +1,14 @@
-"""Builds the programs in a Debian 11 file system."""
+"""Builds the static programs."""
 
 import os
+import shutil
 import subprocess
 import sys
 import tomllib
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parent.parent.parent
-SUITE = "bullseye"
-MIRROR = "http://deb.debian.org/debian"
-PACKAGES = "gcc,libc6-dev"
-CROSS_PACKAGES = "gcc-aarch64-linux-gnu,libc6-dev-arm64-cross"
-# Runs in a mount namespace: $1 is the file system, and the remaining arguments are `FROM TO` pairs to mount there, up
-# to `--`, and the command.
-ENTER = """
-root=$1; shift
-while [ "$1" != -- ]; do
-  mkdir -p "$root$2"
-  mount --bind "$1" "$root$2"
-  [ "$2" = /target ] || mount -o remount,bind,ro "$root$2"
-  shift 2
-done
-shift
-mount -t proc proc "$root/proc"
-exec chroot "$root" "$@"
-"""
+ELF_MACHINES = {62: "x86_64", 183: "aarch64"}
 
 
 def run(*command, **options):
@@ -40,54 +24,47 @@ def version():
 
 
 def programs(machines):
-    """Returns the path of the program for each machine that the toolchain can build for."""
-    if os.geteuid() != 0:
-        sys.exit("deploy/release: building in a Debian 11 file system needs root")
+    """Returns the path of the program for each machine. Fails before the first build if a tool is missing."""
+    for machine in machines:
+        if not Path(output("rustc", "--print", "target-libdir", "--target", target(machine))).is_dir():
+            sys.exit(f"deploy/release: the toolchain lacks {machine}; run `rustup target add {target(machine)}`")
+        if not shutil.which(compiler(machine)):
+            package = f"gcc-{machine.replace('_', '-')}-linux-gnu"
+            sys.exit(f"deploy/release: {compiler(machine)} is missing; install Debian's package {package}")
     changed = output("git", "status", "--porcelain")
     if changed:
         sys.exit(f"deploy/release: these files differ from the commit; commit or remove them:\n{changed}")
-    run("cargo", "fetch", "--locked", "--quiet", cwd=REPOSITORY)
-    built = {}
-    for machine in machines:
-        target = f"{machine}-unknown-linux-gnu"
-        if Path(output("rustc", "--print", "target-libdir", "--target", target)).is_dir():
-            built[machine] = program(target, cross=machine != os.uname().machine)
-        else:
-            print(f"{machine}: skipped, because the toolchain lacks it; run `rustup target add {target}`", flush=True)
-    return built
+    return {machine: program(machine) for machine in machines}
 
 
-def program(target, cross):
+def target(machine: str) -> str:
+    return f"{machine}-unknown-linux-gnu"
+
+
+def compiler(machine: str) -> str:
+    return f"{machine}-linux-gnu-gcc"
+
+
+def program(machine):
     directory = REPOSITORY / "target/packages"
-    directory.mkdir(parents=True, exist_ok=True)
-    toolchain = output("rustc", "--print", "sysroot")
     cargo_home = os.environ.get("CARGO_HOME", Path.home() / ".cargo")
     environment = {
-        "PATH": "/toolchain/bin:/usr/bin:/bin",
-        "HOME": "/root",
-        "CARGO_HOME": "/cargo",
-        "CARGO_TARGET_DIR": "/target",
+        **os.environ,
+        "CARGO_TARGET_DIR": str(directory),
+        f"CARGO_TARGET_{target(machine).replace('-', '_').upper()}_LINKER": compiler(machine),
+        # Messages of panics contain paths, which must not depend on who builds.
+        "CARGO_ENCODED_RUSTFLAGS": f"-Ctarget-feature=+crt-static\x1f--remap-path-prefix={cargo_home}=/cargo",
         "WEFT_COMMIT": output("git", "rev-parse", "--short=12", "HEAD"),
     }
-    if cross:
-        compiler = f"{target.replace('-unknown', '')}-gcc"
-        name = target.replace("-", "_")
-        environment[f"CC_{name}"] = environment[f"CARGO_TARGET_{name.upper()}_LINKER"] = compiler
-    mounts = [toolchain, "/toolchain", cargo_home, "/cargo", REPOSITORY, "/source", directory, "/target"]
-    command = ["env", "-i", *(f"{name}={value}" for name, value in environment.items())]
-    command += ["cargo", "build", "--manifest-path=/source/Cargo.toml", "--profile=dist", "--locked", "--offline"]
-    unshare = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private"]
-    run(*unshare, "sh", "-euc", ENTER, "sh", root(cross), *mounts, "--", *command, f"--target={target}")
-    return directory / target / "dist/weft"
+    run("cargo", "build", "--profile=dist", "--locked", f"--target={target(machine)}", cwd=REPOSITORY, env=environment)
+    return directory / target(machine) / "dist/weft"
 
 
-def root(cross):
-    """Returns the file system, which is installed once."""
-    final = REPOSITORY / "target/packages" / (f"{SUITE}-cross" if cross else SUITE)
-    if not final.is_dir():
-        packages = f"{PACKAGES},{CROSS_PACKAGES}" if cross else PACKAGES
-        new = final.with_suffix(".new")
-        run("rm", "-rf", new)
-        run("mmdebstrap", "--quiet", "--variant=essential", f"--include={packages}", SUITE, new, MIRROR)
-        new.rename(final)
-    return final
+def machine_of(program: Path) -> str:
+    """Returns the machine that the header of a program names (elf(5))."""
+    with program.open("rb") as file:
+        header = file.read(20)
+    machine = ELF_MACHINES.get(int.from_bytes(header[18:], "little"))
+    if not header.startswith(b"\x7fELF") or not machine:
+        sys.exit(f"deploy/release: {program} is no program for x86_64 or aarch64")
+    return machine

@@ -9,7 +9,7 @@ from subprocess import DEVNULL
 
 from archive import compressed
 from build import REPOSITORY, run
-from release import COMPLETIONS
+from release import COMPLETIONS, glibc_notice, required_glibc
 
 TEMPLATES = Path(__file__).resolve().parent / "debian"
 MAINTAINER = os.environ.get("DEBEMAIL", "weft developers <weft@localhost>")
@@ -61,6 +61,7 @@ def install(release, tree):
     put(f"{documents}/{release.bill.name}.gz", compressed(release.bill.read_bytes()))
     terms = "".join(f" {line}".rstrip() + "\n" if line.strip() else " .\n" for line in mit_terms())
     put(f"{documents}/copyright", ((TEMPLATES / "copyright").read_text() + terms).encode())
+    put(f"{documents}/NOTICE.gz", compressed(glibc_notice()))
     put("usr/share/lintian/overrides/weft", (TEMPLATES / "lintian-overrides").read_bytes())
 
 
@@ -71,7 +72,7 @@ def mit_terms():
 def controls(release, tree):
     """Writes the package's description and scripts."""
     size = sum(file.stat().st_size for file in tree.rglob("*") if file.is_file()) // 1024
-    glibc = release.required_glibc()
+    glibc = required_glibc(release.program)
     depends = "Depends: libc6 (>= {}.{}), libgcc-s1\n".format(*glibc) if glibc else ""
     directory = tree / "DEBIAN"
     directory.mkdir()

@@ -2,15 +2,11 @@
 
 import hashlib
 import json
-import re
 from datetime import datetime, timezone
-from pathlib import Path
 
 from archive import Tar, compressed
-from build import output
+from release import glibc_notice
 
-# Loaded at run time to resolve names of hosts; part of libc.so.6 from glibc 2.34 on.
-RESOLVER = ["libnss_dns.so.2", "libnss_files.so.2", "libresolv.so.2"]
 LAYER = "application/vnd.oci.image.layer.v1.tar+gzip"
 MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 CONFIG = "application/vnd.oci.image.config.v1+json"
@@ -19,12 +15,7 @@ CONFIG = "application/vnd.oci.image.config.v1+json"
 def write(release, directory):
     layer = Tar(release.time)
     layer.add("usr/bin/weft", release.program.read_bytes(), 0o755)
-    for library in libraries(release.program) if release.required_glibc() else []:
-        layer.add(str(library).lstrip("/"), library.read_bytes(), 0o755)
-    for package in ("libc6", "libgcc-s1"):
-        terms = Path("/usr/share/doc", package, "copyright")
-        if terms.exists():
-            layer.add(f"usr/share/doc/{package}/copyright", terms.read_bytes())
+    layer.add("usr/share/doc/weft/NOTICE", glibc_notice())
     layer = layer.bytes()
     time = datetime.fromtimestamp(release.time, timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
     config = {
@@ -76,11 +67,3 @@ def digest(content):
 
 def encode(value):
     return json.dumps(value, separators=(",", ":")).encode()
-
-
-def libraries(program):
-    """Returns the paths of the program's libraries on this machine."""
-    found = [Path(path) for path in re.findall(r"(/\S+) \(0x", output("ldd", program))]
-    beside = next(path.parent for path in found if path.name == "libc.so.6")
-    resolver = [beside / name for name in RESOLVER]
-    return found + [path for path in resolver if path.exists() and path not in found]

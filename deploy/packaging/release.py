@@ -14,6 +14,12 @@ COMPLETIONS = {
     "zsh": "usr/share/zsh/vendor-completions/_weft",
     "fish": "usr/share/fish/vendor_completions.d/weft.fish",
 }
+GLIBC = """The program weft contains the GNU C Library, copyright Free Software Foundation, Inc. and others, under the license
+below. Its source is Debian's package glibc {version}: https://snapshot.debian.org/package/glibc/
+
+To link weft with another version of the library, run `cargo static` in weft's source.
+
+"""
 
 
 class Release:
@@ -37,11 +43,18 @@ class Release:
     def remove(self):
         shutil.rmtree(self.directory)
 
-    def required_glibc(self):
-        """Returns the oldest version of glibc that the program runs with; `None` for a static program."""
-        symbols = output("readelf", "--version-info", self.program)
-        versions = re.findall(r"GLIBC_(\d+)\.(\d+)", symbols)
-        return max(((int(major), int(minor)) for major, minor in versions), default=None)
+
+def required_glibc(program):
+    """Returns the oldest version of glibc that a program runs with; `None` for a static program."""
+    symbols = output("readelf", "--version-info", program)
+    versions = re.findall(r"GLIBC_(\d+)\.(\d+)", symbols)
+    return max(((int(major), int(minor)) for major, minor in versions), default=None)
+
+
+def glibc_notice() -> bytes:
+    """Returns what the license of glibc requires beside a program that contains it."""
+    source = output("dpkg-query", "--show", "--showformat=${source:Version}", "libc-bin")
+    return (GLIBC.format(version=source) + Path("/usr/share/common-licenses/LGPL-2.1").read_text()).encode()
 
 
 def commit_time():
