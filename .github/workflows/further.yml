@@ -10,11 +10,12 @@ jobs:
   stage:
     name: ${{ matrix.stage }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:
-        stage: [docker, topologies, repeats, traefik, guides, swarm, upkeep, install, lifecycle, runtimes, vm, fuzz, release]
+        stage: [docker, topologies, repeats, traefik, guides, swarm, upkeep, install, lifecycle, runtimes, vm, oldest, arm64,
+          fuzz, release]
     steps:
       - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6
         with:

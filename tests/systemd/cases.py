@@ -19,6 +19,7 @@ import migration
 import moves
 import package
 import patching
+import platforms
 import readme
 import running_tasks
 import sites
@@ -188,6 +189,7 @@ WITH_DOCKER = {
     "data": data.run,
     "running_tasks": running_tasks.run,
     "https": https.run,
+    "oracle": platforms.oracle,
 }
 # Cases with the file system of guides.py.
 GUIDES = {
@@ -209,6 +211,7 @@ OWN_HOSTS = {
     "floating_ip": floating.run,
     "known_faults": known_faults.run,
     "old_objects": old_objects.run,
+    "release_directory": platforms.release_directory,
 }
 ALL = {**IN_CLUSTER, **OWN_HOSTS}
 

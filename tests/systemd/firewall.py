@@ -13,6 +13,7 @@ import shown
 from bootstrap import Fresh
 from engines import at_once, require_equal
 from hosts import Host, eventually
+from platforms import RULES
 
 PAGE = "docs/firewall.md"
 PORTS = [2377, 4500, 4789, 4790]
@@ -83,7 +84,7 @@ def run(weft: Path) -> None:
 
 
 def follow(fresh: Fresh, firewall: Firewall, other: Firewall) -> None:
-    steps = [step for step in shown.steps(PAGE) if other.word not in step.block]
+    steps = [step for step in shown.steps(PAGE) if other.word not in step.block and RULES not in step.block]
     rules, create, doctor, publish, floating, restrict, admit, join, egress, *only_ufw = steps
     h1, _, h3 = fresh.hosts
 

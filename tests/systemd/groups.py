@@ -5,7 +5,7 @@ import cases
 ALL = {
     "hosts": ["docker", "tutorial"],
     "previous": ["running_tasks", "earlier", "known_faults", "old_objects"],
-    "guides": ["firewall", "backups", "https", "sites"],
+    "guides": ["firewall", "backups", "https", "sites", "oracle"],
     "swarm": ["migration", "data"],
     "upkeep": ["moves", "patching"],
     "lifecycle": ["floating_ip", *cases.IN_CLUSTER, "fast_path"],
