@@ -224,3 +224,36 @@ fn listen(path: &Path) -> Result<(ApiSocket, UnixListener), SocketError> {
     let listener = listener.and_then(UnixListener::from_std).map_err(failed)?;
     Ok((socket, listener))
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use weft_host::config::Overrides;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_stopped_docker_has_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let overrides = Overrides {
+            file: Some("/dev/null".into()),
+            ..Overrides::default()
+        };
+        let mut config = Config::load(overrides).unwrap();
+        config.docker.socket = directory.path().join("docker.sock");
+        assert!(users(&config).await.unwrap().is_empty());
+
+        let listener = UnixListener::bind(&config.docker.socket).unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.read(&mut [0; 4096]).await;
+                let failure =
+                    b"HTTP/1.1 500 Failed\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+                let _ = stream.write_all(failure).await;
+            }
+        });
+        assert!(users(&config).await.is_err());
+        assert!(unused_networks(&config).await.is_err());
+        assert!(task_containers(&config).await.is_err());
+    }
+}

@@ -81,6 +81,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn unreadable_path_is_not_empty() {
+        let top = tempfile::tempdir().unwrap();
+        let path = top.path().join("loop");
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        assert!(details(&path).is_err());
+    }
+
+    #[test]
     fn replaced_directory_is_on_the_same_disk() {
         let top = tempfile::tempdir().unwrap();
         let path = top.path().join("conf");

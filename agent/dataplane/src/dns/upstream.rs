@@ -370,3 +370,22 @@ fn socket_address(server: &NameServer) -> Option<SocketAddr> {
         (address, _) => Some(SocketAddr::new(address, PORT)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_read_keeps_the_servers() {
+        let known = || ResolvConf::parse(b"nameserver 192.0.2.53");
+        let mut state = ResolverState {
+            // A directory exists, but has no text.
+            path: "/".into(),
+            conf: known(),
+            ..ResolverState::default()
+        };
+        state.look();
+        assert!(state.error.is_some());
+        assert_eq!(state.conf, known());
+    }
+}

@@ -25,9 +25,9 @@ use std::fs::File;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use weft_netns::NetnsError;
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use weft_netns::NetnsError;
 use weft_netns::nft::{OwnedTable, TableError};
 use weft_netns::{Netns, Sysctls};
 
