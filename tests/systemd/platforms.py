@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import engines
+import package
 import shown
 from bootstrap import WEFT, Fresh, require_nodes
 from cluster import REPOSITORY
@@ -50,10 +51,13 @@ def release_directory(weft: Path) -> None:
     bootstrap = f"{WEFT} bootstrap --package dist {HOSTS}"
 
     pretend(h2, "linux32")
-    pretend(h3, "--uname-2.6")
-    desk.refused(bootstrap, "weft needs x86_64 or aarch64", "needs Linux 5.10 or later", "nothing was changed")
+    desk.refused(bootstrap, "weft needs x86_64 or aarch64", "nothing was changed")
+    pretend(h2, "--uname-2.6")
+    desk.refused(bootstrap, "needs Linux 5.10 or later", "nothing was changed")
     pretend(h2, "linux64")
-    pretend(h3, "linux64")
+    h2.write("/root/weft", "", 0o755)
+    (h2.root / "root/weft").write_bytes(desk.weft.read_bytes())
+    package.refused(h2, "timeout 20 setarch --uname-2.6 /root/weft agent", "needs Linux 5.10 or later")
     h3.write("/usr/local/bin/uname", "#!/bin/sh\necho aarch64\n", 0o755)
     desk.refused(bootstrap, "lacks weft-VERSION-aarch64-linux.tar.gz", "nothing was changed")
     desk.refused(f"{WEFT} bootstrap {HOSTS}", "the program is for x86_64, but this host is aarch64")
