@@ -48,7 +48,8 @@ done
 
 receive package "$package_bytes"
 if "$is_deb"; then
-  command -v dpkg-deb >/dev/null || fail no-dpkg
+  # Busybox has a dpkg-deb that cannot unpack the package, but no dpkg-query.
+  command -v dpkg-query >/dev/null || fail no-dpkg
   dpkg-deb --fsys-tarfile "$dir/package" | tar -xO ./usr/bin/weft >"$dir/weft" || fail unpack
 else
   mv "$dir/package" "$dir/weft" && chmod 700 "$dir/weft"

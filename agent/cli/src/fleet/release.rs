@@ -2,8 +2,8 @@
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
 use weft_api::exit::CliError;
@@ -12,6 +12,10 @@ use weft_model::cause::some_of;
 
 use super::package::{Architecture, Package};
 use super::problems::problem;
+use crate::install::files::digest_of;
+
+/// The output of `sha256sum` for the files of a release.
+const CHECKSUMS: &str = "SHA256SUMS";
 
 /// How hosts install the operator's files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -129,8 +133,8 @@ impl Release {
         }
         match versions.len() {
             0 => Err(CliError::usage(format!(
-                "directory {shown} contains no release; it needs files such as weft-VERSION-aarch64-linux.tar.gz or \
-                 weft_VERSION_amd64.deb"
+                "directory {shown} contains no release; its files need their original names, such as \
+                 weft-VERSION-x86_64-linux.tar.gz or weft_VERSION_arm64.deb. You can also name one file"
             ))),
             1 => Ok(Self::Directory {
                 path: directory.to_owned(),
@@ -198,8 +202,32 @@ impl Release {
 }
 
 impl ReleaseFile {
+    /// Compares the file with its checksum, if the directory lists one.
+    fn verify(&self) -> io::Result<()> {
+        let checksums = match fs::read_to_string(self.path.with_file_name(CHECKSUMS)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            checksums => checksums?,
+        };
+        let mut lines = checksums.lines().filter_map(|line| line.split_once(' '));
+        let listed = lines.find(|(_, name)| self.path.ends_with(name.trim_matches([' ', '*'])));
+        let Some((expected, _)) = listed else {
+            return Ok(());
+        };
+        let found = digest_of(BufReader::new(File::open(&self.path)?))?;
+        if !found.eq_ignore_ascii_case(expected) {
+            return Err(io::Error::other(format!(
+                "it differs from its line in {CHECKSUMS}"
+            )));
+        }
+        Ok(())
+    }
+
     fn read(&self) -> Result<&Package, Box<Finding>> {
-        let read = || Package::read(Some(&self.path)).map_err(|error| error.to_string());
+        let read = || {
+            let checked = self.verify();
+            checked.map_err(|error| format!("cannot verify {}: {error}", self.path.display()))?;
+            Package::read(Some(&self.path)).map_err(|error| error.to_string())
+        };
         let content = self.content.get_or_init(read).as_ref();
         content.map_err(|reason| {
             problem(
@@ -285,6 +313,16 @@ mod tests {
         assert!(chosen(half.path(), "armv7l", false).starts_with("this host is armv7l"));
         fs::write(half.path().join(ARCHIVES[0]), "<html>").unwrap();
         assert!(chosen(half.path(), "x86_64", false).contains(ARCHIVES[0]));
+    }
+
+    #[test]
+    fn listed_checksums_are_compared() {
+        let release = directory(&ARCHIVES);
+        let digest = digest_of(&*fs::read(release.path().join(ARCHIVES[0])).unwrap()).unwrap();
+        let lines = ARCHIVES.map(|name| format!("{digest}  {name}\r\n"));
+        fs::write(release.path().join(CHECKSUMS), lines.concat()).unwrap();
+        assert_eq!(chosen(release.path(), "x86_64", false), ARCHIVES[0]);
+        assert!(chosen(release.path(), "aarch64", false).ends_with("its line in SHA256SUMS"));
     }
 
     #[test]

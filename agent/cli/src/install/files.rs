@@ -62,7 +62,7 @@ pub(super) fn digest(path: &Path) -> Option<String> {
 }
 
 /// Returns the SHA-256 digest of a content in hexadecimal.
-pub(super) fn digest_of(mut content: impl BufRead) -> io::Result<String> {
+pub(crate) fn digest_of(mut content: impl BufRead) -> io::Result<String> {
     let mut context = Context::new(&SHA256);
     while let chunk @ [_, ..] = content.fill_buf()? {
         context.update(chunk);

@@ -6,7 +6,7 @@
 mod agent_files;
 mod change;
 mod deb;
-mod files;
+pub(crate) mod files;
 mod journal;
 pub(crate) mod layout;
 mod lock;
