@@ -353,14 +353,20 @@ impl Encryption {
     }
 }
 
+/// A number also serves for a group of LDAP or sssd, whose name a static program cannot look up.
 fn group(name: &str) -> Result<Gid, ConfigError> {
-    let found = Group::from_name(name).ok().flatten();
-    found.map(|group| group.gid).ok_or_else(|| {
-        let name = name.escape_debug();
-        ConfigError::Invalid(format!(
-            "socket-group `{name}` is not a group of this host; create it with 'groupadd --system {name}'"
-        ))
-    })
+    let shown = name.escape_debug();
+    let problem = match (Group::from_name(name), name.parse()) {
+        (Ok(Some(group)), _) => return Ok(group.gid),
+        (_, Ok(number)) => return Ok(Gid::from_raw(number)),
+        (Ok(None), _) => {
+            format!("is not in /etc/group; create it with 'groupadd --system {shown}', or")
+        }
+        (Err(error), _) => format!("cannot be looked up ({error});"),
+    };
+    Err(ConfigError::Invalid(format!(
+        "socket-group `{shown}` {problem} write the group's number"
+    )))
 }
 
 /// Returns the socket for the command line, with the same precedence. An unreadable default file counts as

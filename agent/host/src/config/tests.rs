@@ -211,6 +211,7 @@ fn conflicting_values_are_rejected() {
     assert!(refused("data-dir = 'd'").contains("not an absolute path"));
     assert!(refused("data-dir = '/x'\nrun-dir = '/x'").contains("must survive reboots"));
     assert!(refused("node-name = 'a b'").contains("not a node name"));
+    assert_eq!(group("54321").unwrap().as_raw(), 54321);
     let refusal = refused("socket-group = 'no-such-group'");
     assert!(
         refusal.contains("`no-such-group`") && refusal.contains("groupadd"),
