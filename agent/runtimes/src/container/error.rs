@@ -28,7 +28,7 @@ pub enum RunError {
     Interrupted(Signal),
     /// A host file that is the target of the container's bind mount does not exist.
     #[error(
-        "{} points to {}, which does not exist; create that file, it may be empty",
+        "cannot mount the container's {}, because {} does not exist; create that file, it may be empty",
         place.display(),
         missing.display()
     )]
