@@ -205,7 +205,7 @@ fn ratio_survives_its_storage() {
 
 #[test]
 fn specs_of_the_release_keep_their_fields() {
-    let answer = include_str!("../../../../agent/testdata/0.5.0/answers/docker-services.json");
+    let answer = include_str!("../../../../testdata/0.5.0/answers/docker-services.json");
     let services: Vec<serde_json::Value> = serde_json::from_str(answer).unwrap();
     assert_eq!(services.len(), 4);
     for service in services {
