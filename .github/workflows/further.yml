@@ -19,7 +19,7 @@ jobs:
     steps:
       - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6
         with:
-          # tests/earlier builds releases from their commits.
+          # tests/support/earlier builds releases from their commits.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/debian

@@ -61,7 +61,7 @@ fn commands_and_options_exist() {
     }
 }
 
-/// `tests/monitoring` finds them on the pages of real agents.
+/// `tests/cluster/scripts/monitoring` finds them on the pages of real agents.
 #[test]
 fn metrics_stay_documented() {
     let names = sample!("metrics.txt")

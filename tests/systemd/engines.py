@@ -46,7 +46,7 @@ ExecStart=mount -o remount,noexec /run
 
 def current_docker() -> str:
     """Returns the directory with its programs. The first call downloads them."""
-    return subprocess.check_output([REPOSITORY / "tests/docker"], text=True).strip()
+    return subprocess.check_output([REPOSITORY / "tests/support/docker"], text=True).strip()
 
 
 def select() -> None:

@@ -52,7 +52,7 @@ def prepare() -> None:
 
 def traefik() -> str:
     """Returns the path of the program. The first call downloads it."""
-    return subprocess.check_output([REPOSITORY / "tests/traefik", "--program"], text=True).strip()
+    return subprocess.check_output([REPOSITORY / "tests/cluster/scripts/traefik", "--program"], text=True).strip()
 
 
 def run(weft: Path) -> None:

@@ -59,7 +59,7 @@ def run(weft: Path) -> None:
 
 def copy_release(fresh: Fresh, version: str) -> str:
     """Gives the operator the program of a release. Returns its command."""
-    found = subprocess.check_output([package.REPOSITORY / "tests/earlier", version], text=True).strip()
+    found = subprocess.check_output([package.REPOSITORY / "tests/support/earlier", version], text=True).strip()
     program = fresh.desk.weft.with_name(version)
     program.write_bytes(Path(found).read_bytes())
     program.chmod(0o755)

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from hosts import Failure, eventually
 
-# Seconds without a reply, as `GAP_MAX` in tests/netns.
+# Seconds without a reply, as `GAP_MAX` in tests/support/netns.
 GAP_MAX = 5
 
 

@@ -70,7 +70,7 @@ def run(weft: Path) -> None:
 
 
 def change(script: str) -> None:
-    hosts.system("sh", "-ec", (REPOSITORY / "tests/internet.sh").read_text() + script)
+    hosts.system("sh", "-ec", (REPOSITORY / "tests/support/internet.sh").read_text() + script)
 
 
 def require_entry(fresh: Fresh, name: str) -> None:

@@ -1,4 +1,4 @@
-//! An independent implementation of ESP: scapy, through `tests/esp/esp.py`.
+//! An independent implementation of ESP: scapy, through `encrypt/tests/scapy/esp.py`.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -90,7 +90,7 @@ impl Decoder {
     }
 
     fn run(&self, arguments: &[PathBuf], input: &str) -> String {
-        let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/esp/esp.py");
+        let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scapy/esp.py");
         let mut child = Command::new(&self.python)
             .arg(tool)
             .args(arguments)

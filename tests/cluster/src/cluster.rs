@@ -196,7 +196,7 @@ impl Cluster {
         Ok(ran.stdout)
     }
 
-    /// Lets later commands use the current Docker of `tests/docker` instead of the machine's.
+    /// Lets later commands use the current Docker of `tests/support/docker` instead of the machine's.
     pub fn use_current_docker(&mut self) -> Result<()> {
         let mut path = OsString::from(tools::current_docker()?);
         path.push(":");

@@ -66,11 +66,14 @@ pub fn release_exe(release: Release) -> Result<PathBuf> {
         Release::Previous => None,
         Release::Older => Some("0.4.0"),
     };
-    let output = Command::new(Path::new(WORKSPACE).join("tests/earlier"))
+    let output = Command::new(Path::new(WORKSPACE).join("tests/support/earlier"))
         .args(version)
         .output()?;
     let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "tests/earlier failed: {error}");
+    ensure!(
+        output.status.success(),
+        "tests/support/earlier failed: {error}"
+    );
     Ok(String::from_utf8(output.stdout)?.trim_end().into())
 }
 

@@ -38,7 +38,7 @@ fn monitoring_uses_real_metrics() -> Result<()> {
 
 fn run(script: &str, parts: &[&str], needs: &str) -> Result<()> {
     tools::check(needs)?;
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(script);
+    let script = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts")).join(script);
     let ran = Ran::of(
         std::process::Command::new(script)
             .arg(weft_exe()?)

@@ -1,4 +1,4 @@
-//! A lab whose hosts are connected by `tests/internet.sh`, with a capture of the internet.
+//! A lab whose hosts are connected by `tests/support/internet.sh`, with a capture of the internet.
 
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -14,7 +14,7 @@ use weft_lab::PingSpec;
 
 use crate::encryption::secret::may_make_devices;
 
-const INTERNET: &str = include_str!("../../../../internet.sh");
+const INTERNET: &str = include_str!("../../../../support/internet.sh");
 pub(super) const CONFIG: &str = "/etc/weft/weft.toml";
 /// Part of every request between containers.
 const CLIENT: &str = "a-customer";
@@ -67,7 +67,7 @@ impl World {
         self.start_agent(host)
     }
 
-    /// Runs functions of `tests/internet.sh`.
+    /// Runs functions of `tests/support/internet.sh`.
     pub(super) fn change(&self, script: &str) -> Result<()> {
         change(self, script)
     }

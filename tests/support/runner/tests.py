@@ -1,4 +1,4 @@
-"""Tests of the runner: `python3 -B tests/runner/tests.py`."""
+"""Tests of the runner: `python3 -B tests/support/runner/tests.py`."""
 
 import contextlib
 import io

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Serves the page with seeded, generated data, for work on its appearance and for tests of large clusters.
 
-    tests/ui/generated.py [small|large|flat|wide|empty] [HOSTS]
+    tests/cluster/scripts/ui/generated.py [small|large|flat|wide|empty] [HOSTS]
 
 `large` has 50 hosts and 1,000 containers in stacks; `flat` has as many on one network. `wide` has 200 hosts, or
 HOSTS, and pairs in every state. Any token is accepted.
@@ -15,7 +15,7 @@ import time
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-ASSETS = Path(__file__).resolve().parents[2] / "agent/ui/assets"
+ASSETS = Path(__file__).resolve().parents[4] / "agent/ui/assets"
 STACKS = "ads auth billing blog cart catalog chat crm docs geo mail media orders reviews search stock wiki".split()
 TRACE = {
     "explanation": ["db is a service on back: 10.0.2.2, 1 of 1 backends ready."],

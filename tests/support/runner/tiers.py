@@ -1,4 +1,4 @@
-"""Reads tests/tiers, which assigns each test to a tier and says what it needs."""
+"""Reads tests/support/tiers, which assigns each test to a tier and says what it needs."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Rules:
                 continue
             if len(words) != 3 or words[0] not in [*TIERS, *NEEDS]:
                 form = f"{'|'.join([*TIERS, *NEEDS])} PROGRAM TEST"
-                raise Broken(f"tests/tiers has the malformed line `{line}`; write `{form}`")
+                raise Broken(f"tests/support/tiers has the malformed line `{line}`; write `{form}`")
             self.rules.append(Rule(*words))
 
     def tier(self, test: Test) -> str:

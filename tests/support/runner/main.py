@@ -46,7 +46,7 @@ def main() -> bool:
     own = sys.argv.index("--") if "--" in sys.argv else len(sys.argv)
     options, words = parser.parse_known_args(sys.argv[1:own])
     words = words + sys.argv[own:] or [BASIC]
-    rules = Rules((ROOT / "tests/tiers").read_text())
+    rules = Rules((ROOT / "tests/support/tiers").read_text())
     if options.check:
         return check(rules)
     if words[0] not in [*TIERS, "all"]:
@@ -71,7 +71,7 @@ def install_all_tools() -> None:
         raise Broken("tools are missing; `cargo test --workspace` runs the cases that do not need them")
     os.environ[REQUIRE_TOOLS] = "1"
     # If this fails, so do the cases that need that Docker, but no others.
-    subprocess.call([ROOT / "tests/docker"], stdout=subprocess.DEVNULL)
+    subprocess.call([ROOT / "tests/support/docker"], stdout=subprocess.DEVNULL)
 
 
 def run_cargo(arguments: list[str], repeat: int) -> bool:
@@ -134,7 +134,7 @@ def check(rules: Rules) -> bool:
     missing = Counter(programs.names_in(listed.stdout)) - Counter(test.name for test in tests)
     faults = [f"no tier contains {name}" for name in missing]
     faults += [f"several tests are called {test}" for test, number in Counter(tests).items() if number > 1]
-    faults += [f"`{rule}` in tests/tiers matches no test" for rule in rules.unused(tests)]
+    faults += [f"`{rule}` in tests/support/tiers matches no test" for rule in rules.unused(tests)]
     if faults:
         raise Broken("\n".join(faults))
     sizes = Counter(map(rules.tier, tests))

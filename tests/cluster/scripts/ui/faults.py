@@ -14,7 +14,7 @@ from lab import CLIENT, SERVER, Lab, started
 from selenium.webdriver import Keys
 from server import Ui, serve
 
-DAEMON = Path(__file__).resolve().parents[1] / "cluster/tests/cluster/containers/docker/daemon.sh"
+DAEMON = Path(__file__).resolve().parents[2] / "tests/cluster/containers/docker/daemon.sh"
 DOCKER = "docker --host unix:///run/weft/docker.sock"
 CREATE = f"{DOCKER} service create --detach --no-resolve-image"
 PAIRS = [f"h{one} – h{other}" for one, other in itertools.combinations(range(1, 5), 2)]

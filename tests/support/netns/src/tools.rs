@@ -1,4 +1,4 @@
-//! Tools of the tests, as `tests/tools` lists them. A case that calls a missing one is reported as ignored.
+//! Tools of the tests, as `tests/support/tools` lists them. A case that calls a missing one is reported as ignored.
 //!
 //! Cases declare nothing: the functions that start programs check each command first.
 
@@ -77,7 +77,7 @@ pub fn path() -> OsString {
 /// Returns the directory with the programs of a current Docker. The first call may download them.
 ///
 /// # Errors
-/// If `tests/docker` fails. [`trial`] then ignores the case, unless tools are required.
+/// If `tests/support/docker` fails. [`trial`] then ignores the case, unless tools are required.
 pub fn current_docker() -> io::Result<String> {
     static FOUND: LazyLock<Result<String, String>> = LazyLock::new(|| {
         // A virtual machine lacks the script.
@@ -99,7 +99,7 @@ pub fn current_docker() -> io::Result<String> {
     });
     FOUND.clone().map_err(|why| match env::var_os(REQUIRE) {
         Some(_) => io::Error::other(why),
-        None => ignore("needs a current Docker; run tests/docker"),
+        None => ignore("needs a current Docker; run tests/support/docker"),
     })
 }
 
@@ -114,7 +114,7 @@ pub fn check(command: &str) -> io::Result<()> {
         && let Some(tool) = named.clone().find(|tool| !tool.is_basic)
     {
         return Err(io::Error::other(format!(
-            "the tier basic does not install {}; list the case as extended in tests/tiers",
+            "the tier basic does not install {}; list the case as extended in tests/support/tiers",
             tool.package
         )));
     }
