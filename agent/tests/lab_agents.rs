@@ -4,6 +4,7 @@
     reason = "a step that fails is the test's failure"
 )]
 
+#[path = "lab/common.rs"]
 mod common;
 
 use std::fs;

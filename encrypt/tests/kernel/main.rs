@@ -16,7 +16,6 @@ mod interop;
 mod offload;
 mod policies;
 mod translated;
-#[path = "../translator/mod.rs"]
 mod translator;
 
 use hosts::succeed;

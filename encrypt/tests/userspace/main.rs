@@ -12,7 +12,7 @@ mod lab;
 mod life;
 mod ports;
 mod traffic;
-#[path = "../translator/mod.rs"]
+#[path = "../kernel/translator.rs"]
 mod translator;
 
 use lab::succeed;

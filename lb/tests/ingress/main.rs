@@ -10,19 +10,12 @@
     reason = "a test without the harness that clippy knows"
 )]
 
-#[path = "ingress/door.rs"]
 mod door;
-#[path = "ingress/host.rs"]
 mod host;
-#[path = "ingress/lab.rs"]
 mod lab;
-#[path = "ingress/needs.rs"]
 mod needs;
-#[path = "ingress/talk.rs"]
 mod talk;
-#[path = "ingress/upkeep.rs"]
 mod upkeep;
-#[path = "ingress/way.rs"]
 mod way;
 
 use weft_test_netns::suite::{Case, Suite};

@@ -9,27 +9,16 @@
     reason = "a test without the harness that clippy knows"
 )]
 
-#[path = "kernel/address.rs"]
 mod address;
-#[path = "kernel/affinity.rs"]
 mod affinity;
-#[path = "kernel/flows.rs"]
 mod flows;
-#[path = "kernel/idle.rs"]
 mod idle;
-#[path = "kernel/lab.rs"]
 mod lab;
-#[path = "kernel/own.rs"]
 mod own;
-#[path = "kernel/precedence.rs"]
 mod precedence;
-#[path = "kernel/stats.rs"]
 mod stats;
-#[path = "kernel/traffic.rs"]
 mod traffic;
-#[path = "kernel/turns.rs"]
 mod turns;
-#[path = "kernel/upkeep.rs"]
 mod upkeep;
 
 use weft_test_netns::suite::{Case, Suite};

@@ -25,7 +25,10 @@ pub fn start_agents(cluster: &Cluster, hosts: usize) -> Result<()> {
     let compile = format!(
         "printf %s \"$0\" | cc -shared -fPIC -DSETTING='\"{FLUSH_FILE}\"' -o {LIBRARY} -x c -"
     );
-    cluster.sh(OUTSIDE, &["sh", "-c", &compile, include_str!("flush.c")])?;
+    cluster.sh(
+        OUTSIDE,
+        &["sh", "-c", &compile, include_str!("slow/flush.c")],
+    )?;
     for host in 1..=hosts {
         fs::copy(
             cluster.file(OUTSIDE, LIBRARY)?,
@@ -60,7 +63,7 @@ impl<'a> SlowLinks<'a> {
     pub fn new(cluster: &'a Cluster, hosts: usize) -> Result<Self> {
         at_bridge(cluster, &["sh", "-ec", RELAY_INPUT])?;
         set(cluster, OUTSIDE, ROUND_TRIP_FILE, Duration::ZERO)?;
-        let script = include_str!("relay.py");
+        let script = include_str!("slow/relay.py");
         let relay = [
             "python3",
             "-c",

@@ -3,37 +3,21 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-#[path = "kernel/changes.rs"]
 mod changes;
-#[path = "kernel/drift.rs"]
 mod drift;
-#[path = "kernel/failures.rs"]
 mod failures;
-#[path = "kernel/fast/mod.rs"]
 mod fast;
-#[path = "kernel/gateway/mod.rs"]
 mod gateway;
-#[path = "kernel/lab.rs"]
 mod lab;
-#[path = "kernel/life.rs"]
 mod life;
-#[path = "kernel/mesh.rs"]
 mod mesh;
-#[path = "kernel/namespaces.rs"]
 mod namespaces;
-#[path = "kernel/ports.rs"]
 mod ports;
-#[path = "kernel/probes.rs"]
 mod probes;
-#[path = "kernel/scale.rs"]
 mod scale;
-#[path = "kernel/segments.rs"]
 mod segments;
-#[path = "kernel/sources.rs"]
 mod sources;
-#[path = "kernel/tunnels.rs"]
 mod tunnels;
-#[path = "kernel/wire.rs"]
 mod wire;
 
 use weft_test_netns::suite::Suite;
