@@ -8,10 +8,10 @@ use weft_api::types::{
 };
 use weft_base::mutex;
 use weft_host::facts::now_ms;
+use weft_model::LABEL_STACK;
 use weft_model::workload::{Desired, Release, TaskStatus};
 use weft_model::{Node, NodeId, PublishMode, ServiceId, SourceMode};
 use weft_raft::control::ControlPlane;
-use weft_tasks::container::STACK;
 use weft_tasks::image::format_digest;
 use weft_tasks::plan::inventory::{Inventory, ServiceWarning};
 use weft_tasks::summary::{self, Summary};
@@ -142,7 +142,7 @@ fn describe(
     let (update, finished) = (summary.workload.update.as_ref(), summary.finished());
     Workload {
         mode: mode.name().to_owned(),
-        stack: summary.spec.labels.get(STACK).cloned(),
+        stack: summary.spec.labels.get(LABEL_STACK).cloned(),
         image: summary.spec.container().image.clone(),
         pin: summary
             .release

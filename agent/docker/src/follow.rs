@@ -17,10 +17,10 @@ use tracing::{debug, warn};
 use weft_api::plugin::{DockerReport, Findings};
 use weft_base::backoff::Backoff;
 use weft_base::mutex::lock;
+use weft_engine::labels::is_task;
 use weft_engine::objects::{Connection, Container, Event};
 use weft_engine::{EngineError, REQUESTS, TIMEOUT, Turns};
 use weft_model::{Endpoint, Hold, Labels, NetworkId, Revision};
-use weft_tasks::container::is_task;
 
 use crate::driver::Driver;
 use crate::identity::{Identity, Settings, identity};

@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use weft_api::plugin::{ContainerNamespace, ContainerTask, DockerContainer, DockerPort};
+use weft_engine::labels::SERVICE_ID;
 use weft_engine::objects::{Container, Network};
 use weft_model::{Attachment, Labels};
 use weft_policy::labels::{digest, parse_port};
-use weft_tasks::container::SERVICE_ID;
 
 use crate::identity::Identity;
 use crate::task_of;

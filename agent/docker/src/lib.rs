@@ -61,7 +61,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use weft_api::plugin::{DockerReport, PluginBackend};
 use weft_api::socket::{ApiSocket, SocketError};
-use weft_engine::{Engine, EngineError, OWNER, REQUESTS, TIMEOUT};
+use weft_engine::labels::OWNER;
+use weft_engine::{Engine, EngineError, REQUESTS, TIMEOUT};
 use weft_host::config::Config;
 use weft_host::files::DOCKER_NAMESPACES;
 

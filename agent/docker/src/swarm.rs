@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_engine::Engine;
 use weft_engine::objects::Membership;
+use weft_engine::objects::items;
 use weft_host::config::Config;
 use weft_host::ports::DATA_PATH_PORT;
-use weft_tasks::decode::items;
 
 /// Time limit for each request.
 const LIMIT: Duration = Duration::from_secs(5);

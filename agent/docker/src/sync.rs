@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 use weft_api::plugin::DockerReport;
 use weft_base::ages::Ages;
+use weft_engine::labels::is_task;
 use weft_engine::objects::{Listed, Network};
 use weft_engine::{EngineError, Events, TIMEOUT};
 use weft_host::config::Config;
 use weft_model::{Change, EndpointId, EndpointKind, Revision, WatchItem};
-use weft_tasks::container::is_task;
 
 use crate::containers::Containers;
 use crate::driver::Driver;

@@ -8,11 +8,11 @@ use tokio::sync::Mutex;
 use weft_api::name::{to_name, with_suffix};
 use weft_api::plugin::{PluginBackend, new_labels};
 use weft_api::types::AttachRequest;
-use weft_engine::{Engine, EngineError, OWNER, TIMEOUT};
+use weft_engine::labels::{OWNER, TASK_ID, is_task};
+use weft_engine::{Engine, EngineError, TIMEOUT};
 use weft_model::{
     IdError, LABEL_DIGEST, LABEL_TASK, Labels, Network, NetworkId, ServiceId, TaskId, View,
 };
-use weft_tasks::container::{TASK_ID, is_task};
 
 use crate::call::MANAGED;
 use crate::networks::{FOR_TASKS, Offer, weft_network};

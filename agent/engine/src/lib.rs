@@ -9,6 +9,7 @@
 //! - `activation` determines whether a connection to Docker's socket would make systemd start Docker.
 //! - `containerd` reads the files and labels of images in containerd's content store.
 //! - `images` sends the requests about images.
+//! - `labels` names the labels of tasks' containers and volumes.
 //! - `messages` recognises Docker's error messages. No other module matches their text.
 //! - `mounts` finds Docker's files if Docker has its own mount namespace.
 //! - `objects` defines the objects of Docker's API, reduced to the fields that weft reads.
@@ -18,6 +19,7 @@
 mod activation;
 mod containerd;
 mod images;
+pub mod labels;
 pub mod messages;
 mod mounts;
 pub mod objects;
@@ -56,8 +58,6 @@ pub const DURING_CALL: Duration = Duration::from_millis(500);
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent requests about single containers.
 pub const REQUESTS: usize = 16;
-/// Label of a task's container: the run directory of the agent that has created it.
-pub const OWNER: &str = "weft.owner";
 /// Timeout for starting a container, which includes several calls to the plugin.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time without progress after which a pull, or other work on a whole image, fails.

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::debug;
+use weft_engine::labels::STACK;
 use weft_model::Labels;
 use weft_model::workload::{Workload, WorkloadCommand, Workloads};
-use weft_tasks::container::STACK;
 use weft_tasks::version::Versions;
 
 use crate::shared::{Shared, now_ms};

@@ -253,7 +253,7 @@ impl Shared {
         versions.clone()
     }
 
-    /// Returns the value of the label [`weft_engine::OWNER`] on this agent's containers.
+    /// Returns the value of the label [`weft_engine::labels::OWNER`] on this agent's containers.
     pub(crate) fn owner(&self) -> String {
         self.config.run_dir.display().to_string()
     }

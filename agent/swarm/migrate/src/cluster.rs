@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use weft_tasks::container::STACK;
+use weft_engine::labels::STACK;
 
 use crate::objects::{Node, NodeState, Task, TaskContainers, TaskState};
 

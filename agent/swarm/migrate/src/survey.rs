@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use weft_base::http::segment;
-use weft_engine::{Engine, EngineError, OWNER, TIMEOUT};
+use weft_engine::labels::{OWNER, SERVICE_NAME, TASK_ID, is_task};
+use weft_engine::{Engine, EngineError, TIMEOUT};
 use weft_model::{SwarmNames, SwarmService};
-use weft_tasks::container::{SERVICE_NAME, TASK_ID, is_task};
 use weft_tasks::volumes::is_anonymous;
 
 use crate::cluster::{has_ended, id, is_job, name};

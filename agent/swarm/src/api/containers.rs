@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use weft_base::http::segment;
 use weft_engine::TIMEOUT;
+use weft_engine::labels::is_task;
 use weft_model::{Labels, Network};
-use weft_tasks::container::is_task;
 use weft_tasks::filter::Filters;
 
 use super::call::{Answer, Call};

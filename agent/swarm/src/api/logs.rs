@@ -7,10 +7,10 @@ use std::time::Duration;
 use axum::response::IntoResponse;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use weft_engine::labels::{NODE_ID, SERVICE_ID, TASK_ID};
 use weft_model::topic::Topic;
 use weft_model::workload::Task;
 use weft_model::{NodeId, ServiceId, TaskId};
-use weft_tasks::container::{NODE_ID, SERVICE_ID, TASK_ID};
 use weft_tasks::version::Version;
 
 use super::call::{Answer, Call, Chunks, streamed};

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
+use weft_engine::labels::TASK_ID;
 use weft_engine::objects::Volumes;
+use weft_engine::objects::items;
 use weft_engine::{EngineError, TIMEOUT};
 use weft_model::limits::ENGINE_BYTES;
 use weft_model::workload::EngineInfo;
-use weft_tasks::container::TASK_ID;
-use weft_tasks::decode::items;
 use weft_tasks::volumes::is_anonymous;
 
 use super::Executor;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_base::mutex::lock;
-use weft_engine::OWNER;
+use weft_engine::labels::OWNER;
 use weft_model::TaskId;
 
 use super::Executor;

@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::debug;
+use weft_engine::labels::{NODE_ID, OWNER, SERVICE_NAME};
 use weft_engine::objects::Listed;
-use weft_engine::{EngineError, OWNER, TIMEOUT};
+use weft_engine::{EngineError, TIMEOUT};
 use weft_model::{Revision, TaskId};
-use weft_tasks::container::{NODE_ID, SERVICE_NAME};
 
 use super::{Executor, files, mounts};
 use crate::feed::{self, Assignment, Question};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use weft_engine::TIMEOUT;
+use weft_engine::labels::{SERVICE_NAME, TASK_ID, is_task};
 use weft_engine::objects::{Container, Listed, MountPoint};
 use weft_model::SwarmService;
 use weft_tasks::beside::reporters;
-use weft_tasks::container::{SERVICE_NAME, TASK_ID, is_task};
 use weft_tasks::writers::{Origin, Storage, contested};
 
 use super::runner::{Step, transient};

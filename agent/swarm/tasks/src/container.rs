@@ -6,6 +6,7 @@ use std::path::Path;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Map, Value, json};
+use weft_engine::labels::{ANONYMOUS, NODE_ID, SERVICE_ID, SERVICE_NAME, TASK_ID};
 use weft_model::{Labels, PublishMode};
 
 use crate::decode::is_zero;
@@ -13,21 +14,6 @@ use crate::spec::{ContainerSpec, Mount, MountKind, Privileges, STOP_GRACE};
 use crate::template::Context;
 use crate::version::Version;
 use crate::volumes::is_unnamed;
-
-/// Label of a container: the ID of its task.
-pub const TASK_ID: &str = "com.docker.swarm.task.id";
-/// Label of a container: the ID of its node.
-pub const NODE_ID: &str = "com.docker.swarm.node.id";
-/// Label of a container: the ID of its service.
-pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
-/// Label of a container: the name of its service.
-pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
-
-/// Label of a service, network, secret or config: the name of its stack.
-pub const STACK: &str = weft_model::LABEL_STACK;
-
-/// Label of a volume whose name Docker has chosen, from Docker 23 on.
-pub const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// Where programs look for Docker's socket.
 pub const USUAL_SOCKET: &str = "/var/run/docker.sock";
@@ -41,13 +27,6 @@ pub struct HostPaths<'a> {
     pub engine_socket: &'a Path,
     /// weft's socket, which replaces the engine's.
     pub task_socket: &'a Path,
-}
-
-/// Whether a container is a task of weft or Swarm. Labels alone are no proof, because `docker commit` copies them into
-/// images.
-pub fn is_task(name: &str, labels: &Labels) -> bool {
-    let id = name.rsplit_once('.').map(|(_, id)| id);
-    id.is_some() && labels.get(TASK_ID).map(String::as_str) == id
 }
 
 /// Whether the source of a bind mount is the engine's socket, at its usual or its configured place.

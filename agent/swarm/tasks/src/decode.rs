@@ -13,11 +13,6 @@ use crate::short_line;
 /// Unknown fields that are named one by one.
 const WARNINGS: usize = 32;
 
-/// Returns the elements of a list. Docker writes an empty one as `null`, or omits it.
-pub fn items(list: &Value) -> impl Iterator<Item = &Value> + Clone {
-    list.as_array().into_iter().flatten()
-}
-
 /// Returns the value, and a warning for each unknown field that is not empty.
 ///
 /// # Errors

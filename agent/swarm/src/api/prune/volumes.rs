@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use weft_base::http::segment;
+use weft_engine::labels::ANONYMOUS;
 use weft_engine::objects::{Volume, Volumes};
 use weft_engine::{EngineError, TIMEOUT};
-use weft_tasks::container::ANONYMOUS;
 use weft_tasks::filter::Filters;
 
 use crate::api::call::{Answer, Call, Failure, ok};

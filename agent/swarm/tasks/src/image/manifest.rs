@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use weft_engine::objects::items;
 use weft_model::workload::{Digest, ImagePin, Layer};
 
 use super::{fits, parse_digest, sha256};
-use crate::decode::items;
 
 /// Total size of an image's documents. Usually they have a few kilobytes.
 pub const DOCUMENT_BYTES: usize = 4 << 20;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use weft_engine::labels::STACK;
 use weft_model::NodeId;
 use weft_model::workload::{Found, Slot, VolumeKey, VolumeUse};
 
 use super::claims::Affinity;
 use super::hosts::Host;
 use super::workload::WorkloadPlanner;
-use crate::container::STACK;
 use crate::version::Version;
 use crate::volumes;
 

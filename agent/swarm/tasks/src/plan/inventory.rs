@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_engine::labels::STACK;
 use weft_model::cause::{Advice, Cause};
 use weft_model::workload::{
     AnonymousRole, Found, OLD_COPY, Slot, VolumeKey, VolumeState, VolumeUse, Workload, Workloads,
@@ -18,7 +19,6 @@ use super::claims::{self, Affinity, VolumeClaim};
 use super::hosts::Hosts;
 use super::records::{Services, services};
 use super::upkeep::Replacement;
-use crate::container::STACK;
 use crate::version::{Version, Versions};
 use crate::volumes::{self, accept_command, describe};
 
