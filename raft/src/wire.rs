@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use weft_model::codec::since;
+use weft_model::codec::since::{Requires, Since};
 use weft_model::command::{Outcome, Proposal, Refusal};
 use weft_model::topic::Topic;
 use weft_model::{Availability, Change, NodeId, NodeSite, Revision, Role};
@@ -63,46 +63,34 @@ pub(crate) enum Request {
     /// Keeps the positions of the later variants.
     Unused17,
     /// Asks a manager whether its history contains the caller's position.
-    Verify(#[serde(serialize_with = "since::always::<12, _, _>")] Position),
+    Verify(#[serde(with = "Requires::<12>")] Position),
     /// Like [`Request::Probe`], for the leader, which first confirms with a quorum that its revision is current.
-    Confirm(#[serde(serialize_with = "since::always::<12, _, _>")] ()),
+    Confirm(#[serde(with = "Requires::<12>")] ()),
     /// Like [`Request::Propose`], but only for a leader of the sender's history.
     ProposeIn(
-        #[serde(serialize_with = "since::always::<12, _, _>")] ProposalOrigin,
+        #[serde(with = "Requires::<12>")] ProposalOrigin,
         Arc<Proposal>,
     ),
     /// Reports to the leader that this node has registered its endpoints again, and asks whether all have.
-    Registered(
-        #[serde(serialize_with = "since::always::<12, _, _>")] NodeId,
-        ProgressReport,
-    ),
+    Registered(#[serde(with = "Requires::<12>")] NodeId, ProgressReport),
     /// An encoded request of this worker for the leader. A follower forwards it.
-    Relay(
-        #[serde(serialize_with = "since::always::<12, _, _>")] NodeId,
-        Blob,
-    ),
+    Relay(#[serde(with = "Requires::<12>")] NodeId, Blob),
     /// A call to the agent.
-    Agent(
-        #[serde(serialize_with = "since::always::<12, _, _>")] Topic,
-        Blob,
-    ),
+    Agent(#[serde(with = "Requires::<12>")] Topic, Blob),
     /// Asks any manager to admit a new node, which tests its paths if the manager asks for it.
-    Approach(
-        #[serde(serialize_with = "since::always::<14, _, _>")] Box<JoinAsk>,
-        ApproachStep,
-    ),
+    Approach(#[serde(with = "Requires::<14>")] Box<JoinAsk>, ApproachStep),
     /// Asks for the source address of this call.
-    Mirror(#[serde(serialize_with = "since::always::<14, _, _>")] ()),
+    Mirror(#[serde(with = "Requires::<14>")] ()),
     /// Asks a member to dial a joining host.
-    Meet(#[serde(serialize_with = "since::always::<14, _, _>")] Box<Meeting>),
+    Meet(#[serde(with = "Requires::<14>")] Box<Meeting>),
     /// Asks where a member has last met these nodes.
-    Locate(#[serde(serialize_with = "since::always::<14, _, _>")] Vec<NodeId>),
+    Locate(#[serde(with = "Requires::<14>")] Vec<NodeId>),
     /// Asks a member to which of these nodes it would relay.
-    Reach(#[serde(serialize_with = "since::always::<14, _, _>")] Vec<NodeId>),
+    Reach(#[serde(with = "Requires::<14>")] Vec<NodeId>),
     /// Asks a member to test a port for ESP with the caller.
-    CheckPort(#[serde(serialize_with = "since::always::<15, _, _>")] PortTest),
+    CheckPort(#[serde(with = "Requires::<15>")] PortTest),
     /// Asks a member whether a program has this UDP port on its VTEP.
-    BindPort(#[serde(serialize_with = "since::always::<15, _, _>")] u16),
+    BindPort(#[serde(with = "Requires::<15>")] u16),
 }
 
 /// What both hosts use in a [`Request::CheckPort`].
@@ -259,10 +247,7 @@ pub(crate) struct JoinAsk {
     /// Newest protocol version that the node supports.
     pub(crate) protocol: u16,
     /// Result of its tests.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub(crate) site: NodeSite,
 }
 
@@ -339,14 +324,11 @@ pub(crate) enum Opening {
         from: Option<Box<(Revision, EndpointFilter)>>,
     },
     /// A stream to the agent. The first frame back is [`Response::Done`] or a failure.
-    Agent(
-        #[serde(serialize_with = "since::always::<12, _, _>")] Topic,
-        Blob,
-    ),
+    Agent(#[serde(with = "Requires::<12>")] Topic, Blob),
     /// Asks a member for a circuit to this node. The first frame back is [`Response::Done`], and QUIC packets follow.
-    CircuitTo(#[serde(serialize_with = "since::always::<14, _, _>")] NodeId),
+    CircuitTo(#[serde(with = "Requires::<14>")] NodeId),
     /// The second leg of a circuit, which this node has opened. Its frames are the same.
-    CircuitFrom(#[serde(serialize_with = "since::always::<14, _, _>")] NodeId),
+    CircuitFrom(#[serde(with = "Requires::<14>")] NodeId),
 }
 
 /// Frames of a watch session, manager to node.
@@ -378,7 +360,7 @@ pub(crate) enum ManagerFrame {
     /// Managers that the sender reaches, itself included. Sent to partial watches whenever the set changes.
     Managers(BTreeSet<NodeId>),
     /// Position that the next snapshot and changes lead to.
-    Position(#[serde(serialize_with = "since::always::<12, _, _>")] Position),
+    Position(#[serde(with = "Requires::<12>")] Position),
 }
 
 /// Frames of a watch session, node to manager.

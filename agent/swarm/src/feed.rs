@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use weft_model::codec::since;
+use weft_model::codec::since::{Requires, Since};
 use weft_model::topic::Topic;
 use weft_model::workload::{
     EngineInfo, Hidden, Task, TaskImage, TransferId, VolumeTransfer, Workloads,
@@ -37,16 +37,10 @@ pub(crate) struct Assignment {
     pub(crate) engine: Option<Arc<EngineInfo>>,
     pub(crate) tasks: BTreeMap<TaskId, Assigned>,
     /// The volumes and paths to examine.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub(crate) watched: Watched,
     /// The transfers that concern its volumes.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub(crate) transfers: BTreeMap<TransferId, Arc<VolumeTransfer>>,
 }
 
@@ -73,10 +67,7 @@ pub(crate) enum Question {
     /// Whether the stateless tasks of the caller serve on other nodes, as far as they can.
     IsEvacuated,
     /// The optional [`TaskImage`] of a task, given the one that the caller offers.
-    Image(
-        #[serde(serialize_with = "since::always::<15, _, _>")] TaskId,
-        Option<TaskImage>,
-    ),
+    Image(#[serde(with = "Requires::<15>")] TaskId, Option<TaskImage>),
 }
 
 /// A call of [`Topic::ImageUse`]. Images are named by their [tag](weft_tasks::image::ImageKey::tag).

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use weft_base::task::endless;
 use weft_engine::EngineError;
-use weft_model::codec::since;
+use weft_model::codec::since::Requires;
 use weft_model::workload::{ImagePin, Layer};
 use weft_tasks::image::ImageKey;
 use weft_tasks::image::files::Mismatch;
@@ -58,7 +58,7 @@ enum Content {
     /// A [`Description`].
     Description,
     /// An archive that may omit the other files.
-    Files(#[serde(serialize_with = "since::always::<14, _, _>")] Order),
+    Files(#[serde(with = "Requires::<14>")] Order),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ enum Refusal {
     Busy,
     Other(String),
     /// The files have this size, which exceeds [`Order::room`].
-    TooLarge(#[serde(serialize_with = "since::always::<14, _, _>")] u64),
+    TooLarge(#[serde(with = "Requires::<14>")] u64),
 }
 
 /// Why an image has not come from one source.

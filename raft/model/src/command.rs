@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::network::{HostSpec, NetworkChange, NetworkSpec, SubnetSpec};
 pub use self::outcome::{CommandResult, Object, Outcome, Refusal, RefusalKind};
-use crate::codec::{self, OLDEST_VERSION, since};
+use crate::codec::since::{Requires, Since};
+use crate::codec::{self, OLDEST_VERSION};
 use crate::protocol::Feature;
 use crate::replay::{
     ADDRESS_RANGES, ENCRYPTED_PORTS, FLOATING_IPS, GROWING_NETWORKS, HISTORIES, HOST_PORTS,
@@ -40,10 +41,7 @@ use crate::rows::{Endpoint, Node, Service};
 pub struct Proposal {
     /// Worker that sent the request, authenticated by the leader; `None` for a manager. A worker's
     /// permissions are checked against the state at the time the command is applied.
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub by: Option<NodeId>,
     /// Random request ID, chosen once by the first proposer and kept across retries.
     pub request: [u8; 16],
@@ -157,37 +155,37 @@ pub enum Command {
         id: NodeId,
     },
     /// Sets the key that unlocks managers after a restart; `None` disables locking.
-    SetUnlockKey(#[serde(serialize_with = "since::always::<8, _, _>")] Option<UnlockSecret>),
+    SetUnlockKey(#[serde(with = "Requires::<8>")] Option<UnlockSecret>),
     /// Removes a service with `ends_with_endpoints` that has no endpoints. Has no effect otherwise.
-    ExpireService(#[serde(serialize_with = "since::always::<12, _, _>")] ServiceId),
+    ExpireService(#[serde(with = "Requires::<12>")] ServiceId),
     /// Like [`Command::CreateService`], with the virtual IPs that the service had before the cluster lost it.
     RestoreService(
-        #[serde(serialize_with = "since::always::<12, _, _>")] Box<ServiceSpec>,
+        #[serde(with = "Requires::<12>")] Box<ServiceSpec>,
         Vec<ServiceNetwork>,
     ),
     /// Creates the endpoint that a host had on a network before the cluster lost it. Has no effect if the host
     /// has one there.
-    RestoreHost(#[serde(serialize_with = "since::always::<12, _, _>")] Box<EndpointSpec>),
+    RestoreHost(#[serde(with = "Requires::<12>")] Box<EndpointSpec>),
     /// Changes workloads, tasks, secrets or configs.
-    Workload(#[serde(serialize_with = "since::always::<12, _, _>")] Box<workload::WorkloadCommand>),
+    Workload(#[serde(with = "Requires::<12>")] Box<workload::WorkloadCommand>),
     /// Creates a policy if its revision is 0. Otherwise replaces the policy, unless that has another revision.
-    PutPolicy(#[serde(serialize_with = "since::always::<13, _, _>")] Box<Policy>),
+    PutPolicy(#[serde(with = "Requires::<13>")] Box<Policy>),
     /// Removes a policy.
-    RemovePolicy(#[serde(serialize_with = "since::always::<13, _, _>")] PolicyId),
+    RemovePolicy(#[serde(with = "Requires::<13>")] PolicyId),
     /// Creates a floating IP if its revision is 0. Otherwise replaces it, unless it has another revision.
-    PutFloatingIp(#[serde(serialize_with = "since::always::<13, _, _>")] Box<FloatingIp>),
+    PutFloatingIp(#[serde(with = "Requires::<13>")] Box<FloatingIp>),
     /// Removes a floating IP on which no service publishes a port.
-    RemoveFloatingIp(#[serde(serialize_with = "since::always::<13, _, _>")] IpAddr),
+    RemoveFloatingIp(#[serde(with = "Requires::<13>")] IpAddr),
     /// Changes [`Cluster::encryption`].
-    SetEncryption(#[serde(serialize_with = "since::always::<14, _, _>")] EncryptionChange),
+    SetEncryption(#[serde(with = "Requires::<14>")] EncryptionChange),
     /// Creates a host's endpoint on a network for pods, or updates its namespace.
-    AttachHost(#[serde(serialize_with = "since::always::<14, _, _>")] Box<HostSpec>),
+    AttachHost(#[serde(with = "Requires::<14>")] Box<HostSpec>),
     /// Sets [`Cluster::required_protocol`], and keeps older agents from reading the log from here on.
     RequireProtocol(RequiredProtocol),
     /// Adds to [`Cluster::kept`].
-    KeepSettings(#[serde(serialize_with = "since::always::<15, _, _>")] Box<KeptClaim>),
+    KeepSettings(#[serde(with = "Requires::<15>")] Box<KeptClaim>),
     /// Removes settings from [`Cluster::kept`], so that the restored values apply.
-    DiscardSettings(#[serde(serialize_with = "since::always::<15, _, _>")] BTreeSet<SettingKey>),
+    DiscardSettings(#[serde(with = "Requires::<15>")] BTreeSet<SettingKey>),
 }
 
 /// The settings that a node knows from a state that the cluster has lost.
@@ -320,7 +318,7 @@ pub enum EncryptionChange {
     /// Ends a test that `Begin` has started, and that has not succeeded.
     Cancel,
     /// Moves ESP to another UDP port.
-    Port(#[serde(serialize_with = "since::always::<15, _, _>")] u16),
+    Port(#[serde(with = "Requires::<15>")] u16),
 }
 
 /// Replacement CA for [`Command::RotateCa`].
@@ -370,10 +368,7 @@ pub struct Secrets {
     /// Join secret for workers.
     pub worker_token: [u8; 16],
     /// Unlocks managers after a restart; `None` if locking is disabled.
-    #[serde(
-        serialize_with = "since::write::<8, _, _>",
-        deserialize_with = "since::read::<8, _, _>"
-    )]
+    #[serde(with = "Since::<8>")]
     pub unlock_key: Option<UnlockSecret>,
 }
 
@@ -407,16 +402,10 @@ pub struct NodeSpec {
     /// See [`Node::protocol`].
     pub protocol: u16,
     /// See [`Node::surroundings`].
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub surroundings: Vec<Ipv4Net>,
     /// See [`Node::site`].
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub site: NodeSite,
 }
 
@@ -450,82 +439,43 @@ pub struct NodeChange {
     /// See [`Node::protocol`].
     pub protocol: Option<u16>,
     /// Replaces all listeners.
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub listeners: Option<Vec<Listener>>,
     /// Replaces all surroundings, see [`Node::surroundings`].
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub surroundings: Option<Vec<Ipv4Net>>,
     /// See [`Node::interfaces`].
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub interfaces: Option<BTreeMap<IpAddr, String>>,
     /// Requested name; a number is appended if another node has it.
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub name: Option<String>,
     /// See [`Node::swarm`].
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub swarm: Option<Arc<SwarmNames>>,
     /// See [`Node::links`].
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub links: Option<Arc<NodeLinks>>,
     /// See [`Node::port_encryption`].
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub port_encryption: Option<EncryptionStage>,
     /// See [`Node::task_ports`].
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub task_ports: Option<Arc<TaskPorts>>,
     /// See [`NodeSite::public_addr`].
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub public_addr: Option<Option<SocketAddr>>,
     /// See [`Node::readiness`].
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub readiness: Option<EncryptionReadiness>,
     /// Sets [`NodeSite::is_remote`].
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub is_remote: bool,
     /// See [`Node::dns_name`].
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub dns_name: Option<Option<String>>,
     /// See [`Node::is_isolated`].
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub is_isolated: Option<bool>,
 }
 
@@ -576,60 +526,33 @@ pub struct EndpointChange {
     /// New weight.
     pub weight: Option<u16>,
     /// New name; must be unused in the network.
-    #[serde(
-        serialize_with = "since::write::<11, _, _>",
-        deserialize_with = "since::read::<11, _, _>"
-    )]
+    #[serde(with = "Since::<11>")]
     pub name: Option<String>,
     /// Additional DNS names to add.
-    #[serde(
-        serialize_with = "since::write::<11, _, _>",
-        deserialize_with = "since::read::<11, _, _>"
-    )]
+    #[serde(with = "Since::<11>")]
     pub aliases_add: Vec<String>,
     /// Additional DNS names to remove; removals are applied before additions.
-    #[serde(
-        serialize_with = "since::write::<11, _, _>",
-        deserialize_with = "since::read::<11, _, _>"
-    )]
+    #[serde(with = "Since::<11>")]
     pub aliases_remove: Vec<String>,
     /// Labels to set.
-    #[serde(
-        serialize_with = "since::write::<11, _, _>",
-        deserialize_with = "since::read::<11, _, _>"
-    )]
+    #[serde(with = "Since::<11>")]
     pub labels_add: Labels,
     /// Labels to remove.
-    #[serde(
-        serialize_with = "since::write::<11, _, _>",
-        deserialize_with = "since::read::<11, _, _>"
-    )]
+    #[serde(with = "Since::<11>")]
     pub labels_remove: Vec<String>,
     /// Service to join, which must be on the endpoint's network; `Some(None)` leaves the current one. Naming
     /// the current one ends its draining.
-    #[serde(
-        serialize_with = "since::write::<11, _, _>",
-        deserialize_with = "since::read::<11, _, _>"
-    )]
+    #[serde(with = "Since::<11>")]
     pub service: Option<Option<ServiceId>>,
     /// Network namespace of a reserved endpoint. If the endpoint's interface name is taken there, it gets the
     /// next free number.
-    #[serde(
-        serialize_with = "since::write::<11, _, _>",
-        deserialize_with = "since::read::<11, _, _>"
-    )]
+    #[serde(with = "Since::<11>")]
     pub attachment: Option<Attachment>,
     /// Only check whether the change is possible.
-    #[serde(
-        serialize_with = "since::write::<11, _, _>",
-        deserialize_with = "since::read::<11, _, _>"
-    )]
+    #[serde(with = "Since::<11>")]
     pub check_only: bool,
     /// New [`Endpoint::hold`].
-    #[serde(
-        serialize_with = "since::write::<12, _, _>",
-        deserialize_with = "since::read::<12, _, _>"
-    )]
+    #[serde(with = "Since::<12>")]
     pub hold: Option<Option<Hold>>,
 }
 

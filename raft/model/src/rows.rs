@@ -38,7 +38,7 @@ use std::sync::Arc;
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::since;
+use crate::codec::since::Since;
 
 pub use backup::BackupFile;
 pub use ca_digest::CaDigest;
@@ -112,34 +112,19 @@ pub struct Cluster {
     /// rejected until then. Never decreases.
     pub protocol: u16,
     /// Revision that set the managers' unlock key; `None` if autolock is off.
-    #[serde(
-        serialize_with = "since::write::<8, _, _>",
-        deserialize_with = "since::read::<8, _, _>"
-    )]
+    #[serde(with = "Since::<8>")]
     pub autolock: Option<Revision>,
     /// The encryption of all overlay networks.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub encryption: ClusterEncryption,
     /// Keeps older agents from reading the state. It follows `protocol` with the leader's next entry.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub required_protocol: Option<RequiredProtocol>,
     /// Settings that the cluster has lost in a restore, and that nodes keep until a manager settles them.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub kept: Vec<Arc<KeptGroup>>,
     /// UDP port of ESP on every node, unless it is the default. See [`View::esp_port`].
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub custom_esp_port: Option<u16>,
 }
 

@@ -57,7 +57,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::since;
+use crate::codec::since::Since;
 use crate::command::workload::Workloads;
 use crate::command::{Command, CommandResult, Object, Outcome, Proposal, Refusal, Secrets};
 use crate::limits;
@@ -306,10 +306,7 @@ struct Snapshot<V, S, P, R, N> {
     pools: P,
     requests: R,
     removed: N,
-    #[serde(
-        serialize_with = "since::write::<12, _, _>",
-        deserialize_with = "since::read::<12, _, _>"
-    )]
+    #[serde(with = "Since::<12>")]
     workloads: Arc<Workloads>,
 }
 

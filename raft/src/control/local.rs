@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use weft_model::cause::{Advice, Cause};
-use weft_model::codec::since;
+use weft_model::codec::since::Since;
 use weft_model::limits::NODE_CANDIDATES;
 use weft_model::{ClusterId, NodeId, Revision, codec};
 use weft_transport::identity::{IdentityError, NodeKey};
@@ -46,28 +46,16 @@ pub(super) struct Local {
     /// Names of the managers, to find them if their addresses change.
     pub(super) names: BTreeMap<NodeId, String>,
     /// Further addresses of the managers, the newest first. A worker needs them before it has a view.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub(super) others: BTreeMap<NodeId, Vec<SocketAddr>>,
     /// Members that may relay to the managers, where this node has met them.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub(super) relays: BTreeMap<NodeId, SocketAddr>,
     /// The DNS names that managers advertise.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub(super) dns_names: BTreeMap<NodeId, String>,
     /// The DNS names that the operator has given to `weft join`, the newest first. Any manager may answer there.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub(super) joined_at: Vec<DnsTarget>,
 }
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use weft_model::NodeId;
-use weft_model::codec::since;
+use weft_model::codec::since::Since;
 
 use super::Issued;
 
@@ -49,10 +49,7 @@ pub(crate) struct Invitation {
     /// Whether the cluster has several sites already.
     pub(crate) spans_sites: bool,
     /// `None` while some member cannot test the port.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub(crate) esp: Option<EspDemand>,
 }
 

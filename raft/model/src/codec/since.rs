@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! /// A field: takes no space in older versions, where it has its default.
-//! #[serde(serialize_with = "since::write::<8, _, _>", deserialize_with = "since::read::<8, _, _>")]
+//! #[serde(with = "Since::<8>")]
 //! pub field: Option<u16>,
 //! /// The contents of a new variant: always requires the version that added it.
-//! Variant(#[serde(serialize_with = "since::always::<8, _, _>")] u16),
+//! Variant(#[serde(with = "Requires::<8>")] u16),
 //! ```
 
 use std::cell::Cell;
@@ -29,55 +29,89 @@ pub(super) fn in_version<R>(version: u16, act: impl FnOnce() -> R) -> (R, u16) {
     (result, needed)
 }
 
-/// Serializes a field that version `V` added.
-///
-/// # Errors
-/// In an older version, if the field does not have its default.
-pub fn write<const V: u16, T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
-where
-    T: Serialize + Default + PartialEq,
-    S: Serializer,
-{
-    write_unless::<V, T, S>(&T::default(), value, serializer)
+/// A field that version `V` added. In older versions, it has its default and takes no space.
+#[derive(Debug)]
+pub struct Since<const V: u16>;
+
+impl<const V: u16> Since<V> {
+    /// Fails in an older version, unless the field has its default.
+    pub fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
+    where
+        T: Serialize + Default + PartialEq,
+        S: Serializer,
+    {
+        write_unless(V, &T::default(), value, serializer)
+    }
+
+    /// Returns the default in an older version.
+    pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'de> + Default,
+        D: Deserializer<'de>,
+    {
+        if is_before(V) {
+            return Ok(T::default());
+        }
+        T::deserialize(deserializer)
+    }
 }
 
-/// Like [`write()`], for a flag with this default.
-///
-/// # Errors
-/// In an older version, if the flag does not have its default.
-pub fn write_flag<const V: u16, const DEFAULT: bool, S: Serializer>(
-    value: &bool,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    write_unless::<V, bool, S>(&DEFAULT, value, serializer)
+/// Like [`Since`], for a flag that is true in older versions.
+#[derive(Debug)]
+pub struct TrueBefore<const V: u16>;
+
+impl<const V: u16> TrueBefore<V> {
+    /// Fails in an older version, unless the flag is true.
+    pub fn serialize<S: Serializer>(value: &bool, serializer: S) -> Result<S::Ok, S::Error> {
+        write_unless(V, &true, value, serializer)
+    }
+
+    /// Returns true in an older version.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+        if is_before(V) {
+            return Ok(true);
+        }
+        bool::deserialize(deserializer)
+    }
 }
 
-fn write_unless<const V: u16, T, S>(
-    default: &T,
-    value: &T,
-    serializer: S,
-) -> Result<S::Ok, S::Error>
+/// The contents of a variant that version `V` added.
+#[derive(Debug)]
+pub struct Requires<const V: u16>;
+
+impl<const V: u16> Requires<V> {
+    /// Fails in an older version.
+    pub fn serialize<T: Serialize, S: Serializer>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        require(V, value, serializer)
+    }
+
+    /// Reads the contents in any version, because older versions never contain the variant.
+    pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'de>,
+        D: Deserializer<'de>,
+    {
+        T::deserialize(deserializer)
+    }
+}
+
+fn is_before(added: u16) -> bool {
+    VERSION.get().0 < added
+}
+
+fn write_unless<T, S>(added: u16, default: &T, value: &T, serializer: S) -> Result<S::Ok, S::Error>
 where
     T: Serialize + PartialEq,
     S: Serializer,
 {
-    if VERSION.get().0 < V && value == default {
+    if is_before(added) && value == default {
         // bincode writes nothing for a unit.
         return serializer.serialize_unit();
     }
-    always::<V, T, S>(value, serializer)
-}
-
-/// Serializes the contents of a variant that version `V` added.
-///
-/// # Errors
-/// In an older version.
-pub fn always<const V: u16, T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
-where
-    T: Serialize,
-    S: Serializer,
-{
-    require(V, value, serializer)
+    require(added, value, serializer)
 }
 
 /// Serializes a version number such that only agents with that version can read it: 15 requires version 15.
@@ -101,32 +135,4 @@ fn require<T: Serialize, S: Serializer>(
         )));
     }
     value.serialize(serializer)
-}
-
-/// Deserializes a field that version `V` added; returns its default in an older version.
-///
-/// # Errors
-/// Errors of the deserializer.
-pub fn read<'de, const V: u16, T, D>(deserializer: D) -> Result<T, D::Error>
-where
-    T: Deserialize<'de> + Default,
-    D: Deserializer<'de>,
-{
-    match VERSION.get().0 < V {
-        true => Ok(T::default()),
-        false => T::deserialize(deserializer),
-    }
-}
-
-/// Like [`read()`], for a flag with this default.
-///
-/// # Errors
-/// Errors of the deserializer.
-pub fn read_flag<'de, const V: u16, const DEFAULT: bool, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<bool, D::Error> {
-    match VERSION.get().0 < V {
-        true => Ok(DEFAULT),
-        false => bool::deserialize(deserializer),
-    }
 }

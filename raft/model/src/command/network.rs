@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
 use super::Command;
-use crate::codec::since;
+use crate::codec::since::Since;
 use crate::rows::{
     Attachment, Driver, EndpointId, Labels, NetworkId, NetworkSettings, NetworkSettingsChange,
     NodeId, Route, Vni,
@@ -50,10 +50,7 @@ pub struct NetworkSpec {
     /// Refused if there is one already.
     pub ingress: bool,
     /// See [`Network::grows`]; `None`: only if the cluster assigns the IPv4 subnet.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub grows: Option<bool>,
 }
 
@@ -93,10 +90,7 @@ struct EncodedNetworkChange {
     labels_add: Labels,
     labels_remove: Vec<String>,
     /// All settings except those above.
-    #[serde(
-        serialize_with = "since::write::<10, _, _>",
-        deserialize_with = "since::read::<10, _, _>"
-    )]
+    #[serde(with = "Since::<10>")]
     later: NetworkSettingsChange,
 }
 

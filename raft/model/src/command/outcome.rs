@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::cause::{Advice, Explanation};
-use crate::codec::since;
+use crate::codec::since::Since;
 use crate::rows::{Endpoint, Network, Node, Revision, Service};
 
 /// Result of applying a proposal.
@@ -45,10 +45,7 @@ pub struct Refusal {
     /// Human-readable message.
     pub message: String,
     /// Set for refusals that programs tell apart.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub explanation: Option<Explanation>,
 }
 

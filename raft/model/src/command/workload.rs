@@ -16,7 +16,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ServiceSpec;
-use crate::codec::{self, since};
+use crate::codec;
+use crate::codec::since::{Requires, Since};
 use crate::protocol::Feature;
 use crate::replay::{DEPLOYMENTS, POLICIES, RELEASES, TASKS, UPKEEP};
 use crate::rows::{
@@ -61,52 +62,28 @@ pub struct Workloads {
     /// Approximate memory of all rows except tasks.
     bytes: usize,
     /// Where tasks have used the volumes that they own.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub volumes: BTreeMap<VolumeKey, Arc<VolumeRecord>>,
     /// Nodes that have not reported their Docker since a restore. They may have further volumes.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub unheard: BTreeSet<NodeId>,
     /// The last restore; 0 without one.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub restored: Revision,
     /// Workers that have paused or drained themselves, and so may undo that.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub self_restricted: BTreeSet<NodeId>,
     /// Last change of `volumes`; 0 until nodes examine their storage.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub recorded: Revision,
     /// The latest releases, by the names of their images.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub image_names: BTreeMap<String, Arc<ImageName>>,
     /// Open and recent moves, exports and imports of volumes.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub transfers: BTreeMap<TransferId, Arc<VolumeTransfer>>,
     /// The images of tasks that have neither a pin nor a digest.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub task_images: BTreeMap<TaskId, TaskImage>,
 }
 
@@ -147,10 +124,7 @@ pub struct Workload {
     /// Whether changed files have begun an update. A spec may follow, and a rollback must undo both.
     pub has_new_files: bool,
     /// Files whose new data it takes with its next definition. `docker stack deploy` sends the spec after the files.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub pending_files: BTreeSet<FileId>,
 }
 
@@ -166,22 +140,13 @@ pub struct Definition {
     /// Its secrets and configs. The state machine sets the version of their data.
     pub files: BTreeMap<FileId, Revision>,
     /// Its pinned image in protocol 13, which lacks `release`.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub pin: Option<Arc<ImagePin>>,
     /// Always set, because a leader of 0.5.0 protects only local volumes without it. This release ignores it.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub is_safe_by_default: bool,
     /// The image behind the name in its spec.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub release: Option<Arc<Release>>,
 }
 
@@ -201,10 +166,7 @@ pub struct Update {
     /// Number of new tasks that have failed.
     pub failures: u64,
     /// Tasks that `weft service rebalance` replaces. Other updates have none.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub displaced: BTreeSet<TaskId>,
 }
 
@@ -286,46 +248,25 @@ pub struct EngineInfo {
     /// Named volumes.
     pub volumes: BTreeSet<String>,
     /// Identifies its data directory. A volume that is missing in another one has not been deleted.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub id: String,
     /// Those of `volumes` whose data is not on the host.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub remote_volumes: BTreeSet<String>,
     /// Whether it has more volumes than a report can list.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub omits_volumes: bool,
     /// Whether it is not up because it hangs.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub is_hung: bool,
     /// The volumes and paths that the node was asked to examine.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub storage: BTreeMap<String, Sighting>,
     /// Services, in lower case, of which it runs a task that the cluster has forgotten.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub forgotten: BTreeSet<String>,
     /// Whether its host is about to power off or reboot.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub is_shutting_down: bool,
 }
 
@@ -369,16 +310,10 @@ pub enum WorkloadCommand {
         /// Those whose workload has changed meanwhile are skipped.
         plans: Vec<WorkloadPlan>,
         /// Changed records of volumes; `None` deletes one.
-        #[serde(
-            serialize_with = "since::write::<13, _, _>",
-            deserialize_with = "since::read::<13, _, _>"
-        )]
+        #[serde(with = "Since::<13>")]
         volumes: Vec<(VolumeKey, Option<Arc<VolumeRecord>>)>,
         /// Transfers that begin, or enter another phase.
-        #[serde(
-            serialize_with = "since::write::<14, _, _>",
-            deserialize_with = "since::read::<14, _, _>"
-        )]
+        #[serde(with = "Since::<14>")]
         transfers: Vec<VolumeTransfer>,
     },
     /// Records the progress of a node's tasks. States only advance.
@@ -386,20 +321,20 @@ pub enum WorkloadCommand {
     /// Records a node's Docker.
     SetEngine(NodeId, Box<EngineInfo>),
     /// Begins an update with the pending files of a workload, if it has any.
-    TakeFiles(#[serde(serialize_with = "since::always::<13, _, _>")] ServiceId),
+    TakeFiles(#[serde(with = "Requires::<13>")] ServiceId),
     /// Removes a network, or [retires](crate::Network::is_retired) it if only stopping tasks use it.
-    RetireNetwork(#[serde(serialize_with = "since::always::<13, _, _>")] NetworkId),
+    RetireNetwork(#[serde(with = "Requires::<13>")] NetworkId),
     /// Adds labels to the service of a workload that an earlier release has defined, unless the service has changed since
     /// this revision.
     Describe(
-        #[serde(serialize_with = "since::always::<13, _, _>")] ServiceId,
+        #[serde(with = "Requires::<13>")] ServiceId,
         Revision,
         Labels,
     ),
     /// Replaces [`Definition::pin`] by the same image with its name.
     ConvertPin {
         /// The workload.
-        #[serde(serialize_with = "since::always::<14, _, _>")]
+        #[serde(with = "Requires::<14>")]
         id: ServiceId,
         /// One of its definitions.
         definition: Revision,
@@ -409,7 +344,7 @@ pub enum WorkloadCommand {
     /// Records a node's work in the current phase of a transfer.
     ReportTransfer {
         /// The node.
-        #[serde(serialize_with = "since::always::<14, _, _>")]
+        #[serde(with = "Requires::<14>")]
         node: NodeId,
         /// The transfer.
         id: TransferId,
@@ -421,7 +356,7 @@ pub enum WorkloadCommand {
     /// Records the image of a task.
     SetImage {
         /// The task.
-        #[serde(serialize_with = "since::always::<15, _, _>")]
+        #[serde(with = "Requires::<15>")]
         task: TaskId,
         /// The definitions of its service that have the same containers.
         definitions: BTreeSet<Revision>,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub use options::{Ipvlan, IpvlanMode, Macvlan, MacvlanMode, Vlan};
 use options::{Options, listed};
 
-use crate::codec::since;
+use crate::codec::since::Requires;
 
 /// Network driver: how the endpoints of a network are connected. Variants are only ever appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub enum Driver {
     /// Like `Overlay`, with the endpoints' hosts attached as well.
     HostOverlay,
     /// Like `HostOverlay`, for Kubernetes: every host is attached, and routes the packets of its endpoints.
-    PodOverlay(#[serde(serialize_with = "since::always::<14, _, _>")] ()),
+    PodOverlay(#[serde(with = "Requires::<14>")] ()),
 }
 
 impl Driver {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use serde::{Deserialize, Serialize};
 
 use super::{BackendState, EndpointId, Labels, MacAddr, NetworkId, NodeId, Revision, ServiceId};
-use crate::codec::since;
+use crate::codec::since::{Requires, Since};
 
 /// Attachment of a container to a network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,10 +43,7 @@ pub struct Endpoint {
     /// Last change.
     pub revision: Revision,
     /// Why its container gets no new flows of its service, whatever a health check finds.
-    #[serde(
-        serialize_with = "since::write::<12, _, _>",
-        deserialize_with = "since::read::<12, _, _>"
-    )]
+    #[serde(with = "Since::<12>")]
     pub hold: Option<Hold>,
 }
 
@@ -205,7 +202,7 @@ pub enum EndpointKind {
     /// By Docker, which has the endpoint on one of its networks and sets the container's default route.
     Docker {
         /// Docker's ID of the endpoint.
-        #[serde(serialize_with = "since::always::<11, _, _>")]
+        #[serde(with = "Requires::<11>")]
         endpoint: String,
     },
 }

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::{Availability, Labels, MacAddr, Node, NodeId, Revision};
-use crate::codec::since;
+use crate::codec::since::Since;
 
 /// An address that one of several nodes holds. The nodes elect the holder on their segment, without the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,16 +32,10 @@ pub struct NodeLinks {
     /// The floating IPs that it holds. Those of a node that is down may have moved.
     pub floating: BTreeSet<IpAddr>,
     /// Those of `addresses` whose links have a default route.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub routed: BTreeSet<IpNet>,
     /// Those of the node's addresses that are on its bridges for containers. They do not identify the host.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub of_containers: BTreeSet<IpAddr>,
 }
 

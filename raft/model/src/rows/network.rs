@@ -7,7 +7,7 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
 use super::{Driver, Labels, NetworkId, NetworkSettings, Revision, Route};
-use crate::codec::since;
+use crate::codec::since::Since;
 use crate::limits;
 
 /// IPAM option of Docker's API that sets [`Network::grows`].
@@ -46,17 +46,11 @@ pub struct Network {
     /// Last change.
     pub revision: Revision,
     /// Creation in milliseconds since the Unix epoch; 0 if it is unknown.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub created_ms: u64,
     /// Whether it gets further IPv4 subnets from the pools; `None` for a network of an earlier release. It does not
     /// apply to the ingress network.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub grows: Option<bool>,
 }
 

@@ -4,7 +4,9 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+#[cfg(doc)]
 use crate::codec::since;
+use crate::codec::since::{Since, TrueBefore};
 
 /// Options of a network. The API, the log and the stored network share this type.
 ///
@@ -20,30 +22,18 @@ pub struct NetworkSettings {
     /// Encrypt traffic between nodes with ESP; traffic that cannot be encrypted is dropped.
     pub encrypted: bool,
     /// Allow workers to attach containers and to change the network; otherwise only managers may.
-    #[serde(
-        serialize_with = "since::write_flag::<10, true, _>",
-        deserialize_with = "since::read_flag::<10, true, _>"
-    )]
+    #[serde(with = "TrueBefore::<10>")]
     pub attachable: bool,
     /// Record flows even while nobody watches them.
-    #[serde(
-        serialize_with = "since::write::<12, _, _>",
-        deserialize_with = "since::read::<12, _, _>"
-    )]
+    #[serde(with = "Since::<12>")]
     pub flows: bool,
     /// Whether `fast_path_mode` is `on`.
-    #[serde(
-        serialize_with = "since::write::<12, _, _>",
-        deserialize_with = "since::read::<12, _, _>"
-    )]
+    #[serde(with = "Since::<12>")]
     pub fast_path: bool,
     /// Where known unicast is forwarded with eBPF. Has no effect on an encrypted network. Default of a new overlay
     /// network: `auto`.
     // Rows have only `auto` here, so that earlier versions can read the other modes.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub fast_path_mode: Option<FastPathMode>,
 }
 
@@ -59,22 +49,13 @@ pub struct NetworkSettingsChange {
     /// See `NetworkCreateRequest`. Existing endpoints stay.
     pub attachable: Option<bool>,
     /// See `NetworkCreateRequest`.
-    #[serde(
-        serialize_with = "since::write::<12, _, _>",
-        deserialize_with = "since::read::<12, _, _>"
-    )]
+    #[serde(with = "Since::<12>")]
     pub flows: Option<bool>,
     /// Sets `fast_path_mode` to `on` or `off`.
-    #[serde(
-        serialize_with = "since::write::<12, _, _>",
-        deserialize_with = "since::read::<12, _, _>"
-    )]
+    #[serde(with = "Since::<12>")]
     pub fast_path: Option<bool>,
     /// See `NetworkCreateRequest`. Switching loses no packet.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub fast_path_mode: Option<FastPathMode>,
 }
 

@@ -13,7 +13,7 @@ use super::{
     PublishedPort, Revision, ServiceId, SwarmNames, TaskPorts,
 };
 use crate::cause::{Advice, Cause, Explanation};
-use crate::codec::since;
+use crate::codec::since::Since;
 use crate::limits::NOTICE_BYTES;
 
 /// Host in the cluster.
@@ -62,91 +62,49 @@ pub struct Node {
     /// Newest protocol version that the agent supports, see [`Cluster::protocol`](super::Cluster).
     pub protocol: u16,
     /// Host ports used by the host's own programs, sorted.
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub listeners: Vec<Listener>,
     /// Revision at which this worker was demoted; 0 if it was never a manager. Manager certificates
     /// issued before are invalid.
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub demoted: Revision,
     /// Prefixes to avoid when assigning subnets from the address pools: those of the host's addresses
     /// and, as /32, its name servers and routers. Operators may still choose such a subnet.
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub surroundings: Vec<Ipv4Net>,
     /// Interfaces of `addr` and `data_path_addr`, by which the host finds its address again after a
     /// change. Addresses of other hosts, such as a NAT gateway's, have none.
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub interfaces: BTreeMap<IpAddr, String>,
     /// Empty unless the host manages a Docker Swarm.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub swarm: Arc<SwarmNames>,
     /// When it joined, in milliseconds since the Unix epoch; 0 if that is unknown.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub created_ms: u64,
     /// Time of `revision`, likewise.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub updated_ms: u64,
     /// Its links, for floating IPs.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub links: Arc<NodeLinks>,
     /// The stage for which it is ready. Ports advance when all nodes are.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub port_encryption: EncryptionStage,
     /// The ports that Docker publishes for its tasks.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub task_ports: Arc<TaskPorts>,
     /// How hosts at other sites see it.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub site: NodeSite,
     /// Its report on the stage of the cluster's encryption.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub readiness: EncryptionReadiness,
     /// The DNS name that the operator has given instead of the address in `addr`.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub dns_name: Option<String>,
     /// Whether all its tunnels fail, as its agent reports.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub is_isolated: bool,
 }
 
@@ -212,10 +170,7 @@ pub struct Notice {
     /// Problem and remedy, in one line.
     pub message: String,
     /// `None` until the cluster has reached protocol 13.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub explanation: Option<Explanation>,
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{Labels, PolicyId, Revision};
-use crate::codec::since;
+use crate::codec::since::Since;
 
 /// Labels of a service that make a policy for it: its four lists, then its mode.
 pub const POLICY_LABELS: [&str; 5] = [
@@ -42,11 +42,7 @@ pub struct Policy {
     /// Last change.
     pub revision: Revision,
     /// Always set, because agents of 0.5.0 only audit on Docker's bridges without it. This release ignores it.
-    #[serde(
-        default,
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(default, with = "Since::<14>")]
     pub covers_bridges: bool,
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{EncryptionStage, Labels, NetworkId, Revision, ServiceId};
-use crate::codec::since;
+use crate::codec::since::Since;
 
 /// A named set of endpoints ([`super::Endpoint::service`]), reached by one name, by one virtual IP per
 /// network, and by published ports.
@@ -42,16 +42,10 @@ pub struct Service {
     /// until [`Command::ExpireService`](crate::command::Command::ExpireService), because its containers may return.
     pub ends_with_endpoints: bool,
     /// The results of [`Self::mesh_port`] that differ from the published number.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub mesh_ports: BTreeMap<PortKey, u16>,
     /// Its ports in ingress mode, if it or one of its containers is on an encrypted network.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub encrypted_ports: BTreeMap<PortKey, EncryptionStage>,
 }
 
@@ -189,10 +183,7 @@ pub struct PublishedPort {
     /// Prefixes of allowed clients, without host bits; empty allows all.
     pub allow_from: Vec<IpNet>,
     /// Takes the port over from any program on the host that listens on it, instead of rejecting the request.
-    #[serde(
-        serialize_with = "since::write::<9, _, _>",
-        deserialize_with = "since::read::<9, _, _>"
-    )]
+    #[serde(with = "Since::<9>")]
     pub force: bool,
 }
 

@@ -9,7 +9,7 @@ use super::{
     NodeId, NodeStatus, Policy, PolicyId, PublishedPort, Revision, Role, Service, ServiceId,
     ServiceNetwork,
 };
-use crate::codec::since;
+use crate::codec::since::{Requires, Since};
 
 /// State of the cluster that every node may read, at one revision. Contains no secrets.
 ///
@@ -29,16 +29,10 @@ pub struct View {
     /// All services.
     pub services: BTreeMap<ServiceId, Arc<Service>>,
     /// All stored policies.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub policies: BTreeMap<PolicyId, Arc<Policy>>,
     /// All floating IPs.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub floating_ips: BTreeMap<IpAddr, Arc<FloatingIp>>,
 }
 
@@ -64,13 +58,13 @@ pub enum Change {
     /// A service was removed.
     ServiceGone(ServiceId),
     /// A policy was added or changed.
-    Policy(#[serde(serialize_with = "since::always::<13, _, _>")] Arc<Policy>),
+    Policy(#[serde(with = "Requires::<13>")] Arc<Policy>),
     /// A policy was removed.
-    PolicyGone(#[serde(serialize_with = "since::always::<13, _, _>")] PolicyId),
+    PolicyGone(#[serde(with = "Requires::<13>")] PolicyId),
     /// A floating IP was added or changed.
-    FloatingIp(#[serde(serialize_with = "since::always::<13, _, _>")] Arc<FloatingIp>),
+    FloatingIp(#[serde(with = "Requires::<13>")] Arc<FloatingIp>),
     /// A floating IP was removed.
-    FloatingIpGone(#[serde(serialize_with = "since::always::<13, _, _>")] IpAddr),
+    FloatingIpGone(#[serde(with = "Requires::<13>")] IpAddr),
 }
 
 impl View {

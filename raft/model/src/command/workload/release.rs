@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Definition, Digest, ImagePin, Workloads};
-use crate::codec::since;
+use crate::codec::since::Since;
 use crate::limits::FORMER_IMAGE_NAMES;
 use crate::replay::SERVICE_ROLLBACKS;
 use crate::rows::{Revision, ServiceId};
@@ -36,10 +36,7 @@ pub struct ImageName {
     /// When a service with this name was last removed.
     pub removed_ms: u64,
     /// The services that have gone back from `latest`, with the time.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     rollbacks: BTreeMap<ServiceId, u64>,
 }
 

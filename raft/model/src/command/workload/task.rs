@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Found, Stamp};
-use crate::codec::since;
+use crate::codec::since::Since;
 use crate::rows::{NodeId, Protocol, Revision, ServiceId, TaskId};
 
 /// One container of a workload. It runs once, on one node.
@@ -69,16 +69,10 @@ pub struct TaskPlan {
     /// Set if it has left local volumes behind.
     pub warning: String,
     /// Decisions about its storage.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub data: DataPlan,
     /// Whether an earlier task of its slot has listened on a published port. In an update, this one must do so too.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub follows_listener: bool,
 }
 
@@ -94,10 +88,7 @@ pub struct DataPlan {
     /// Set if it uses data that nothing protects, or an old copy.
     pub notice: String,
     /// The anonymous volumes that it takes over, by their paths in the container.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub anonymous: BTreeMap<String, String>,
 }
 
@@ -182,22 +173,13 @@ pub struct TaskStatus {
     /// Ports on its host: protocol, target and published port.
     pub ports: Vec<(Protocol, u16, u16)>,
     /// Whether `error` only reports progress: of the transfer of its image, or of the wait for its ports.
-    #[serde(
-        serialize_with = "since::write::<13, _, _>",
-        deserialize_with = "since::read::<13, _, _>"
-    )]
+    #[serde(with = "Since::<13>")]
     pub is_progress: bool,
     /// Paths of its anonymous volumes, as nodes of protocol 14 have reported them.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub anonymous: Vec<String>,
     /// Its writable anonymous volumes and bound files.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub mounts: Vec<MountStatus>,
 }
 

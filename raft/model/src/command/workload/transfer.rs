@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{Found, Slot, Workloads};
-use crate::codec::since;
+use crate::codec::since::Since;
 use crate::{NodeId, Revision, ServiceId, limits};
 
 /// Random, so that no restore repeats one.
@@ -49,10 +49,7 @@ pub struct VolumeTransfer {
     /// The last report in this phase.
     pub status: TransferStatus,
     /// The cause of its failure.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub cause: TransferCause,
 }
 
@@ -104,10 +101,7 @@ pub struct TransferStatus {
     /// `None` while the node works.
     pub result: Option<Result<(), String>>,
     /// The cause of an error in `result`.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub cause: TransferCause,
 }
 

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::codec::since;
+use crate::codec::since::Since;
 use crate::rows::{NodeId, Revision, ServiceId, TaskId};
 
 /// A volume and its owner. Services on different nodes may use one name for different data.
@@ -50,10 +50,7 @@ pub struct VolumeUse {
     /// Whether another copy may be newer, as after a restore.
     pub is_doubtful: bool,
     /// Which data it is.
-    #[serde(
-        serialize_with = "since::write::<14, _, _>",
-        deserialize_with = "since::read::<14, _, _>"
-    )]
+    #[serde(with = "Since::<14>")]
     pub data: Tracking,
 }
 
@@ -73,28 +70,16 @@ pub struct Tracking {
     /// The directory that the owner's spec binds as this volume. Nodes without the volume can examine only that.
     pub device: Option<String>,
     /// The mount that had the data.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub disk: Option<Disk>,
     /// The owner's last definition for which the data was examined. A later one may confirm a replaced directory.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub deployment: Revision,
     /// Whether it is a bound file that a task has changed. Other files hold no data.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub is_changed: bool,
     /// Set for an anonymous volume, which no spec names.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub anonymous: Option<AnonymousVolume>,
 }
 
@@ -157,10 +142,7 @@ pub struct Sighting {
     /// The result.
     pub found: Found,
     /// `None` if it has not read a file system for that.
-    #[serde(
-        serialize_with = "since::write::<15, _, _>",
-        deserialize_with = "since::read::<15, _, _>"
-    )]
+    #[serde(with = "Since::<15>")]
     pub details: Option<Details>,
 }
 
