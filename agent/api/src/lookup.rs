@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use weft_model::cause::first_of;
 use weft_model::{
     BackendState, Endpoint, EndpointId, LABEL_TASK, Network, Node, NodeId, Service, ServiceId, View,
 };
@@ -218,14 +219,10 @@ pub fn missing(what: &str, wanted: &str, list: &str) -> ApiError {
 
 fn ambiguous(wanted: &str, candidates: impl ExactSizeIterator<Item = String>) -> ApiError {
     let count = candidates.len();
-    let mut shown: Vec<String> = candidates.take(MAX_CANDIDATES).collect();
-    if count > shown.len() {
-        shown.push(format!("and {} more", count - shown.len()));
-    }
     ApiError::invalid(format!(
         "`{}` is ambiguous; it matches {count}: {}",
         wanted.escape_debug(),
-        shown.join(", ")
+        first_of(candidates, MAX_CANDIDATES)
     ))
 }
 

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::types::{Cause, Finding};
+use weft_model::cause::first_of;
 
 use crate::causes::row;
 use crate::symptoms::without_symptoms;
@@ -82,12 +83,7 @@ fn combine(mut group: Vec<Finding>, place: &str) -> Option<Finding> {
     if further.is_empty() {
         return Some(first);
     }
-    let names: Vec<&str> = further.iter().take(NAMES_MAX).map(String::as_str).collect();
-    let rest = match further.len() - names.len() {
-        0 => String::new(),
-        rest => format!(" and {rest} more"),
-    };
-    first.message += &format!(" (likewise {place} {}{rest})", names.join(", "));
+    first.message += &format!(" (likewise {place} {})", first_of(&further, NAMES_MAX));
     first.nodes.extend(further);
     Some(first)
 }

@@ -223,8 +223,19 @@ impl fmt::Display for Advice {
 /// Lists the first names for a message, and counts the others.
 pub fn some_of<T: AsRef<str>>(names: &BTreeSet<T>) -> String {
     const NAMES_MAX: usize = 3;
-    let first = Vec::from_iter(names.iter().take(NAMES_MAX).map(AsRef::as_ref)).join(", ");
-    match names.len().saturating_sub(NAMES_MAX) {
+    first_of(names.iter().map(AsRef::as_ref), NAMES_MAX)
+}
+
+/// Lists at most `max` names in their given order, and counts the others: `h1, h2 and 3 more`.
+pub fn first_of(names: impl IntoIterator<Item: fmt::Display>, max: usize) -> String {
+    let mut names = names.into_iter();
+    let first: Vec<String> = names
+        .by_ref()
+        .take(max)
+        .map(|name| name.to_string())
+        .collect();
+    let first = first.join(", ");
+    match names.count() {
         0 => first,
         more => format!("{first} and {more} more"),
     }
@@ -233,6 +244,13 @@ pub fn some_of<T: AsRef<str>>(names: &BTreeSet<T>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_lists_are_cut_and_counted() {
+        assert_eq!(first_of([0; 0], 2), "");
+        assert_eq!(first_of([3, 1], 2), "3, 1");
+        assert_eq!(first_of([3, 1, 2, 4, 5], 2), "3, 1 and 3 more");
+    }
 
     #[test]
     fn semicolons_do_not_move_the_remedy() {

@@ -1,5 +1,6 @@
 //! Describes published ports that should be encrypted between hosts, and are not yet.
 
+use weft_model::cause::first_of;
 use weft_model::{EncryptionStage, Node, Service, View};
 
 use super::{Advice, Cause};
@@ -29,10 +30,5 @@ fn names(view: &View, is_awaited: impl Fn(&Node) -> bool) -> String {
     let mut nodes = Vec::from_iter(view.nodes.values().filter(|node| is_awaited(node)));
     // Nodes that are down come first: they block the ESP test of all other nodes.
     nodes.sort_by_key(|node| (!view.is_down(node.id), &node.name));
-    let names =
-        Vec::from_iter(nodes.iter().take(NAMES_MAX).map(|node| node.name.as_str())).join(", ");
-    match nodes.len().saturating_sub(NAMES_MAX) {
-        0 => names,
-        more => format!("{names} and {more} more"),
-    }
+    first_of(nodes.iter().map(|node| &node.name), NAMES_MAX)
 }

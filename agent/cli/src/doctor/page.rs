@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use weft_api::types::{Examination, Finding, Unexamined};
+use weft_model::cause::first_of;
 
 use crate::screen;
 
@@ -20,7 +21,7 @@ pub(super) fn brief(examination: &Examination, out: &mut dyn Write) -> io::Resul
     }
     sentences.extend(unexamined(&examination.unexamined, NAMES_MAX));
     if !examination.without_requests.is_empty() {
-        let names = list(&examination.without_requests, NAMES_MAX);
+        let names = first_of(&examination.without_requests, NAMES_MAX);
         sentences.push(format!(
             "No requests were tested on {names}; see 'weft doctor --verbose'."
         ));
@@ -70,15 +71,8 @@ fn unexamined(nodes: &[Unexamined], names_max: usize) -> impl Iterator<Item = St
         names.entry(reason).or_default().push(node.clone());
     }
     names.into_iter().map(move |(reason, names)| {
-        format!("Not examined: {} ({reason}).", list(&names, names_max))
+        format!("Not examined: {} ({reason}).", first_of(&names, names_max))
     })
-}
-
-fn list(names: &[String], max: usize) -> String {
-    if names.len() <= max {
-        return names.join(", ");
-    }
-    format!("{} and {} more", names[..max].join(", "), names.len() - max)
 }
 
 #[cfg(test)]
@@ -121,6 +115,6 @@ mod tests {
     #[test]
     fn long_list_of_nodes_is_counted() {
         let names = ["h1", "h2", "h3"].map(str::to_owned);
-        assert_eq!(list(&names, 2), "h1, h2 and 1 more");
+        assert_eq!(first_of(&names, 2), "h1, h2 and 1 more");
     }
 }

@@ -1,6 +1,7 @@
 //! Reports where the fast path is active, and its faults.
 
 use weft_api::types::{Advice, Cause, FastPathStatus};
+use weft_model::cause::first_of;
 use weft_model::{FastPathMode, Network, Node, View};
 use weft_node::tunnels::Tunnels;
 use weft_overlay::fast::{self, FastPath, FastPathFaults};
@@ -53,14 +54,10 @@ pub(super) fn fault(faults: &FastPathFaults, view: &View, tunnels: &Tunnels) -> 
     let nodes = view.nodes.values().map(|node| &**node).filter(fails);
     let mut names: Vec<_> = nodes.map(|node| node.name.clone()).collect();
     names.sort();
-    if names.len() > NAMED {
-        let further = names.split_off(NAMED).len();
-        names.push(format!("{further} more"));
-    }
     let reason = format!(
         "probes to {} fail only on the fast path: networks with --fast-path=auto avoid it, but those with \
          --fast-path=true lose packets",
-        names.join(", ")
+        first_of(&names, NAMED)
     );
     let remedy = "look for tc filters at the uplink's egress, and for switches that need marks of this host's \
                   firewall, or set --fast-path=false with 'weft network update'";

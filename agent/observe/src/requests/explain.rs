@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use weft_api::types::{Cause, Finding, Subject, TraceOutcome, TraceVerdict};
 use weft_diagnosis::finding;
+use weft_model::cause::first_of;
 use weft_model::{NodeId, View};
 use weft_overlay::names::BALANCE_TABLE;
 
@@ -282,11 +283,5 @@ fn label(attempt: &Attempt) -> &str {
 
 /// Joins the first names, and counts the rest.
 pub(super) fn list<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
-    let rest = names.len().saturating_sub(NAMES_MAX);
-    let first = Vec::from_iter(names.take(NAMES_MAX)).join(", ");
-    if rest == 0 {
-        first
-    } else {
-        format!("{first} and {rest} more")
-    }
+    first_of(names, NAMES_MAX)
 }

@@ -12,6 +12,7 @@ use futures_util::future::try_join_all;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weft_engine::objects::Container;
+use weft_model::cause::first_of;
 use weft_model::command::EndpointChange;
 use weft_model::workload::{Cause, Task};
 use weft_model::{
@@ -121,12 +122,11 @@ impl Wanted {
 }
 
 fn names(closed: &BTreeSet<TargetPort>) -> String {
-    let named = Vec::from_iter(closed.iter().take(NAMED_PORTS).map(ToString::to_string)).join(", ");
+    let named = first_of(closed, NAMED_PORTS);
     match closed.len() {
         0 => "as many TCP ports as the other tasks".to_owned(),
         1 => format!("port {named}"),
-        2..=NAMED_PORTS => format!("ports {named}"),
-        count => format!("ports {named} and {} more", count - NAMED_PORTS),
+        _ => format!("ports {named}"),
     }
 }
 

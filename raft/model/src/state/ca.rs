@@ -3,6 +3,7 @@
 use super::cluster::{check_der, check_secrets};
 use super::refuse::{conflict, in_use, outdated};
 use super::{CommandDecision, State};
+use crate::cause::first_of;
 use crate::command::{NewCa, Object, Refusal, Secrets};
 use crate::rows::{CaDigest, Change, Cluster, FormerCa, NodeId};
 
@@ -16,15 +17,10 @@ impl State {
         new: &NewCa,
     ) -> Result<CommandDecision, Refusal> {
         if cluster.former_ca.is_some() {
-            let waiting: Vec<_> = self.view.awaited().map(|node| &*node.name).collect();
-            let more = match waiting.len().saturating_sub(NAMED) {
-                0 => String::new(),
-                more => format!(" and {more} more"),
-            };
+            let waiting = first_of(self.view.awaited().map(|node| &node.name), NAMED);
             return Err(in_use(format_args!(
-                "a CA rotation is in progress: {}{more} still have certificates from the former \
+                "a CA rotation is in progress: {waiting} still have certificates from the former \
                  CA; start these nodes, or remove them with `weft node rm`",
-                waiting.get(..NAMED).unwrap_or(&waiting).join(", "),
             )));
         }
         if CaDigest::of(&cluster.ca_cert) != new.replaces {

@@ -13,6 +13,7 @@ use tracing::info;
 use weft_api::types::{Advice, Cause};
 use weft_base::backoff::Backoff;
 use weft_base::tick;
+use weft_model::cause::first_of;
 use weft_model::topic::Topic;
 use weft_model::{NodeId, View};
 use weft_netns::Family;
@@ -238,11 +239,7 @@ fn is_in_subnet(view: &View, node: NodeId, address: IpAddr) -> bool {
 }
 
 fn warning(address: IpAddr, standing: &Standing) -> Advice {
-    let mut failing = standing.failing();
-    let mut ports = Vec::from_iter(failing.by_ref().take(PORTS_MAX)).join(", ");
-    if failing.next().is_some() {
-        ports += " and more";
-    }
+    let ports = first_of(standing.failing(), PORTS_MAX);
     let remedy = if standing.has_failures() {
         "repair the other problems that 'weft doctor' lists on a manager"
     } else {

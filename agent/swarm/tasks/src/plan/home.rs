@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_model::cause::first_of;
 use weft_model::workload::{Found, Slot, VolumeKey, VolumeUse};
 use weft_model::{NodeId, limits};
 
@@ -264,11 +265,7 @@ impl WorkloadPlanner<'_, '_> {
     fn names(&self, nodes: &BTreeSet<NodeId>) -> String {
         let hosts = nodes.iter().filter_map(|id| self.round.hosts.by_id.get(id));
         let names: BTreeSet<&str> = hosts.map(|host| host.node.name.as_str()).collect();
-        let listed: Vec<_> = names.iter().copied().take(LISTED).collect();
-        match names.len() - listed.len() {
-            0 => listed.join(", "),
-            rest => format!("{} and {rest} more", listed.join(", ")),
-        }
+        first_of(names, LISTED)
     }
 
     /// Returns the new homes of the slots whose tasks are elsewhere.
