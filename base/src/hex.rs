@@ -2,11 +2,7 @@
 
 /// Writes two lower-case digits for each byte.
 pub fn encode(bytes: &[u8]) -> String {
-    // Reports encode a digest for each service, so this avoids the allocation of `format!` for each byte.
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0x0f]);
-    digits
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 #[cfg(test)]

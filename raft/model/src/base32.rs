@@ -1,70 +1,53 @@
 //! RFC 4648 section 6 base32 in lower case and without padding, for byte strings of known length.
 
-const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
-const BITS: u32 = 5;
+use std::sync::LazyLock;
+
+use data_encoding::{Encoding, Specification};
+
+static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut specification = Specification::new();
+    specification.symbols += "abcdefghijklmnopqrstuvwxyz234567";
+    specification.encoding().expect("32 distinct symbols")
+});
 
 /// Length of the text for `len` bytes.
 pub const fn text_len(len: usize) -> usize {
-    (len * 8).div_ceil(BITS as usize)
+    (len * 8).div_ceil(5)
 }
 
 /// Encodes bytes.
 pub fn encode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(text_len(bytes.len()));
-    let (mut bits, mut held) = (0u32, 0u32);
-    for byte in bytes {
-        bits = bits << 8 | u32::from(*byte);
-        held += 8;
-        while held >= BITS {
-            held -= BITS;
-            text.push(digit(bits >> held));
-        }
-        bits &= (1 << held) - 1;
-    }
-    if held > 0 {
-        text.push(digit(bits << (BITS - held)));
-    }
-    text
+    BASE32.encode(bytes)
 }
 
-fn digit(value: u32) -> char {
-    char::from(ALPHABET[value as usize & 31])
-}
-
-/// Reason why a text is not the base32 form of `N` bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Base32Error {
-    /// The length is not `text_len(N)`.
-    Length,
-    /// A character outside the alphabet, or non-zero bits after the last byte.
-    Character,
-}
-
-/// Decodes exactly `N` bytes.
-pub fn decode<const N: usize>(text: &str) -> Result<[u8; N], Base32Error> {
-    if text.chars().count() != text_len(N) {
-        return Err(Base32Error::Length);
+/// Decodes exactly `N` bytes. Accepts only the text that [`encode`] writes for them.
+pub fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
+    if text.len() != text_len(N) {
+        return None;
     }
     let mut bytes = [0; N];
-    let mut slots = bytes.iter_mut();
-    let (mut bits, mut held) = (0u32, 0u32);
-    for character in text.bytes() {
-        let value = ALPHABET.iter().position(|c| *c == character);
-        let value = value.ok_or(Base32Error::Character)?;
-        bits = bits << BITS | value as u32;
-        held += BITS;
-        if held >= 8 {
-            held -= 8;
-            if let Some(slot) = slots.next() {
-                *slot = (bits >> held) as u8;
-            }
-            bits &= (1 << held) - 1;
+    BASE32.decode_mut(text.as_bytes(), &mut bytes).ok()?;
+    Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_have_one_text() {
+        // An example of RFC 4648 section 10.
+        assert_eq!(encode(b"foobar"), "mzxw6ytboi");
+        assert_eq!(decode("mzxw6ytboi"), Some(*b"foobar"));
+        // The first has a bit after the last byte.
+        for text in [
+            "mzxw6ytboj",
+            "MZXW6YTBOI",
+            "mzxw6ytbo",
+            "mzxw6ytbo=",
+            "mzxw6ytbä",
+        ] {
+            assert_eq!(decode::<6>(text), None, "{text}");
         }
-    }
-    // Otherwise several texts would decode to the same bytes.
-    if bits == 0 {
-        Ok(bytes)
-    } else {
-        Err(Base32Error::Character)
     }
 }

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::routing::get;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http_body_util::Full;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
-use hyper::{Method, Response, StatusCode, Uri};
+use hyper::StatusCode;
+use hyper::header::{ALLOW, CONTENT_TYPE};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -101,7 +102,15 @@ async fn serve(listener: PageListener, source: PageSource, stop: CancellationTok
         source,
         last: Mutex::new(None),
     });
-    let router = Router::new().fallback(answer).with_state(shared);
+    let router = Router::new()
+        .route("/metrics", get(answer))
+        .fallback((StatusCode::NOT_FOUND, "not found; use /metrics\n"))
+        .method_not_allowed_fallback((
+            StatusCode::METHOD_NOT_ALLOWED,
+            [(ALLOW, "GET, HEAD")],
+            "method not allowed; use GET\n",
+        ))
+        .with_state(shared);
     let server = Server {
         name: "metrics port",
         connections: MAX_CONNECTIONS,
@@ -117,27 +126,8 @@ async fn serve(listener: PageListener, source: PageSource, stop: CancellationTok
         .await;
 }
 
-async fn answer(
-    State(shared): State<Arc<PageCache>>,
-    method: Method,
-    uri: Uri,
-) -> Response<Full<Bytes>> {
-    if uri.path() != "/metrics" {
-        return refusal(StatusCode::NOT_FOUND, "not found; use /metrics\n");
-    }
-    if !matches!(method, Method::GET | Method::HEAD) {
-        let mut response = refusal(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "method not allowed; use GET\n",
-        );
-        let allowed = HeaderValue::from_static("GET, HEAD");
-        response.headers_mut().insert(ALLOW, allowed);
-        return response;
-    }
-    with_content_type(
-        Response::new(Full::new(shared.page().await)),
-        page::CONTENT_TYPE,
-    )
+async fn answer(State(shared): State<Arc<PageCache>>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, page::CONTENT_TYPE)], shared.page().await)
 }
 
 impl PageCache {
@@ -152,21 +142,6 @@ impl PageCache {
         *last = Some((Instant::now(), page.clone()));
         page
     }
-}
-
-fn refusal(status: StatusCode, why: &'static str) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::from(why));
-    *response.status_mut() = status;
-    with_content_type(response, "text/plain; charset=utf-8")
-}
-
-fn with_content_type(
-    mut response: Response<Full<Bytes>>,
-    kind: &'static str,
-) -> Response<Full<Bytes>> {
-    let kind = HeaderValue::from_static(kind);
-    response.headers_mut().insert(CONTENT_TYPE, kind);
-    response
 }
 
 #[cfg(test)]

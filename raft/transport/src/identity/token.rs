@@ -3,7 +3,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 use weft_model::CaDigest;
-use weft_model::base32::{self, Base32Error};
+use weft_model::base32;
 use zeroize::Zeroize;
 
 use super::pasted;
@@ -86,10 +86,9 @@ impl FromStr for JoinToken {
             return Err(TokenError::Length { found, expected });
         }
         let (digest, secret) = body.split_once('-').ok_or(TokenError::Character)?;
-        let refused = |_: Base32Error| TokenError::Character;
         Ok(Self {
-            digest: CaDigest(base32::decode(digest).map_err(refused)?),
-            secret: base32::decode(secret).map_err(refused)?,
+            digest: CaDigest(base32::decode(digest).ok_or(TokenError::Character)?),
+            secret: base32::decode(secret).ok_or(TokenError::Character)?,
         })
     }
 }

@@ -2,7 +2,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use thiserror::Error;
-use weft_model::base32::{self, Base32Error};
+use weft_model::base32;
 use weft_model::command::UnlockSecret;
 use weft_model::{ClusterId, Id};
 use zeroize::Zeroize;
@@ -73,10 +73,9 @@ impl FromStr for UnlockKey {
             return Err(UnlockKeyError::Length { found });
         }
         let (cluster, secret) = body.split_once('-').ok_or(UnlockKeyError::Character)?;
-        let refused = |_: Base32Error| UnlockKeyError::Character;
         Ok(Self {
             cluster: cluster.parse().map_err(|_| UnlockKeyError::Character)?,
-            secret: UnlockSecret(base32::decode(secret).map_err(refused)?),
+            secret: UnlockSecret(base32::decode(secret).ok_or(UnlockKeyError::Character)?),
         })
     }
 }
