@@ -2,6 +2,7 @@
 
 mod answer;
 mod encryption;
+mod errors;
 #[cfg(test)]
 pub(crate) mod fake;
 mod floating_ips;

@@ -7,7 +7,7 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::answer::{ApiResult, JsonBody};
-use crate::types::{ApiError, ClusterEncryption, EncryptionRequest, Invitation, InvitationRequest};
+use crate::types::{ClusterEncryption, EncryptionRequest, Invitation, InvitationRequest};
 
 pub(super) fn documented() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -17,8 +17,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
 
 /// Set when all overlay networks are encrypted or the port of ESP, and wait for the change; managers only
 #[utoipa::path(post, path = "/v1/encryption", tag = "cluster", request_body = EncryptionRequest, responses(
-    (status = 200, description = "success", body = ClusterEncryption),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = ClusterEncryption)
 ))]
 async fn set_encryption(
     State(api): State<Api>,
@@ -29,8 +28,7 @@ async fn set_encryption(
 
 /// Let a host join through this manager's NAT; managers only
 #[utoipa::path(post, path = "/v1/invitations", tag = "cluster", request_body = InvitationRequest, responses(
-    (status = 200, description = "success", body = Invitation),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Invitation)
 ))]
 async fn invite(
     State(api): State<Api>,

@@ -10,7 +10,7 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::answer::{ApiResult, ErrorResponse, JsonBody, PathParams};
-use crate::types::{ApiError, FloatingIp, FloatingIpCreateRequest, NodeSelection};
+use crate::types::{FloatingIp, FloatingIpCreateRequest, NodeSelection};
 
 pub(super) fn documented() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -20,10 +20,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
 
 /// List all floating IPs
 #[utoipa::path(get, path = "/v1/floating-ips", tag = "floating-ips",
-    responses(
-        (status = 200, description = "success", body = [FloatingIp]),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = [FloatingIp]))
 )]
 async fn floating_ips(State(api): State<Api>) -> ApiResult<Vec<FloatingIp>> {
     Ok(Json(api.backend.floating_ips().await?))
@@ -32,10 +29,7 @@ async fn floating_ips(State(api): State<Api>) -> ApiResult<Vec<FloatingIp>> {
 /// Create a floating IP; responds when a node holds it
 #[utoipa::path(post, path = "/v1/floating-ips", tag = "floating-ips",
     request_body = FloatingIpCreateRequest,
-    responses(
-        (status = 201, description = "success", body = FloatingIp),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 201, description = "success", body = FloatingIp))
 )]
 async fn floating_ip_create(
     State(api): State<Api>,
@@ -50,10 +44,7 @@ async fn floating_ip_create(
 /// Get a floating IP
 #[utoipa::path(get, path = "/v1/floating-ips/{address}", tag = "floating-ips",
     params(("address" = String, Path, description = "The address")),
-    responses(
-        (status = 200, description = "success", body = FloatingIp),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = FloatingIp))
 )]
 async fn floating_ip(
     State(api): State<Api>,
@@ -66,10 +57,7 @@ async fn floating_ip(
 #[utoipa::path(patch, path = "/v1/floating-ips/{address}", tag = "floating-ips",
     params(("address" = String, Path, description = "The address")),
     request_body = NodeSelection,
-    responses(
-        (status = 200, description = "success", body = FloatingIp),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = FloatingIp))
 )]
 async fn floating_ip_update(
     State(api): State<Api>,
@@ -84,10 +72,7 @@ async fn floating_ip_update(
 /// Remove a floating IP
 #[utoipa::path(delete, path = "/v1/floating-ips/{address}", tag = "floating-ips",
     params(("address" = String, Path, description = "The address")),
-    responses(
-        (status = 200, description = "success", body = FloatingIp),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = FloatingIp))
 )]
 async fn floating_ip_remove(
     State(api): State<Api>,

@@ -5,7 +5,7 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::answer::{ApiResult, JsonBody, PathParams, QueryString};
-use crate::types::{ApiError, Node, NodeRemoveQuery, NodeUpdateRequest, TestedPath};
+use crate::types::{Node, NodeRemoveQuery, NodeUpdateRequest, TestedPath};
 
 pub(super) fn documented() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -16,8 +16,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
 
 /// List all nodes
 #[utoipa::path(get, path = "/v1/nodes", tag = "nodes", responses(
-    (status = 200, description = "success", body = [Node]),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = [Node])
 ))]
 async fn nodes(State(api): State<Api>) -> ApiResult<Vec<Node>> {
     Ok(Json(api.backend.nodes().await?))
@@ -26,10 +25,7 @@ async fn nodes(State(api): State<Api>) -> ApiResult<Vec<Node>> {
 /// Get a node
 #[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes",
     params(("node" = String, Path, description = "Name, id, unique id prefix, or `self`")),
-    responses(
-        (status = 200, description = "success", body = Node),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Node))
 )]
 async fn node(State(api): State<Api>, PathParams(node): PathParams<String>) -> ApiResult<Node> {
     Ok(Json(api.backend.node(node).await?))
@@ -38,10 +34,7 @@ async fn node(State(api): State<Api>, PathParams(node): PathParams<String>) -> A
 /// List the paths from a node and the state of their tunnels; only managers know those of other nodes
 #[utoipa::path(get, path = "/v1/nodes/{node}/paths", tag = "nodes",
     params(("node" = String, Path, description = "Name, id, unique id prefix, or `self`")),
-    responses(
-        (status = 200, description = "success", body = [TestedPath]),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = [TestedPath]))
 )]
 async fn node_paths(
     State(api): State<Api>,
@@ -54,10 +47,7 @@ async fn node_paths(
 #[utoipa::path(patch, path = "/v1/nodes/{node}", tag = "nodes",
     params(("node" = String, Path, description = "Name, id, unique id prefix, or `self`")),
     request_body = NodeUpdateRequest,
-    responses(
-        (status = 200, description = "success", body = Node),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Node))
 )]
 async fn node_update(
     State(api): State<Api>,
@@ -73,10 +63,7 @@ async fn node_update(
         ("node" = String, Path, description = "Name, id, unique id prefix, or `self`"),
         NodeRemoveQuery
     ),
-    responses(
-        (status = 200, description = "success", body = Node),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Node))
 )]
 async fn node_remove(
     State(api): State<Api>,

@@ -33,8 +33,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
 
 /// Stream changes from now on, one JSON object per line
 #[utoipa::path(get, path = "/v1/events", tag = "changes", params(EventsQuery), responses(
-    (status = 200, description = "success", body = Event, content_type = "application/x-ndjson"),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Event, content_type = "application/x-ndjson")
 ))]
 async fn events(
     State(api): State<Api>,
@@ -50,8 +49,7 @@ async fn events(
 
 /// Stream this node's recorded events, one JSON object per line
 #[utoipa::path(get, path = "/v1/history", tag = "changes", params(HistoryQuery), responses(
-    (status = 200, description = "success", body = Event, content_type = "application/x-ndjson"),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Event, content_type = "application/x-ndjson")
 ))]
 async fn history(
     State(api): State<Api>,
@@ -66,8 +64,7 @@ async fn history(
 
 /// Explain a path, and follow one packet along it
 #[utoipa::path(post, path = "/v1/trace", tag = "traffic", request_body = TraceRequest, responses(
-    (status = 200, description = "success", body = Trace),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Trace)
 ))]
 async fn trace(
     State(api): State<Api>,
@@ -85,8 +82,7 @@ async fn trace(
 
 /// Test published ports, services, names and egress, and trace the failures
 #[utoipa::path(get, path = "/v1/diagnosis/requests", tag = "traffic", responses(
-    (status = 200, description = "success", body = RequestTests),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = RequestTests)
 ))]
 async fn test_requests(State(api): State<Api>) -> ApiResult<RequestTests> {
     let _permit = api.reader()?;
@@ -95,8 +91,7 @@ async fn test_requests(State(api): State<Api>) -> ApiResult<RequestTests> {
 
 /// Run all tests, and list the problems with their remedies
 #[utoipa::path(get, path = "/v1/diagnosis/findings", tag = "cluster", params(ExaminationQuery), responses(
-    (status = 200, description = "success", body = Examination),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Examination)
 ))]
 async fn examine(
     State(api): State<Api>,
@@ -108,8 +103,7 @@ async fn examine(
 
 /// Record flows until the connection ends, and stream their totals every two seconds
 #[utoipa::path(post, path = "/v1/flows", tag = "traffic", request_body = FlowsRequest, responses(
-    (status = 200, description = "success", body = FlowReport, content_type = "application/x-ndjson"),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = FlowReport, content_type = "application/x-ndjson")
 ))]
 async fn flows(
     State(api): State<Api>,
@@ -124,8 +118,7 @@ async fn flows(
 
 /// Capture packets, one JSON object per line
 #[utoipa::path(post, path = "/v1/capture", tag = "traffic", request_body = CaptureRequest, responses(
-    (status = 200, description = "success", body = CaptureItem, content_type = "application/x-ndjson"),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = CaptureItem, content_type = "application/x-ndjson")
 ))]
 async fn capture(
     State(api): State<Api>,

@@ -9,8 +9,8 @@ use utoipa_axum::routes;
 use super::Api;
 use super::answer::{ApiResult, ErrorResponse, JsonBody, PathParams, QueryString};
 use crate::types::{
-    ApiError, Policy, PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest,
-    PolicyRemoveQuery, PolicyUpdateRequest,
+    Policy, PolicyAnswer, PolicyCheck, PolicyCheckRequest, PolicyCreateRequest, PolicyRemoveQuery,
+    PolicyUpdateRequest,
 };
 
 pub(super) fn documented() -> OpenApiRouter<Api> {
@@ -22,8 +22,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
 
 /// List all policies, including those of service labels
 #[utoipa::path(get, path = "/v1/policies", tag = "policies", responses(
-    (status = 200, description = "success", body = [Policy]),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = [Policy])
 ))]
 async fn policies(State(api): State<Api>) -> ApiResult<Vec<Policy>> {
     Ok(Json(api.backend.policies().await?))
@@ -31,8 +30,7 @@ async fn policies(State(api): State<Api>) -> ApiResult<Vec<Policy>> {
 
 /// Create a policy; responds when the nodes enforce it
 #[utoipa::path(post, path = "/v1/policies", tag = "policies", request_body = PolicyCreateRequest, responses(
-    (status = 201, description = "success", body = PolicyAnswer),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 201, description = "success", body = PolicyAnswer)
 ))]
 async fn policy_create(
     State(api): State<Api>,
@@ -45,10 +43,7 @@ async fn policy_create(
 /// Get a policy
 #[utoipa::path(get, path = "/v1/policies/{policy}", tag = "policies",
     params(("policy" = String, Path, description = "Name, id or unique id prefix")),
-    responses(
-        (status = 200, description = "success", body = Policy),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Policy))
 )]
 async fn policy(
     State(api): State<Api>,
@@ -61,10 +56,7 @@ async fn policy(
 #[utoipa::path(patch, path = "/v1/policies/{policy}", tag = "policies",
     params(("policy" = String, Path, description = "Name, id or unique id prefix")),
     request_body = PolicyUpdateRequest,
-    responses(
-        (status = 200, description = "success", body = PolicyAnswer),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = PolicyAnswer))
 )]
 async fn policy_update(
     State(api): State<Api>,
@@ -77,10 +69,7 @@ async fn policy_update(
 /// Remove a policy
 #[utoipa::path(delete, path = "/v1/policies/{policy}", tag = "policies",
     params(("policy" = String, Path, description = "Name, id or unique id prefix"), PolicyRemoveQuery),
-    responses(
-        (status = 200, description = "success", body = PolicyAnswer),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = PolicyAnswer))
 )]
 async fn policy_remove(
     State(api): State<Api>,
@@ -94,8 +83,7 @@ async fn policy_remove(
 
 /// Compare a connection with the policies, without sending a packet
 #[utoipa::path(post, path = "/v1/policy-check", tag = "policies", request_body = PolicyCheckRequest, responses(
-    (status = 200, description = "success", body = PolicyCheck),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = PolicyCheck)
 ))]
 async fn policy_check(
     State(api): State<Api>,

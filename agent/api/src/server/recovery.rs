@@ -10,7 +10,7 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::answer::{ApiResult, ErrorResponse, JsonBody, QueryString};
-use crate::types::{ApiError, Joined, LostChange, RestoreQuery, SettleRequest};
+use crate::types::{Joined, LostChange, RestoreQuery, SettleRequest};
 use crate::{BACKUP_COMPLETE, BACKUP_REVISION};
 
 /// The only operation with a file as its request body.
@@ -27,8 +27,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
 
 /// Rebuild this manager's damaged copy of the cluster state from the other managers; returns null
 #[utoipa::path(post, path = "/v1/rejoin", tag = "cluster", responses(
-    (status = 200, description = "null"),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "null")
 ))]
 async fn rejoin(State(api): State<Api>) -> ApiResult<()> {
     Ok(Json(api.backend.rejoin().await?))
@@ -39,8 +38,7 @@ async fn rejoin(State(api): State<Api>) -> ApiResult<()> {
     (status = 200, description = "success", body = Vec<u8>, content_type = "application/octet-stream", headers(
         ("weft-revision" = u64, description = "Revision of the backup"),
         ("weft-complete" = bool, description = "Whether the leader confirmed that this revision is the latest")
-    )),
-    (status = "default", description = "refused", body = ApiError)
+    ))
 ))]
 async fn backup(State(api): State<Api>) -> Result<Response, ErrorResponse> {
     let backup = api.backend.backup().await?;
@@ -55,10 +53,7 @@ async fn backup(State(api): State<Api>) -> Result<Response, ErrorResponse> {
 /// Restore a cluster from a backup, with this node as its only manager
 #[utoipa::path(post, path = "/v1/restore", tag = "cluster", params(RestoreQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses(
-        (status = 200, description = "success", body = Joined),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Joined))
 )]
 async fn restore(
     State(api): State<Api>,
@@ -70,8 +65,7 @@ async fn restore(
 
 /// List the changes that the cluster has lost in a restore, and that are not settled
 #[utoipa::path(get, path = "/v1/lost-changes", tag = "cluster", responses(
-    (status = 200, description = "success", body = Vec<LostChange>),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Vec<LostChange>)
 ))]
 async fn lost_changes(State(api): State<Api>) -> ApiResult<Vec<LostChange>> {
     Ok(Json(api.backend.lost_changes().await?))
@@ -79,8 +73,7 @@ async fn lost_changes(State(api): State<Api>) -> ApiResult<Vec<LostChange>> {
 
 /// Adopt or discard all lost changes; managers only
 #[utoipa::path(post, path = "/v1/settle", tag = "cluster", request_body = SettleRequest, responses(
-    (status = 200, description = "the changes; one with an error stays in force", body = Vec<LostChange>),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "the changes; one with an error stays in force", body = Vec<LostChange>)
 ))]
 async fn settle(
     State(api): State<Api>,

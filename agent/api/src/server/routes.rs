@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 
 use super::answer::{ApiResult, ErrorResponse, JsonBody, PathParams, QueryString};
 use super::{
-    Api, encryption, floating_ips, limits, nodes, observe, policies, recovery, services,
+    Api, encryption, errors, floating_ips, limits, nodes, observe, policies, recovery, services,
     timeout_error, too_many_requests, unlock, upkeep, volumes,
 };
 use crate::types::{
@@ -43,6 +43,7 @@ const WAIT_MARGIN: Duration = Duration::from_secs(5);
 
 #[derive(OpenApi)]
 #[openapi(
+    components(schemas(ApiError)),
     info(
         title = "weft local API",
         description = "Every agent serves this API on a Unix socket. Errors return an ApiError.",
@@ -115,6 +116,7 @@ fn documented() -> OpenApiRouter<Api> {
         .routes(routes!(wait))
         .merge(observe::documented())
         .routes(routes!(applied));
+    errors::add(router.get_openapi_mut());
     flattened::merge(router.get_openapi_mut());
     limits::add(router.get_openapi_mut());
     router
@@ -122,8 +124,7 @@ fn documented() -> OpenApiRouter<Api> {
 
 /// Get the status of this agent and its cluster
 #[utoipa::path(get, path = "/v1/status", tag = "cluster", responses(
-    (status = 200, description = "success", body = Status),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Status)
 ))]
 async fn status(State(api): State<Api>) -> ApiResult<Status> {
     Ok(Json(api.backend.status().await?))
@@ -131,8 +132,7 @@ async fn status(State(api): State<Api>) -> ApiResult<Status> {
 
 /// Test the paths to the other nodes, which takes up to two seconds
 #[utoipa::path(get, path = "/v1/diagnosis", tag = "cluster", responses(
-    (status = 200, description = "success", body = Diagnosis),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Diagnosis)
 ))]
 async fn diagnosis(State(api): State<Api>) -> ApiResult<Diagnosis> {
     Ok(Json(api.backend.diagnosis().await?))
@@ -140,8 +140,7 @@ async fn diagnosis(State(api): State<Api>) -> ApiResult<Diagnosis> {
 
 /// Start a cluster with this node as its first manager
 #[utoipa::path(post, path = "/v1/init", tag = "cluster", request_body = InitRequest, responses(
-    (status = 200, description = "success", body = Joined),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Joined)
 ))]
 async fn init(
     State(api): State<Api>,
@@ -152,8 +151,7 @@ async fn init(
 
 /// Join a cluster
 #[utoipa::path(post, path = "/v1/join", tag = "cluster", request_body = JoinRequest, responses(
-    (status = 200, description = "success", body = Joined),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Joined)
 ))]
 async fn join(
     State(api): State<Api>,
@@ -164,8 +162,7 @@ async fn join(
 
 /// Leave the cluster; returns null, unless this manager has saved the cluster's state
 #[utoipa::path(post, path = "/v1/leave", tag = "cluster", request_body = LeaveRequest, responses(
-    (status = 200, description = "success", body = Option<SavedState>),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Option<SavedState>)
 ))]
 async fn leave(
     State(api): State<Api>,
@@ -177,10 +174,7 @@ async fn leave(
 /// Get the join token for a role
 #[utoipa::path(get, path = "/v1/tokens/{role}", tag = "cluster",
     params(("role" = Role, Path)),
-    responses(
-        (status = 200, description = "success", body = Token),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Token))
 )]
 async fn token(State(api): State<Api>, PathParams(role): PathParams<String>) -> ApiResult<Token> {
     Ok(Json(api.backend.token(role_of(&role)?, false).await?))
@@ -189,10 +183,7 @@ async fn token(State(api): State<Api>, PathParams(role): PathParams<String>) -> 
 /// Replace the join token for a role
 #[utoipa::path(post, path = "/v1/tokens/{role}/rotate", tag = "cluster",
     params(("role" = Role, Path)),
-    responses(
-        (status = 200, description = "success", body = Token),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Token))
 )]
 async fn rotate_token(
     State(api): State<Api>,
@@ -203,8 +194,7 @@ async fn rotate_token(
 
 /// Get the cluster's certificate authority
 #[utoipa::path(get, path = "/v1/ca", tag = "cluster", responses(
-    (status = 200, description = "success", body = Ca),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Ca)
 ))]
 async fn ca(State(api): State<Api>) -> ApiResult<Ca> {
     Ok(Json(api.backend.ca(false).await?))
@@ -212,8 +202,7 @@ async fn ca(State(api): State<Api>) -> ApiResult<Ca> {
 
 /// Replace the certificate authority and both join tokens; the nodes then migrate to the new one
 #[utoipa::path(post, path = "/v1/ca/rotate", tag = "cluster", responses(
-    (status = 200, description = "success", body = Ca),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = Ca)
 ))]
 async fn rotate_ca(State(api): State<Api>) -> ApiResult<Ca> {
     Ok(Json(api.backend.ca(true).await?))
@@ -229,8 +218,7 @@ fn role_of(text: &str) -> Result<Role, ApiError> {
 
 /// List all networks
 #[utoipa::path(get, path = "/v1/networks", tag = "networks", responses(
-    (status = 200, description = "success", body = [Network]),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = [Network])
 ))]
 async fn networks(State(api): State<Api>) -> ApiResult<Vec<Network>> {
     Ok(Json(api.backend.networks().await?))
@@ -239,10 +227,7 @@ async fn networks(State(api): State<Api>) -> ApiResult<Vec<Network>> {
 /// Get a network
 #[utoipa::path(get, path = "/v1/networks/{network}", tag = "networks",
     params(("network" = String, Path, description = "Name, id or unique id prefix")),
-    responses(
-        (status = 200, description = "success", body = Network),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Network))
 )]
 async fn network(
     State(api): State<Api>,
@@ -254,10 +239,7 @@ async fn network(
 /// Create a network
 #[utoipa::path(post, path = "/v1/networks", tag = "networks",
     request_body = NetworkCreateRequest,
-    responses(
-        (status = 201, description = "success", body = Network),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 201, description = "success", body = Network))
 )]
 async fn network_create(
     State(api): State<Api>,
@@ -271,10 +253,7 @@ async fn network_create(
 #[utoipa::path(patch, path = "/v1/networks/{network}", tag = "networks",
     params(("network" = String, Path, description = "Name, id or unique id prefix")),
     request_body = NetworkUpdateRequest,
-    responses(
-        (status = 200, description = "success", body = Network),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Network))
 )]
 async fn network_update(
     State(api): State<Api>,
@@ -287,10 +266,7 @@ async fn network_update(
 /// Remove a network without endpoints
 #[utoipa::path(delete, path = "/v1/networks/{network}", tag = "networks",
     params(("network" = String, Path, description = "Name, id or unique id prefix")),
-    responses(
-        (status = 200, description = "success", body = Network),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Network))
 )]
 async fn network_remove(
     State(api): State<Api>,
@@ -302,10 +278,7 @@ async fn network_remove(
 /// List all endpoints, or those that match the query
 #[utoipa::path(get, path = "/v1/endpoints", tag = "endpoints",
     params(EndpointsQuery),
-    responses(
-        (status = 200, description = "success", body = [Endpoint]),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = [Endpoint]))
 )]
 async fn endpoints(
     State(api): State<Api>,
@@ -327,10 +300,7 @@ async fn endpoints(
 #[utoipa::path(get, path = "/v1/endpoints/{endpoint}", tag = "endpoints",
     params(("endpoint" = String, Path,
             description = "`NAME.NETWORK`, a unique name, `SERVICE.SLOT`, id or unique id prefix")),
-    responses(
-        (status = 200, description = "success", body = Endpoint),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Endpoint))
 )]
 async fn endpoint(
     State(api): State<Api>,
@@ -342,10 +312,7 @@ async fn endpoint(
 /// Attach a network namespace of this node
 #[utoipa::path(post, path = "/v1/endpoints", tag = "endpoints",
     request_body = AttachRequest,
-    responses(
-        (status = 201, description = "success", body = Endpoint),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 201, description = "success", body = Endpoint))
 )]
 async fn attach(
     State(api): State<Api>,
@@ -360,10 +327,7 @@ async fn attach(
     params(("endpoint" = String, Path,
             description = "`NAME.NETWORK`, a unique name, `SERVICE.SLOT`, id or unique id prefix")),
     request_body = EndpointUpdateRequest,
-    responses(
-        (status = 200, description = "success", body = Endpoint),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Endpoint))
 )]
 async fn endpoint_update(
     State(api): State<Api>,
@@ -380,10 +344,7 @@ async fn endpoint_update(
          description = "`NAME.NETWORK`, a unique name, `SERVICE.SLOT`, id or unique id prefix"),
         DetachQuery
     ),
-    responses(
-        (status = 200, description = "success", body = Endpoint),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Endpoint))
 )]
 async fn detach(
     State(api): State<Api>,
@@ -404,8 +365,7 @@ async fn draining<T>(api: &Api, work: ApiFuture<'_, T>) -> ApiResult<T> {
 
 /// Wait until every ready node's kernel reflects a change; returns the log index
 #[utoipa::path(post, path = "/v1/wait", tag = "changes", request_body = WaitRequest, responses(
-    (status = 200, description = "success", body = u64, content_type = "application/json"),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = u64, content_type = "application/json")
 ))]
 async fn wait(State(api): State<Api>, JsonBody(request): JsonBody<WaitRequest>) -> ApiResult<u64> {
     let _permit = api.waiters.try_acquire().map_err(|_| too_many_requests())?;
@@ -441,8 +401,7 @@ async fn wait(State(api): State<Api>, JsonBody(request): JsonBody<WaitRequest>) 
 
 /// Get the revision that each ready node's kernel reflects
 #[utoipa::path(get, path = "/v1/applied", tag = "changes", responses(
-    (status = 200, description = "success", body = [Applied]),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = [Applied])
 ))]
 async fn applied(State(api): State<Api>) -> ApiResult<Vec<Applied>> {
     Ok(Json(api.backend.applied().await?))

@@ -7,7 +7,7 @@ use utoipa_axum::routes;
 use super::Api;
 use super::answer::{ApiResult, ErrorResponse, JsonBody, PathParams, QueryString};
 use crate::types::{
-    ApiError, Service, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, ServicesQuery,
+    Service, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, ServicesQuery,
 };
 
 pub(super) fn documented() -> OpenApiRouter<Api> {
@@ -19,10 +19,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
 /// List all services
 #[utoipa::path(get, path = "/v1/services", tag = "services",
     params(ServicesQuery),
-    responses(
-        (status = 200, description = "success", body = [Service]),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = [Service]))
 )]
 async fn services(
     State(api): State<Api>,
@@ -34,10 +31,7 @@ async fn services(
 /// Create a service
 #[utoipa::path(post, path = "/v1/services", tag = "services",
     request_body = ServiceCreateRequest,
-    responses(
-        (status = 201, description = "success", body = ServiceAnswer),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 201, description = "success", body = ServiceAnswer))
 )]
 async fn service_create(
     State(api): State<Api>,
@@ -50,10 +44,7 @@ async fn service_create(
 /// Get a service
 #[utoipa::path(get, path = "/v1/services/{service}", tag = "services",
     params(("service" = String, Path, description = "Name, id or unique id prefix")),
-    responses(
-        (status = 200, description = "success", body = Service),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Service))
 )]
 async fn service(
     State(api): State<Api>,
@@ -66,10 +57,7 @@ async fn service(
 #[utoipa::path(patch, path = "/v1/services/{service}", tag = "services",
     params(("service" = String, Path, description = "Name, id or unique id prefix")),
     request_body = ServiceUpdateRequest,
-    responses(
-        (status = 200, description = "success", body = ServiceAnswer),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = ServiceAnswer))
 )]
 async fn service_update(
     State(api): State<Api>,
@@ -82,10 +70,7 @@ async fn service_update(
 /// Remove a service; its endpoints remain, without a service
 #[utoipa::path(delete, path = "/v1/services/{service}", tag = "services",
     params(("service" = String, Path, description = "Name, id or unique id prefix")),
-    responses(
-        (status = 200, description = "success", body = Service),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Service))
 )]
 async fn service_remove(
     State(api): State<Api>,

@@ -7,7 +7,7 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::answer::{ApiResult, JsonBody};
-use crate::types::{ApiError, KeyChange, UnlockKey, UnlockRequest};
+use crate::types::{KeyChange, UnlockKey, UnlockRequest};
 
 pub(super) fn documented() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -18,8 +18,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
 
 /// Unlock this manager after a restart of its agent; returns null
 #[utoipa::path(post, path = "/v1/unlock", tag = "cluster", request_body = UnlockRequest, responses(
-    (status = 200, description = "null"),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "null")
 ))]
 async fn unlock(
     State(api): State<Api>,
@@ -30,8 +29,7 @@ async fn unlock(
 
 /// Get the key that unlocks managers; managers only
 #[utoipa::path(get, path = "/v1/unlock-key", tag = "cluster", responses(
-    (status = 200, description = "success", body = UnlockKey),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = UnlockKey)
 ))]
 async fn unlock_key(State(api): State<Api>) -> ApiResult<UnlockKey> {
     Ok(Json(api.backend.unlock_key(KeyChange::Keep).await?))
@@ -39,8 +37,7 @@ async fn unlock_key(State(api): State<Api>) -> ApiResult<UnlockKey> {
 
 /// Remove the unlock key: managers start without it
 #[utoipa::path(delete, path = "/v1/unlock-key", tag = "cluster", responses(
-    (status = 200, description = "success", body = UnlockKey),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = UnlockKey)
 ))]
 async fn remove_unlock_key(State(api): State<Api>) -> ApiResult<UnlockKey> {
     Ok(Json(api.backend.unlock_key(KeyChange::Remove).await?))
@@ -48,8 +45,7 @@ async fn remove_unlock_key(State(api): State<Api>) -> ApiResult<UnlockKey> {
 
 /// Replace the unlock key, or introduce one
 #[utoipa::path(post, path = "/v1/unlock-key/rotate", tag = "cluster", responses(
-    (status = 200, description = "success", body = UnlockKey),
-    (status = "default", description = "refused", body = ApiError)
+    (status = 200, description = "success", body = UnlockKey)
 ))]
 async fn rotate_unlock_key(State(api): State<Api>) -> ApiResult<UnlockKey> {
     Ok(Json(api.backend.unlock_key(KeyChange::Replace).await?))

@@ -32,10 +32,7 @@ pub(super) fn is_upload(method: &Method, path: &str) -> bool {
 
 /// List the open and recent moves, exports and imports
 #[utoipa::path(get, path = "/v1/transfers", tag = "volumes",
-    responses(
-        (status = 200, description = "success", body = [Transfer]),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = [Transfer]))
 )]
 async fn transfers(State(api): State<Api>) -> ApiResult<Vec<Transfer>> {
     Ok(Json(api.backend.upkeep()?.transfers().await?))
@@ -44,10 +41,7 @@ async fn transfers(State(api): State<Api>) -> ApiResult<Vec<Transfer>> {
 /// Begin a move, an export or an import
 #[utoipa::path(post, path = "/v1/transfers", tag = "volumes",
     request_body = TransferRequest,
-    responses(
-        (status = 200, description = "success", body = Transfer),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Transfer))
 )]
 async fn transfer_begin(
     State(api): State<Api>,
@@ -59,10 +53,7 @@ async fn transfer_begin(
 /// Cancel a transfer, unless its new copy counts already
 #[utoipa::path(delete, path = "/v1/transfers/{transfer}", tag = "volumes",
     params(("transfer" = String, Path, description = "its id")),
-    responses(
-        (status = 200, description = "success", body = Transfer),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Transfer))
 )]
 async fn transfer_cancel(
     State(api): State<Api>,
@@ -74,10 +65,7 @@ async fn transfer_cancel(
 /// Read the archive of an export; after a failure, the response lacks its last chunk
 #[utoipa::path(get, path = "/v1/transfers/{transfer}/archive", tag = "volumes",
     params(("transfer" = String, Path, description = "its id")),
-    responses(
-        (status = 200, description = "success", content_type = "application/x-tar"),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", content_type = "application/x-tar"))
 )]
 async fn export(
     State(api): State<Api>,
@@ -91,10 +79,7 @@ async fn export(
 #[utoipa::path(put, path = "/v1/transfers/{transfer}/archive", tag = "volumes",
     params(("transfer" = String, Path, description = "its id")),
     request_body(content_type = "application/x-tar"),
-    responses(
-        (status = 200, description = "success", body = Transfer),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Transfer))
 )]
 async fn import(
     State(api): State<Api>,
@@ -112,10 +97,7 @@ async fn import(
 /// List the remaining tasks and data of a node's drain
 #[utoipa::path(get, path = "/v1/nodes/{node}/drain", tag = "nodes",
     params(("node" = String, Path, description = "id, id prefix, name or `self`")),
-    responses(
-        (status = 200, description = "success", body = DrainReport),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = DrainReport))
 )]
 async fn drain_report(
     State(api): State<Api>,
@@ -127,10 +109,7 @@ async fn drain_report(
 /// Spread the replicas of services with the fewest replacements
 #[utoipa::path(post, path = "/v1/rebalance", tag = "services",
     request_body = RebalanceRequest,
-    responses(
-        (status = 200, description = "success", body = Rebalanced),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Rebalanced))
 )]
 async fn rebalance(
     State(api): State<Api>,
@@ -141,10 +120,7 @@ async fn rebalance(
 
 /// Announce this host's shutdown, and wait until its tasks have moved or stopped
 #[utoipa::path(post, path = "/v1/shutdown", tag = "nodes",
-    responses(
-        (status = 204, description = "success"),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 204, description = "success"))
 )]
 async fn prepare_shutdown(State(api): State<Api>) -> Result<StatusCode, ErrorResponse> {
     let _permit = api.reader()?;

@@ -7,7 +7,7 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::answer::{ApiResult, JsonBody, QueryString};
-use crate::types::{ApiError, Volume, VolumeAbandonRequest, VolumeAcceptRequest, VolumesQuery};
+use crate::types::{Volume, VolumeAbandonRequest, VolumeAcceptRequest, VolumesQuery};
 
 pub(super) fn documented() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -19,10 +19,7 @@ pub(super) fn documented() -> OpenApiRouter<Api> {
 /// List the volumes and directories that services own; a worker lists only its own
 #[utoipa::path(get, path = "/v1/volumes", tag = "volumes",
     params(VolumesQuery),
-    responses(
-        (status = 200, description = "success", body = [Volume]),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = [Volume]))
 )]
 async fn volumes(
     State(api): State<Api>,
@@ -34,10 +31,7 @@ async fn volumes(
 /// Let services start on a restored, copied or empty volume
 #[utoipa::path(post, path = "/v1/volumes/accept", tag = "volumes",
     request_body = VolumeAcceptRequest,
-    responses(
-        (status = 200, description = "success", body = Volume),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "success", body = Volume))
 )]
 async fn volume_accept(
     State(api): State<Api>,
@@ -49,10 +43,7 @@ async fn volume_accept(
 /// Give up all data of a removed node, so that its services start elsewhere
 #[utoipa::path(post, path = "/v1/volumes/abandon", tag = "volumes",
     request_body = VolumeAbandonRequest,
-    responses(
-        (status = 200, description = "the names of its volumes and paths", body = Vec<String>),
-        (status = "default", description = "refused", body = ApiError)
-    )
+    responses((status = 200, description = "the names of its volumes and paths", body = Vec<String>))
 )]
 async fn volume_abandon(
     State(api): State<Api>,
