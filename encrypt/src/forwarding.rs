@@ -37,7 +37,7 @@ pub const MAX_ADDRESSES: usize = 16;
 /// Limit for VTEPs that receive a copy of a frame.
 pub const MAX_FLOOD: usize = 8192;
 /// Length of the longest answer: Ethernet, IPv6, neighbour advertisement with one option.
-pub const ANSWER: usize = 14 + 40 + 24 + 8;
+pub const ANSWER: usize = weft_netns::neighbour::DISCOVERY_LEN;
 const ETHERNET: usize = 14;
 
 /// An endpoint on another node.

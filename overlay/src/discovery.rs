@@ -1,42 +1,26 @@
-//! Frames of ARP (RFC 826) and neighbour discovery (RFC 4861).
+//! The frames of ARP and neighbour discovery by which nodes ask for an address, offer it and announce it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
+use etherparse::icmpv6::Icmpv6PayloadSlice;
+use etherparse::{
+    ArpEthIpv4Packet, ArpOperation, EtherType, Ethernet2Header, Icmpv6Slice, IpNumber,
+    Ipv6FlowLabel, Ipv6Header,
+};
 use socket2::SockFilter;
+use weft_netns::neighbour::{Discovery, HOP_LIMIT, Station, arp_frame, parse_arp};
 
-use crate::checksum::checksum;
 use crate::spec::Mac;
 
 const BROADCAST: Mac = Mac([0xff; 6]);
-/// `ff02::1`, the all-nodes group.
-const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-/// Prefix of the solicited-node groups (RFC 4291 section 2.7.1).
-const SOLICITED_NODE: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0);
-const ARP: u16 = 0x0806;
-const IPV6: u16 = 0x86dd;
-/// Start of an ARP request: Ethernet, IPv4, the lengths of their addresses, and the operation.
-const ARP_REQUEST: [u8; 8] = [0, 1, 8, 0, 6, 4, 0, 1];
-const ICMP6: u8 = 58;
-/// Shows that a packet has passed no router.
-const HOP_LIMIT: u8 = 255;
-const SOLICITATION: u8 = 135;
-const ADVERTISEMENT: u8 = 136;
-/// First word of an IPv6 header.
-const PLAIN: [u8; 4] = [0x60, 0, 0, 0];
-/// The same word with the flow label of an offer.
-const OFFER: [u8; 4] = [0x60, 0, 0x77, 0x66];
+/// The flow label that marks a solicitation as an offer.
+const OFFER: u32 = 0x7766;
 
-/// Offsets in a frame.
+/// Offsets in a frame, for the socket filter.
 mod offset {
-    pub(super) const SOURCE: usize = 6;
-    pub(super) const PROTOCOL: usize = 12;
-    pub(super) const PAYLOAD: usize = 14;
-    pub(super) const ARP_SENDER_MAC: usize = 22;
     pub(super) const ARP_SENDER: usize = 28;
-    pub(super) const ARP_TARGET_MAC: usize = 32;
     pub(super) const ARP_TARGET: usize = 38;
     pub(super) const NEXT_HEADER: usize = 20;
-    pub(super) const ICMP_TYPE: usize = 54;
     pub(super) const ICMP_TARGET: usize = 62;
 }
 
@@ -67,62 +51,82 @@ pub(crate) enum Message {
 /// (RFC 4861 section 7.2.6).
 pub(crate) fn announcement(address: IpAddr, mac: Mac) -> Vec<u8> {
     match address {
-        IpAddr::V4(address) => arp(BROADCAST, (mac, address), (Mac::ZERO, address)),
+        IpAddr::V4(address) => {
+            let request = ArpEthIpv4Packet {
+                operation: ArpOperation::REQUEST,
+                sender_mac: mac.0,
+                sender_ipv4: address.octets(),
+                target_mac: Mac::ZERO.0,
+                target_ipv4: address.octets(),
+            };
+            arp_frame(BROADCAST.0, &request)
+        }
         IpAddr::V6(address) => {
-            let head = [ADVERTISEMENT, 0, 0, 0, 0x20, 0, 0, 0];
-            // Option 2, length of one eight-byte unit: the target's MAC address.
-            let message = [&head[..], &address.octets(), &[2, 1], &mac.0].concat();
-            icmp6(
-                PLAIN,
-                (mac, address),
-                (group_mac(ALL_NODES), ALL_NODES),
-                message,
-            )
+            let discovery = Discovery {
+                source: Station {
+                    mac: mac.0,
+                    address,
+                },
+                destination: Station::ALL_NODES,
+                target: address,
+                flow_label: Ipv6FlowLabel::ZERO,
+            };
+            discovery.advertisement().to_vec()
         }
     }
 }
 
 /// Builds a question for `address` from a link with a MAC address and an own address.
 pub(crate) fn question(address: IpAddr, (mac, own): (Mac, IpAddr), kind: Question) -> Vec<u8> {
-    let (to, is_offer) = match kind {
-        Question::Broadcast => (None, false),
-        Question::Unicast(to) => (Some(to), false),
-        Question::Offer(to) => (Some(to), true),
+    let receiver = match kind {
+        Question::Broadcast => None,
+        Question::Unicast(receiver) | Question::Offer(receiver) => Some(receiver),
     };
-    match (address, own) {
-        // A probe has no sender address (RFC 5227 section 2.1.1), so no reverse path filter applies.
-        (IpAddr::V4(address), _) => {
-            let target = to.filter(|_| is_offer).unwrap_or(Mac::ZERO);
-            arp(
-                to.unwrap_or(BROADCAST),
-                (mac, Ipv4Addr::UNSPECIFIED),
-                (target, address),
-            )
+    match address {
+        IpAddr::V4(address) => {
+            let request = ArpEthIpv4Packet {
+                operation: ArpOperation::REQUEST,
+                sender_mac: mac.0,
+                // A probe has no sender address (RFC 5227 section 2.1.1), so no reverse path filter applies.
+                sender_ipv4: [0; 4],
+                target_mac: match kind {
+                    Question::Offer(receiver) => receiver.0,
+                    _ => Mac::ZERO.0,
+                },
+                target_ipv4: address.octets(),
+            };
+            arp_frame(receiver.unwrap_or(BROADCAST).0, &request)
         }
-        (IpAddr::V6(address), own) => {
+        IpAddr::V6(address) => {
             let own = match own {
                 IpAddr::V6(own) => own,
                 IpAddr::V4(_) => mac.link_local(),
             };
-            let group =
-                Ipv6Addr::from_bits(SOLICITED_NODE.to_bits() | (address.to_bits() & 0xff_ffff));
-            let to = to.map_or((group_mac(group), group), |to| (to, address));
-            let head = [SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
-            // Option 1: the source's MAC address.
-            let message = [&head[..], &address.octets(), &[1, 1], &mac.0].concat();
-            icmp6(
-                if is_offer { OFFER } else { PLAIN },
-                (mac, own),
-                to,
-                message,
-            )
+            let flow_label = if matches!(kind, Question::Offer(_)) {
+                OFFER
+            } else {
+                0
+            };
+            let discovery = Discovery {
+                source: Station {
+                    mac: mac.0,
+                    address: own,
+                },
+                destination: receiver.map_or(Station::solicited_node(address), |Mac(mac)| {
+                    Station { mac, address }
+                }),
+                target: address,
+                flow_label: flow_label.try_into().unwrap_or_default(),
+            };
+            discovery.solicitation().to_vec()
         }
     }
 }
 
 /// Returns the sender and the meaning of a frame that concerns `address`, as a link with `own` receives it.
 pub(crate) fn parse(frame: &[u8], address: IpAddr, own: Mac) -> Option<(Mac, Message)> {
-    let to = Mac(field(frame, 0)?);
+    let (ethernet, payload) = Ethernet2Header::from_slice(frame).ok()?;
+    let to = Mac(ethernet.destination);
     // A promiscuous link also receives the frames of other machines.
     if to.is_unicast() && to != own {
         return None;
@@ -132,27 +136,42 @@ pub(crate) fn parse(frame: &[u8], address: IpAddr, own: Mac) -> Option<(Mac, Mes
         (true, false) => Message::Question(Question::Unicast(own)),
         (true, true) => Message::Question(Question::Offer(own)),
     };
-    let start: [u8; 8] = field(frame, offset::PAYLOAD)?;
-    match (address, u16::from_be_bytes(field(frame, offset::PROTOCOL)?)) {
-        (IpAddr::V4(address), ARP) if start[..6] == ARP_REQUEST[..6] => {
-            let from = Mac(field(frame, offset::ARP_SENDER_MAC)?);
-            let sender = field(frame, offset::ARP_SENDER)?;
-            if sender == address.octets() {
+    match (address, ethernet.ether_type) {
+        (IpAddr::V4(address), EtherType::ARP) => {
+            let packet = parse_arp(payload)?;
+            let from = Mac(packet.sender_mac);
+            if packet.sender_ipv4 == address.octets() {
                 return Some((from, Message::Claim));
             }
             let is_asked =
-                start == ARP_REQUEST && field(frame, offset::ARP_TARGET)? == address.octets();
-            let is_offer = sender == [0; 4] && field(frame, offset::ARP_TARGET_MAC)? == own.0;
+                packet.operation == ArpOperation::REQUEST && packet.target_ipv4 == address.octets();
+            let is_offer = packet.sender_ipv4 == [0; 4] && packet.target_mac == own.0;
             is_asked.then(|| (from, question(is_offer)))
         }
-        (IpAddr::V6(address), IPV6) if start[6..] == [ICMP6, HOP_LIMIT] => {
-            let message = match field(frame, offset::ICMP_TYPE)? {
-                [ADVERTISEMENT, 0] => Message::Claim,
-                [SOLICITATION, 0] => question(start[..4] == OFFER),
+        (IpAddr::V6(address), EtherType::IPV6) => {
+            // The socket filter cuts off the options, so the length in the header does not apply.
+            let (header, payload) = Ipv6Header::from_slice(payload).ok()?;
+            if header.next_header != IpNumber::IPV6_ICMP || header.hop_limit != HOP_LIMIT {
+                return None;
+            }
+            let message = match Icmpv6Slice::from_slice(payload)
+                .ok()?
+                .payload_slice()
+                .ok()?
+            {
+                Icmpv6PayloadSlice::NeighborAdvertisement(body)
+                    if body.target_address() == address =>
+                {
+                    Message::Claim
+                }
+                Icmpv6PayloadSlice::NeighborSolicitation(body)
+                    if body.target_address() == address =>
+                {
+                    question(header.traffic_class == 0 && header.flow_label.value() == OFFER)
+                }
                 _ => return None,
             };
-            let from = Mac(field(frame, offset::SOURCE)?);
-            (field(frame, offset::ICMP_TARGET)? == address.octets()).then_some((from, message))
+            Some((Mac(ethernet.source), message))
         }
         _ => None,
     }
@@ -179,7 +198,7 @@ pub(crate) fn filter(address: IpAddr) -> (u16, [SockFilter; 6]) {
     let keep = |bytes: usize| SockFilter::new(libc::BPF_RET as u16, 0, 0, bytes as u32);
     let (protocol, [a, b, c, d]) = match address {
         IpAddr::V4(address) => (
-            ARP,
+            EtherType::ARP.0,
             [
                 load(libc::BPF_W, offset::ARP_SENDER),
                 equals(address.to_bits(), 2, 0),
@@ -188,60 +207,16 @@ pub(crate) fn filter(address: IpAddr) -> (u16, [SockFilter; 6]) {
             ],
         ),
         IpAddr::V6(address) => (
-            IPV6,
+            EtherType::IPV6.0,
             [
                 load(libc::BPF_B, offset::NEXT_HEADER),
-                equals(ICMP6.into(), 0, 3),
+                equals(IpNumber::IPV6_ICMP.0.into(), 0, 3),
                 load(libc::BPF_W, FRAME_BYTES - 4),
                 equals(address.to_bits() as u32, 0, 1),
             ],
         ),
     };
     (protocol, [a, b, c, d, keep(FRAME_BYTES), keep(0)])
-}
-
-fn field<const N: usize>(frame: &[u8], at: usize) -> Option<[u8; N]> {
-    frame.get(at..)?.first_chunk().copied()
-}
-
-fn arp(to: Mac, (mac, sender): (Mac, Ipv4Addr), (target_mac, target): (Mac, Ipv4Addr)) -> Vec<u8> {
-    let header = [&to.0[..], &mac.0, &ARP.to_be_bytes(), &ARP_REQUEST].concat();
-    [
-        &header[..],
-        &mac.0,
-        &sender.octets(),
-        &target_mac.0,
-        &target.octets(),
-    ]
-    .concat()
-}
-
-/// Wraps a message, and fills in its checksum.
-fn icmp6(
-    first_word: [u8; 4],
-    from: (Mac, Ipv6Addr),
-    to: (Mac, Ipv6Addr),
-    mut message: Vec<u8>,
-) -> Vec<u8> {
-    let length = u8::try_from(message.len()).unwrap_or_default();
-    let addresses = [from.1.octets(), to.1.octets()].concat();
-    let pseudo = [&addresses[..], &[0, 0, 0, length, 0, 0, 0, ICMP6], &message].concat();
-    message[2..4].copy_from_slice(&checksum(&pseudo).to_be_bytes());
-    let ethernet = [&to.0.0[..], &from.0.0, &IPV6.to_be_bytes()].concat();
-    [
-        &ethernet[..],
-        &first_word,
-        &[0, length, ICMP6, HOP_LIMIT],
-        &addresses,
-        &message,
-    ]
-    .concat()
-}
-
-/// Returns the MAC address of a multicast group (RFC 2464 section 7).
-fn group_mac(group: Ipv6Addr) -> Mac {
-    let [.., a, b, c, d] = group.octets();
-    Mac([0x33, 0x33, a, b, c, d])
 }
 
 #[cfg(test)]
@@ -272,6 +247,29 @@ mod tests {
                 .chain([(announcement(address, SENDER), Message::Claim)]);
             frames.map(move |(frame, message)| (address, other, frame, message))
         })
+    }
+
+    /// Agents of different releases elect the holder of an address with these frames.
+    #[test]
+    fn frames_keep_their_bytes() {
+        let frames: Vec<_> = samples()
+            .map(|(_, _, frame, _)| weft_base::hex::encode(&frame))
+            .collect();
+        let golden = [
+            "ffffffffffff0200000000010806000108000604000102000000000100000000000000000000c0000209",
+            "0200000000020200000000010806000108000604000102000000000100000000000000000000c0000209",
+            "0200000000020200000000010806000108000604000102000000000100000000020000000002c0000209",
+            "ffffffffffff02000000000108060001080006040001020000000001c0000209000000000000c0000209",
+            "3333ff00000902000000000186dd6000000000203aff20010db8000000000000000000000001ff0200000000000000000001ff000009\
+             87001c190000000020010db80000000000000000000000090101020000000001",
+            "02000000000202000000000186dd6000000000203aff20010db800000000000000000000000120010db8000000000000000000000009\
+             8700ec640000000020010db80000000000000000000000090101020000000001",
+            "02000000000202000000000186dd6000776600203aff20010db800000000000000000000000120010db8000000000000000000000009\
+             8700ec640000000020010db80000000000000000000000090101020000000001",
+            "33330000000102000000000186dd6000000000203aff20010db8000000000000000000000009ff020000000000000000000000000001\
+             8800f91a2000000020010db80000000000000000000000090201020000000001",
+        ];
+        assert_eq!(frames, golden);
     }
 
     #[test]

@@ -37,13 +37,11 @@
 //! - `host` reads the host's addresses, routes and path MTUs, injects probes, and maintains weft's rules in the host's
 //!   firewall (ADR 0012).
 //! - `reach` tests the tunnels between hosts for connectivity and packet loss.
-//! - `checksum` computes the internet checksum.
 //! - `diff` compares ordered maps.
 //! - `discovery` builds and parses the frames of ARP and neighbour discovery.
 //! - `names` defines the names and numbers by which weft recognises its kernel objects.
 
 mod change;
-mod checksum;
 pub mod diff;
 mod discovery;
 pub mod drift;

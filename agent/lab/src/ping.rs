@@ -193,7 +193,10 @@ impl PingRun {
         self.seen.report.sent += 1;
         let request = self.echo.request(number);
         let sent = Instant::now();
-        match self.socket.send_to(request, &SocketAddr::new(to, 0).into()) {
+        match self
+            .socket
+            .send_to(&request, &SocketAddr::new(to, 0).into())
+        {
             Ok(_) => {
                 self.out.insert(number, sent);
                 if self.out.len() > OUTSTANDING_MAX {

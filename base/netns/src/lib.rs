@@ -12,8 +12,10 @@
 //! - `engine` reconciles links, addresses, routes, rules and forwarding entries with a desired state (ADR 0011).
 //! - `family` defines address families, and converts addresses to bytes.
 //! - `half_open` builds TCP connection attempts that test a port without reaching the program behind it.
+//! - `icmp` encodes echo requests, and decodes their replies.
 //! - `listeners` lists listening sockets.
 //! - `namespace` creates, opens and identifies network namespaces.
+//! - `neighbour` builds the frames of ARP and neighbour discovery.
 //! - `netlink` is the blocking client that all netlink families share.
 //! - `nfnetlink` implements the netlink protocol of netfilter.
 //! - `nft` is the nftables client (ADR 0009).
@@ -31,8 +33,10 @@ pub mod conntrack;
 pub mod engine;
 mod family;
 pub mod half_open;
+pub mod icmp;
 pub mod listeners;
 mod namespace;
+pub mod neighbour;
 pub mod netlink;
 mod nfnetlink;
 pub mod nft;

@@ -6,15 +6,9 @@ use rustix::net::sockopt::{
 };
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
+use weft_netns::Family;
+use weft_netns::icmp::Echo;
 
-use crate::checksum::checksum;
-
-/// Length of an IPv4 header without options (RFC 791). Raw sockets return this header with received packets.
-const IPV4_HEADER: usize = 20;
-/// Length of an IPv6 header (RFC 8200). Raw sockets do not return this one.
-const IPV6_HEADER: usize = 40;
-/// Type, code, checksum, identifier, sequence number (RFC 792, RFC 4443 section 4.1).
-const ECHO_HEADER: usize = 8;
 /// Length of the random value that identifies our own requests in responses.
 const COOKIE: usize = 8;
 const LONGEST: usize = 65_535;
@@ -26,7 +20,7 @@ const LONGEST: usize = 65_535;
 pub struct EchoSocket {
     /// A raw socket, wrapped for its send and receive functions.
     socket: UdpSocket,
-    v6: bool,
+    family: Family,
     cookie: [u8; COOKIE],
     identifier: u16,
     buffer: Vec<u8>,
@@ -52,7 +46,7 @@ impl EchoSocket {
         socket.bind(&SockAddr::from(SocketAddr::new(local, 0)))?;
         Ok(Self {
             socket: UdpSocket::from_std(socket.into())?,
-            v6: local.is_ipv6(),
+            family: Family::of(local),
             cookie: cookie.to_be_bytes(),
             identifier: cookie as u16,
             buffer: vec![0; LONGEST],
@@ -62,19 +56,14 @@ impl EchoSocket {
     /// Sends a request whose IP packet has `size` bytes, at least 64. Errors count as packet loss: the packet
     /// exceeds the device's MTU, there is no route, or the buffer is full.
     pub fn ask(&self, peer: IpAddr, size: u32) {
-        let header = if self.v6 { IPV6_HEADER } else { IPV4_HEADER };
-        let length = (size as usize).clamp(64, LONGEST) - header;
-        let mut packet = vec![0; length];
-        let kind = if self.v6 { 128 } else { 8 };
-        let [high, low] = self.identifier.to_be_bytes();
-        packet[..ECHO_HEADER].copy_from_slice(&[kind, 0, 0, 0, high, low, 0, 0]);
-        packet[ECHO_HEADER..ECHO_HEADER + COOKIE].copy_from_slice(&self.cookie);
-        if !self.v6 {
-            // The kernel computes the checksum of ICMPv6 (RFC 3542 section 3.1).
-            let sum = checksum(&packet);
-            packet[2..4].copy_from_slice(&sum.to_be_bytes());
-        }
-        send_probe(&self.socket, &packet, peer);
+        let mut payload = vec![0; (size as usize).clamp(64, LONGEST) - Echo::overhead(self.family)];
+        payload[..COOKIE].copy_from_slice(&self.cookie);
+        let echo = Echo {
+            identifier: self.identifier,
+            sequence: 0,
+            payload: &payload,
+        };
+        send_probe(&self.socket, &echo.to_request(self.family), peer);
     }
 
     /// Waits for the next response to a request of this socket. Returns its source and the size of its IP
@@ -94,18 +83,10 @@ impl EchoSocket {
 
     /// Returns the size of the IP packet, if it is a response to a request of this socket.
     fn size_of(&self, packet: &[u8]) -> Option<u32> {
-        let (message, header) = match self.v6 {
-            true => (packet, IPV6_HEADER),
-            false => {
-                let header = usize::from(packet.first()? & 15) * 4;
-                (packet.get(header..)?, header)
-            }
-        };
-        let answer = if self.v6 { 129 } else { 0 };
-        let ours = *message.first()? == answer
-            && message.get(4..6)? == self.identifier.to_be_bytes()
-            && message.get(ECHO_HEADER..ECHO_HEADER + COOKIE)? == self.cookie;
-        ours.then(|| u32::try_from(header + message.len()).ok())?
+        let reply = Echo::from_reply(self.family, packet)?;
+        let is_ours =
+            reply.identifier == self.identifier && reply.payload.starts_with(&self.cookie);
+        is_ours.then(|| u32::try_from(Echo::overhead(self.family) + reply.payload.len()).ok())?
     }
 }
 

@@ -1,61 +1,62 @@
 //! ICMP timestamps (RFC 792), which also return the other host's clock, and ICMPv6 echoes (RFC 4443),
 //! because IPv6 has no timestamps. Large requests are echoes. All of them travel inside the tunnel.
 
+use etherparse::icmpv4::{
+    TYPE_ECHO_REPLY as ECHO_REPLY, TYPE_TIMESTAMP as TIMESTAMP,
+    TYPE_TIMESTAMP_REPLY as TIMESTAMP_REPLY, TimestampMessage,
+};
+use etherparse::icmpv6::{TYPE_ECHO_REPLY as ECHO6_REPLY, TYPE_ECHO_REQUEST as ECHO6};
+use etherparse::{Icmpv4Header, Icmpv4Type, Ipv4Header};
 use socket2::SockFilter;
 use weft_netns::Family;
-
-use crate::checksum::checksum;
+use weft_netns::icmp::{Echo, message_v4};
 
 pub(super) const DAY_MS: u32 = 86_400_000;
 /// Size of an IPv4 header without options, which raw sockets include in received packets.
-const IPV4_HEADER: usize = 20;
-/// Size of an IPv6 header.
-const IPV6_HEADER: usize = 40;
-/// Size of a timestamp message, and so the least size of all requests.
-const SMALL: usize = 20;
+const IPV4_HEADER: usize = Ipv4Header::MIN_LEN;
+/// Size of the three times in a timestamp message, and so the least payload of an echo.
+const SMALL_PAYLOAD: usize = 12;
 /// ICMP identifier of the tests on request. The namespace has no foreign sender.
 pub(super) const IDENTIFIER: u16 = 0x7765;
-const TIMESTAMP: u8 = 13;
-const TIMESTAMP_REPLY: u8 = 14;
-const ECHO: u8 = 8;
-const ECHO_REPLY: u8 = 0;
-const ECHO6: u8 = 128;
-const ECHO6_REPLY: u8 = 129;
 
 /// Builds a small request, given the time in milliseconds since midnight, UTC.
 pub(super) fn request(family: Family, identifier: u16, sequence: u16, sent_ms: u32) -> Vec<u8> {
-    let mut data = [0; SMALL - 8];
-    data[..4].copy_from_slice(&sent_ms.to_be_bytes());
     match family {
-        Family::V4 => build(TIMESTAMP, identifier, sequence, &data),
-        Family::V6 => build(ECHO6, identifier, sequence, &data),
+        Family::V4 => {
+            let request = Icmpv4Type::TimestampRequest(TimestampMessage {
+                id: identifier,
+                seq: sequence,
+                originate_timestamp: sent_ms,
+                receive_timestamp: 0,
+                transmit_timestamp: 0,
+            });
+            Icmpv4Header::with_checksum(request, &[])
+                .to_bytes()
+                .to_vec()
+        }
+        Family::V6 => {
+            let mut payload = [0; SMALL_PAYLOAD];
+            payload[..4].copy_from_slice(&sent_ms.to_be_bytes());
+            Echo {
+                identifier,
+                sequence,
+                payload: &payload,
+            }
+            .to_request(family)
+        }
     }
 }
 
 /// Builds a request whose IP packet has `size` bytes.
 pub(super) fn echo(family: Family, identifier: u16, sequence: u16, size: u32) -> Vec<u8> {
-    let (kind, header) = match family {
-        Family::V4 => (ECHO, IPV4_HEADER),
-        Family::V6 => (ECHO6, IPV6_HEADER),
-    };
-    let length = (size as usize).saturating_sub(header).max(SMALL);
-    build(kind, identifier, sequence, &vec![0; length - 8])
-}
-
-fn build(kind: u8, identifier: u16, sequence: u16, data: &[u8]) -> Vec<u8> {
-    let mut packet = [
-        &[kind, 0, 0, 0][..],
-        &identifier.to_be_bytes(),
-        &sequence.to_be_bytes(),
-        data,
-    ]
-    .concat();
-    // The kernel computes the ICMPv6 checksum.
-    if kind != ECHO6 {
-        let sum = checksum(&packet);
-        packet[2..4].copy_from_slice(&sum.to_be_bytes());
+    let length = (size as usize).saturating_sub(Echo::overhead(family));
+    let payload = &vec![0; length.max(SMALL_PAYLOAD)];
+    Echo {
+        identifier,
+        sequence,
+        payload,
     }
-    packet
+    .to_request(family)
 }
 
 /// Returns a socket filter that passes only the requests of other hosts' tests on request.
@@ -94,24 +95,17 @@ fn filter(start: usize, identifier: u16, kinds: [u8; 2]) -> [SockFilter; 7] {
 /// Parses a reply. Returns its sequence number, and how many milliseconds the other host's clock is ahead, if
 /// known; `None` if the packet is not a reply. The request counts as instant.
 pub(super) fn answer(packet: &[u8], family: Family) -> Option<(u16, Option<i64>)> {
-    let (message, kinds) = match family {
-        Family::V4 => (packet.get(IPV4_HEADER..)?, [TIMESTAMP_REPLY, ECHO_REPLY]),
-        Family::V6 => (packet, [ECHO6_REPLY; 2]),
-    };
-    let word = |at: usize| {
-        Some(u32::from_be_bytes(
-            message.get(at..at + 4)?.try_into().ok()?,
-        ))
-    };
-    if message.len() < SMALL || !kinds.contains(&message[0]) {
-        return None;
+    if family == Family::V4
+        && let Icmpv4Type::TimestampReply(reply) = message_v4(packet)?.icmp_type()
+    {
+        let sent = reply.originate_timestamp;
+        let there = reply.transmit_timestamp;
+        // Hosts without a standard timestamp set the highest bit.
+        let is_known = there < DAY_MS && sent < DAY_MS;
+        return Some((reply.seq, is_known.then(|| ahead(sent, there))));
     }
-    let (sent, there) = (word(8)?, word(16)?);
-    // Hosts without a standard timestamp set the highest bit.
-    let known =
-        family == Family::V4 && message[0] == TIMESTAMP_REPLY && there < DAY_MS && sent < DAY_MS;
-    let sequence = u16::from_be_bytes([message[6], message[7]]);
-    Some((sequence, known.then(|| ahead(sent, there))))
+    let reply = Echo::from_reply(family, packet)?;
+    (reply.payload.len() >= SMALL_PAYLOAD).then_some((reply.sequence, None))
 }
 
 /// Returns how far `there` is ahead of `sent`.
@@ -122,6 +116,8 @@ fn ahead(sent: u32, there: u32) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use etherparse::checksum::Sum16BitWords;
+
     use super::*;
 
     #[test]
@@ -137,10 +133,37 @@ mod tests {
     }
 
     #[test]
+    fn requests_keep_their_bytes() {
+        let requests = Family::ALL.map(|family| {
+            [
+                request(family, IDENTIFIER, 7, 1000),
+                echo(family, IDENTIFIER, 7, 63),
+            ]
+        });
+        let requests: Vec<_> = requests
+            .iter()
+            .flatten()
+            .map(|bytes| weft_base::hex::encode(bytes))
+            .collect();
+        let golden = [
+            "0d0077ab77650007000003e80000000000000000",
+            "08008093776500070000000000000000000000000000000000000000000000000000000000000000000000",
+            "8000000077650007000003e80000000000000000",
+            "8000000077650007000000000000000000000000000000",
+        ];
+        assert_eq!(requests, golden);
+    }
+
+    #[test]
     fn only_replies_count() {
         let request = request(Family::V4, IDENTIFIER, 7, 1000);
-        assert_eq!(checksum(&request), 0);
+        assert_eq!(
+            Sum16BitWords::new().add_slice(&request).ones_complement(),
+            0
+        );
         let mut reply = [&[0; IPV4_HEADER][..], &request].concat();
+        // Version and header length.
+        reply[0] = 0x45;
         assert_eq!(answer(&reply, Family::V4), None);
         reply[IPV4_HEADER] = TIMESTAMP_REPLY;
         reply[IPV4_HEADER + 16..].copy_from_slice(&3000_u32.to_be_bytes());
