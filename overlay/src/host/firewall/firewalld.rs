@@ -3,12 +3,18 @@
 //! The zone opens no port of the host. firewalld creates zones and policies only from files, at a reload, so they
 //! also survive later reloads and reboots. Devices of `host-gw` networks come and go, and join the zone at run time.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::dbus::{Bus, Call, Reply};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use zbus::message::Flags;
+use zbus::{Array, DynamicType, Message, OwnedVariant, Type, Variant};
+
+use super::dbus::Bus;
 use crate::router;
 
 /// firewalld's table in nftables.
@@ -56,7 +62,7 @@ impl Firewalld {
         let mut bus = Bus::connect(TIMEOUT)?;
         let mut ops = 0;
         // Fails before any change if firewalld is too old for policies.
-        let policies = bus.call(call(POLICY, "getPolicies", &[]))?.strings()?;
+        let policies: Vec<String> = body(&bus.call(call(POLICY, "getPolicies", &())?)?)?;
         let is_loaded = POLICIES
             .iter()
             .all(|(name, ..)| policies.iter().any(|found| found == name));
@@ -69,16 +75,16 @@ impl Firewalld {
             reload(&mut bus, &mut self.reloaded)?;
             ops += 1;
         }
-        let bound = bus.call(call(ZONES, "getInterfaces", &[ZONE]))?.strings()?;
+        let bound: Vec<String> = body(&bus.call(call(ZONES, "getInterfaces", &ZONE)?)?)?;
         let mut missing = [fixed, routed].concat();
         missing.retain(|device| !bound.iter().any(|found| found == device));
         for device in available(&mut bus, &missing)? {
-            bus.call(call(ZONES, "addInterface", &[ZONE, device]))?;
+            bus.call(call(ZONES, "addInterface", &(ZONE, device))?)?;
             ops += 1;
         }
         for device in &bound {
             if router::is_device(device) && !routed.contains(&device.as_str()) {
-                bus.call(call(ZONES, "removeInterface", &[ZONE, device]))?;
+                bus.call(call(ZONES, "removeInterface", &(ZONE, device))?)?;
                 ops += 1;
             }
         }
@@ -98,24 +104,29 @@ impl Firewalld {
     }
 }
 
-fn call<'a>(interface: &'a str, method: &'a str, strings: &[&'a str]) -> Call<'a> {
-    Call {
-        service: SERVICE,
-        path: "/org/fedoraproject/FirewallD1",
-        interface,
-        method,
-        strings: strings.to_vec(),
-        dictionary: None,
-    }
+/// Builds a call that does not make the bus start a stopped firewalld.
+fn call(
+    interface: &str,
+    method: &str,
+    arguments: &(impl Serialize + DynamicType),
+) -> io::Result<Message> {
+    Message::method_call("/org/fedoraproject/FirewallD1", method)
+        .destination(SERVICE)
+        .interface(interface)
+        .with_flags(Flags::NO_AUTO_START)
+        .build(arguments)
+        .map_err(io::Error::other)
+}
+
+fn body<T: DeserializeOwned + Type>(reply: &Message) -> io::Result<T> {
+    reply.body().deserialize().map_err(io::Error::other)
 }
 
 /// Returns the devices that are in no other zone.
 fn available<'a>(bus: &mut Bus, devices: &[&'a str]) -> io::Result<Vec<&'a str>> {
     let mut found = Vec::new();
     for device in devices {
-        let zone = bus
-            .call(call(ZONES, "getZoneOfInterface", &[device]))?
-            .string()?;
+        let zone: String = body(&bus.call(call(ZONES, "getZoneOfInterface", device)?)?)?;
         found.extend((zone.is_empty() || zone == ZONE).then_some(*device));
     }
     Ok(found)
@@ -126,20 +137,21 @@ fn available<'a>(bus: &mut Bus, devices: &[&'a str]) -> io::Result<Vec<&'a str>>
 fn reload(bus: &mut Bus, done: &mut bool) -> io::Result<()> {
     let mut objects = Vec::new();
     for (interface, [list, read, write]) in SETTINGS {
-        let names = bus.call(call(interface, list, &[]))?.strings()?.into_iter();
-        let others =
-            names.filter(|name| name != ZONE && POLICIES.iter().all(|(own, ..)| name != own));
+        let names: Vec<String> = body(&bus.call(call(interface, list, &())?)?)?;
+        let others = names
+            .into_iter()
+            .filter(|name| name != ZONE && POLICIES.iter().all(|(own, ..)| name != own));
         objects.extend(others.map(|name| (interface, read, write, name)));
     }
     let reads = objects
         .iter()
-        .map(|(interface, read, _, name)| call(interface, read, &[name]));
+        .map(|(interface, read, _, name)| call(interface, read, name));
     let calls = reads
         .clone()
-        .chain([call(SERVICE, "reload", &[])])
+        .chain([call(SERVICE, "reload", &())])
         .chain(reads);
-    bus.set_timeout(RELOAD_TIMEOUT)?;
-    let outcomes = bus.call_all(&calls.collect::<Vec<_>>())?;
+    bus.timeout = RELOAD_TIMEOUT;
+    let outcomes = bus.call_all(&calls.collect::<io::Result<Vec<_>>>()?)?;
     *done = true;
     let (before, after) = outcomes.split_at(objects.len());
     if let Some(Err(reason)) = after.first() {
@@ -147,31 +159,44 @@ fn reload(bus: &mut Bus, done: &mut bool) -> io::Result<()> {
     }
     let settings = before.iter().zip(after.iter().skip(1));
     for ((interface, _, write, name), settings) in objects.iter().zip(settings) {
-        if let (Ok(before), Ok(after)) = settings
-            && let Err(error) = restore(bus, call(interface, write, &[name]), before, after)
-        {
+        let (Ok(before), Ok(after)) = settings else {
+            continue;
+        };
+        let mut restore = || {
+            let lost = lost_settings(body(before)?, &body(after)?);
+            if !lost.is_empty() {
+                bus.call(call(interface, write, &(name, lost))?)?;
+            }
+            io::Result::Ok(())
+        };
+        if let Err(error) = restore() {
             tracing::warn!(%error, name, "cannot restore run-time settings of firewalld");
         }
     }
     Ok(())
 }
 
-/// Writes the settings of a zone or policy that differ from those before the reload.
-fn restore(bus: &mut Bus, write: Call<'_>, before: &Reply, after: &Reply) -> io::Result<()> {
-    let (mut wanted, after) = (before.dictionary()?, after.dictionary()?);
+/// Returns the lists and flags of a zone or policy that had other values before a reload, with those values.
+fn lost_settings(
+    before: BTreeMap<String, OwnedVariant>,
+    after: &BTreeMap<String, OwnedVariant>,
+) -> BTreeMap<String, Variant<'static>> {
+    let mut wanted: BTreeMap<String, Variant<'static>> = before
+        .into_iter()
+        .map(|(key, value)| (key, value.into()))
+        .collect();
+    wanted.retain(|_, value| matches!(value, Variant::Array(_) | Variant::Bool(_)));
     // firewalld omits empty lists.
-    for (key, value) in &after {
-        wanted.entry(key.clone()).or_insert_with(|| value.emptied());
+    for (key, value) in after {
+        let empty = match &**value {
+            Variant::Array(list) => Variant::Array(Array::new(list.element_signature())),
+            Variant::Bool(_) => Variant::Bool(false),
+            _ => continue,
+        };
+        wanted.entry(key.clone()).or_insert(empty);
     }
-    wanted.retain(|key, value| after.get(key) != Some(value));
-    if !wanted.is_empty() {
-        let dictionary = Some(&wanted);
-        bus.call(Call {
-            dictionary,
-            ..write
-        })?;
-    }
-    Ok(())
+    wanted.retain(|key, value| after.get(key).is_none_or(|current| **current != *value));
+    wanted
 }
 
 fn file(directory: &str, name: &str) -> PathBuf {
@@ -230,4 +255,40 @@ pub(super) fn remove_files() -> io::Result<bool> {
         }
     }
     Ok(removed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings<const N: usize>(
+        values: [(&str, Variant<'_>); N],
+    ) -> BTreeMap<String, OwnedVariant> {
+        values
+            .into_iter()
+            .map(|(key, value)| (key.to_owned(), value.try_into().unwrap()))
+            .collect()
+    }
+
+    #[test]
+    fn changed_lists_and_flags_are_restored() {
+        let before = settings([
+            ("target", "DROP".into()),
+            ("sources", vec!["192.0.2.0/24"].into()),
+            ("ports", vec![("80", "tcp")].into()),
+        ]);
+        let after = settings([
+            ("target", "default".into()),
+            ("sources", vec!["192.0.2.0/24"].into()),
+            ("services", vec!["ssh"].into()),
+            ("masquerade", true.into()),
+            ("forward", false.into()),
+        ]);
+        let expected = BTreeMap::from([
+            ("ports".to_owned(), vec![("80", "tcp")].into()),
+            ("services".to_owned(), Vec::<&str>::new().into()),
+            ("masquerade".to_owned(), false.into()),
+        ]);
+        assert_eq!(lost_settings(before, &after), expected);
+    }
 }
