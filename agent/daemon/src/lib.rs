@@ -3,11 +3,10 @@
 //! # Modules
 //!
 //! - `api` answers the local API, Docker's network plugin and the agents of other nodes. It has one submodule for each
-//!   kind of request, and two that also work in the background:
-//!   - `findings` checks this node for problems, and exchanges the results with the managers.
-//!   - `floating_ips` grades how well this node serves the ports of a floating IP (`standing`), and compares the grade
-//!     with the grades of the other candidates (`fitness`).
+//!   kind of request.
+//! - `background` has the loops that no request starts, such as the examination of this node.
 //! - `events` produces the events of `weft events`.
+//! - `former_addresses` remembers the addresses of former endpoints, for containers that restart.
 //! - `metrics` serves the Prometheus metrics.
 //! - `removal` detects when an agent without a cluster has removed all of weft's objects from its host.
 //! - `stop_signals` receives the signals that stop the agent.
@@ -37,7 +36,9 @@
 //! The header of `weft-node` describes what happens to the remaining flows.
 
 mod api;
+mod background;
 mod events;
+mod former_addresses;
 mod metrics;
 mod removal;
 mod stop_signals;
@@ -355,11 +356,11 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
     tasks.spawn("tunnel tests", testing);
     let remembering = daemon.former.clone().keep(control.clone(), stop.clone());
     tasks.spawn("former addresses", remembering);
-    let expiring = api::idle_services::keep(daemon.clone(), stop.clone());
+    let expiring = background::idle_services::keep(daemon.clone(), stop.clone());
     tasks.spawn("idle services", expiring);
-    let naming = api::runtime_containers::keep_names(daemon.clone(), stop.clone());
+    let naming = background::missing_names::keep(daemon.clone(), stop.clone());
     tasks.spawn("missing names", naming);
-    let joining = api::pod_networks::keep(daemon.clone(), stop.clone());
+    let joining = background::pod_networks::keep(daemon.clone(), stop.clone());
     tasks.spawn("networks for pods", joining);
     tasks.spawn(
         "path MTU",
@@ -367,7 +368,7 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
     );
     let history = daemon.events.clone().record(control.clone()).boxed();
     let flows = daemon.observer().record(daemon.kernel.clone()).boxed();
-    let findings = api::findings::keep(daemon.clone()).boxed();
+    let findings = background::findings::keep(daemon.clone()).boxed();
     let floating = daemon.floating.clone().keep(
         control.clone(),
         daemon.kernel.clone(),
@@ -390,7 +391,7 @@ fn start_upkeep(tasks: &mut Tasks, daemon: &Daemon, config: &Config, stop: &Canc
         ("flows", flows),
         ("findings", findings),
         ("requests", daemon.observer().watch_requests().boxed()),
-        ("fitness", daemon.clone().keep_fitness().boxed()),
+        ("fitness", background::fitness::keep(daemon.clone()).boxed()),
         ("floating IPs", floating.boxed()),
         ("denials", daemon.enforcer.clone().keep_sampling().boxed()),
     ] {

@@ -36,11 +36,11 @@ use weft_swarm::{Departure, Storage};
 use weft_translate::dns::ExpectedEndpoints;
 
 use super::findings::Findings;
-use super::former::FormerAddresses;
 use super::numbers::GATHERINGS;
 use super::paths::OtherPaths;
 use super::pod_networks::JoinFailures;
 use crate::events::EventBroadcaster;
+use crate::former_addresses::FormerAddresses;
 use crate::task_report::TaskReader;
 
 /// Timeout for committing a change.
@@ -76,12 +76,12 @@ pub(crate) struct Daemon {
     pub(super) probes: watch::Receiver<health::ProbeCounters>,
     /// Former addresses of this node's endpoints.
     pub(crate) former: FormerAddresses,
-    pub(super) join_failures: JoinFailures,
+    pub(crate) join_failures: JoinFailures,
     /// Files that the agent shares with the plugins.
     pub(super) records: Records,
     /// Tests the paths to other nodes.
     pub(crate) tunnels: Tunnels,
-    pub(super) findings: Findings,
+    pub(crate) findings: Findings,
     pub(super) other_paths: OtherPaths,
     /// Sockets of the data-plane processes.
     pub(super) dataplane_paths: DataplanePaths,
@@ -89,7 +89,7 @@ pub(crate) struct Daemon {
     pub(super) data_dir: PathBuf,
     pub(crate) events: EventBroadcaster,
     pub(super) reasons: Reasons,
-    pub(super) task_reader: TaskReader,
+    pub(crate) task_reader: TaskReader,
     /// Measures volumes. Tasks have their own, so that no start waits for a measurement.
     pub(super) storage: Arc<Storage>,
     /// Weak, because it holds this daemon.
@@ -184,7 +184,7 @@ impl Daemon {
     }
 
     /// Returns whether this host's kernel supports IPv6.
-    pub(super) fn has_ipv6(&self) -> bool {
+    pub(crate) fn has_ipv6(&self) -> bool {
         let mut features = self.features.iter();
         !features.any(|feature| feature.name == IPV6 && !feature.present)
     }
@@ -222,7 +222,7 @@ impl Daemon {
         service_of(self.propose(command).await?)
     }
 
-    pub(super) fn random_id(&self) -> Result<Id, ApiError> {
+    pub(crate) fn random_id(&self) -> Result<Id, ApiError> {
         let mut bytes = [0; Id::LEN];
         self.random
             .fill(&mut bytes)
@@ -230,7 +230,7 @@ impl Daemon {
         Ok(Id::new(bytes))
     }
 
-    pub(super) fn member_view<R>(
+    pub(crate) fn member_view<R>(
         &self,
         look: impl FnOnce(&View, NodeId) -> Result<R, ApiError>,
     ) -> Result<R, ApiError> {

@@ -96,7 +96,7 @@ pub(super) async fn fresh(daemon: &Daemon) -> Tests {
 }
 
 /// Returns the results of the continuous tests, and looks for the causes of failures. It sends no packets.
-pub(super) async fn routine(daemon: &Daemon) -> Tests {
+pub(crate) async fn routine(daemon: &Daemon) -> Tests {
     let mut tests = known(daemon).await;
     let has_down_nodes = daemon
         .control

@@ -142,7 +142,7 @@ fn complete_spec(
     })
 }
 
-pub(super) fn host_attachment() -> Result<Attachment, ApiError> {
+pub(crate) fn host_attachment() -> Result<Attachment, ApiError> {
     let failed = |error: &dyn Display| {
         ApiError::failed(format!(
             "cannot identify this host's network namespace: {error}"
@@ -158,7 +158,7 @@ pub(super) fn host_attachment() -> Result<Attachment, ApiError> {
 }
 
 /// Refuses a network with IPv6 on a host without: its endpoints would have addresses that do not work.
-pub(super) fn check_ipv6(
+pub(crate) fn check_ipv6(
     network: &weft_model::Network,
     host_has_ipv6: bool,
 ) -> Result<(), ApiError> {

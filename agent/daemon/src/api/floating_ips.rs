@@ -1,8 +1,8 @@
 //! Creates, changes and removes floating IPs.
 
 mod describe;
-mod fitness;
-mod standing;
+pub(crate) mod fitness;
+pub(crate) mod standing;
 
 use std::net::IpAddr;
 use std::time::Duration;

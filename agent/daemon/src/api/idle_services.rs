@@ -1,45 +1,13 @@
-//! Removes services that containers' labels made, once they have no endpoints.
-//!
-//! Such a service remains for [`GRACE`], so that a restarted or replaced container finds its virtual IPs and settings.
-//! It never obstructs a request meanwhile.
+//! Services that containers' labels made, and that have no endpoints. They wait for their containers for a while, but
+//! never obstruct a request.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-use tracing::debug;
 use weft_api::types::{ApiError, Port};
-use weft_base::ages::Ages;
 use weft_model::command::Command;
 use weft_model::{LABEL_PORTS, Network, Service, ServiceId, View};
 
 use super::daemon::Daemon;
-
-/// Time for which a service waits for its containers.
-const GRACE: Duration = Duration::from_secs(30);
-/// Interval of looking for idle services.
-const INTERVAL: Duration = Duration::from_secs(3);
-
-/// Removes services after their grace period while this node leads the cluster, until `stop`.
-pub(crate) async fn keep(daemon: Daemon, stop: CancellationToken) {
-    let mut ages = Ages::default();
-    let expire = async {
-        loop {
-            weft_base::tick::sleep(INTERVAL).await;
-            let leads = daemon
-                .this()
-                .is_ok_and(|this| daemon.control.leader() == Some(this));
-            let idle = daemon.control.with_view(|view| idle(view, |_| leads));
-            for id in ages.older_than(GRACE, idle, Instant::now()) {
-                if let Err(error) = daemon.propose(Command::ExpireService(id)).await {
-                    debug!(service = %id, %error, "cannot remove an idle service yet");
-                }
-            }
-        }
-    };
-    stop.run_until_cancelled(expire).await;
-}
 
 /// Removes idle services that have this name or one of these ports, except `spared`.
 pub(crate) async fn make_room(
@@ -77,7 +45,7 @@ async fn remove(daemon: &Daemon, is_wanted: impl Fn(&Service) -> bool) -> Result
 }
 
 /// Returns the wanted services that wait for containers. Every node knows the members of services with ports.
-fn idle(view: &View, is_wanted: impl Fn(&Service) -> bool) -> BTreeSet<ServiceId> {
+pub(crate) fn idle(view: &View, is_wanted: impl Fn(&Service) -> bool) -> BTreeSet<ServiceId> {
     let waits = |row: &Service| row.ends_with_endpoints && row.labels.contains_key(LABEL_PORTS);
     let services = view
         .services

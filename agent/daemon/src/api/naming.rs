@@ -128,7 +128,7 @@ impl Daemon {
     }
 
     /// Adds aliases one by one. Returns those that the cluster refuses.
-    pub(super) async fn add_aliases(
+    pub(crate) async fn add_aliases(
         &self,
         row: &Arc<Endpoint>,
         aliases: Vec<String>,

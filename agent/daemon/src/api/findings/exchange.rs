@@ -1,33 +1,25 @@
-//! Sends this node's report to all managers when it changes, and receives those of other nodes.
+//! Exchanges the reports of nodes with the managers.
 //!
 //! Reports are no part of the replicated state: they must arrive without a quorum, and workers need not receive them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 use weft_api::types::Finding;
 use weft_base::mutex::lock;
-use weft_base::tick;
-use weft_diagnosis::reports::{bounded, outline, refresh_interval};
+use weft_diagnosis::reports::bounded;
 use weft_model::topic::Topic;
-use weft_model::{NodeId, Role, View};
+use weft_model::{NodeId, Role};
 
-use super::INTERVAL;
 use crate::api::daemon::Daemon;
 
-/// Interval between attempts to deliver a report.
-const RETRY: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which `weft doctor` waits for missing reports.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Reports that a manager fetches concurrently.
 const AT_A_TIME: usize = 16;
-/// Pause after each report that nobody waits for. Each costs a handshake, and a large cluster has thousands.
-const FETCH_PAUSE: Duration = Duration::from_millis(150);
 
 impl Daemon {
     /// Returns the findings of the other nodes, after a brief attempt to fetch missing reports.
@@ -63,46 +55,8 @@ impl Daemon {
         Ok(())
     }
 
-    pub(super) async fn keep_reporting(&self) {
-        // The problems that each manager knows, and when it received them.
-        let mut delivered: BTreeMap<NodeId, (BTreeSet<Finding>, Instant)> = BTreeMap::new();
-        loop {
-            tick::sleep(RETRY).await;
-            if !*self.findings.is_ready.borrow() {
-                continue;
-            }
-            let report = lock(&self.findings.tracker).own_report();
-            let current = outline(report.clone());
-            let (managers, refresh) = self
-                .member_view(|view, this| Ok((recipients(view, this), refresh_interval(view))))
-                .unwrap_or_default();
-            delivered.retain(|node, (known, at)| {
-                managers.contains(node) && *known == current && at.elapsed() < refresh
-            });
-            let due = managers
-                .into_iter()
-                .filter(|node| !delivered.contains_key(node));
-            let calls = due.map(async |node| {
-                let body = encoded(report.clone());
-                self.call_about_findings(node, Topic::ReportFindings, body)
-                    .await?;
-                Some(node)
-            });
-            for node in join_all(calls).await.into_iter().flatten() {
-                delivered.insert(node, (current.clone(), Instant::now()));
-            }
-        }
-    }
-
-    /// A manager that has just started need not wait until the nodes repeat their reports.
-    pub(super) async fn keep_fetching(&self) {
-        loop {
-            self.fetch_awaited(FETCH_PAUSE).await;
-            tick::sleep(INTERVAL).await;
-        }
-    }
-
-    async fn fetch_awaited(&self, pause: Duration) {
+    /// Fetches the reports that this manager lacks, with a pause after each.
+    pub(crate) async fn fetch_awaited(&self, pause: Duration) {
         let awaited = {
             let mut tracker = lock(&self.findings.tracker);
             self.member_view(|view, this| Ok(tracker.reports.awaited(view, this, Instant::now())))
@@ -124,7 +78,7 @@ impl Daemon {
         awaited.for_each_concurrent(AT_A_TIME, fetch).await;
     }
 
-    async fn call_about_findings(
+    pub(crate) async fn call_about_findings(
         &self,
         node: NodeId,
         topic: Topic,
@@ -139,16 +93,6 @@ impl Daemon {
 }
 
 /// Encodes a report as JSON, which lets later versions add fields and causes.
-fn encoded(report: Vec<Finding>) -> Vec<u8> {
+pub(crate) fn encoded(report: Vec<Finding>) -> Vec<u8> {
     serde_json::to_vec(&bounded(report)).unwrap_or_default()
-}
-
-/// Returns the other managers that are up.
-fn recipients(view: &View, this: NodeId) -> Vec<NodeId> {
-    let others = view
-        .nodes
-        .values()
-        .filter(|row| row.id != this && !view.is_down(row.id));
-    let managers = others.filter(|row| row.role == Role::Manager);
-    managers.map(|row| row.id).collect()
 }

@@ -11,7 +11,7 @@ use crate::task_report;
 
 impl Daemon {
     /// Calls `detect` with the current facts.
-    pub(super) fn with_facts<R>(&self, tests: &Tests, detect: impl FnOnce(&Facts<'_>) -> R) -> R {
+    pub(crate) fn with_facts<R>(&self, tests: &Tests, detect: impl FnOnce(&Facts<'_>) -> R) -> R {
         let control = self.control.status();
         let contacts = control.peers.iter().map(|peer| (peer.node, contact(peer)));
         self.control.with_view(|view| {
@@ -28,7 +28,7 @@ impl Daemon {
         })
     }
 
-    pub(super) async fn agent_facts(&self) -> AgentFacts {
+    pub(crate) async fn agent_facts(&self) -> AgentFacts {
         let faults = self.faults().await;
         let control = self.control.status();
         let membership = match (control.removed_from, control.member) {
@@ -47,7 +47,7 @@ impl Daemon {
         }
     }
 
-    pub(in crate::api) fn cluster_warnings(&self, tasks: Vec<Fault>) -> ClusterWarnings {
+    pub(crate) fn cluster_warnings(&self, tasks: Vec<Fault>) -> ClusterWarnings {
         ClusterWarnings {
             tasks,
             hung_engines: task_report::hung_engines(&self.control),

@@ -16,7 +16,7 @@ const FAILING: Duration = Duration::from_secs(5);
 const MISSING: Duration = Duration::from_secs(10);
 const CHANGING: Duration = Duration::from_secs(60);
 /// Penalty for a port that serves nobody. Partial losses have 1 or 2.
-pub(super) const TOTAL_FAILURE: usize = 3;
+pub(crate) const TOTAL_FAILURE: usize = 3;
 
 /// The findings of this node that concern an address.
 #[derive(Default)]
@@ -50,7 +50,7 @@ enum Grade {
 
 /// The grades of all ports.
 #[derive(Debug)]
-pub(super) struct Standing(BTreeMap<(Protocol, u16), Grade>);
+pub(crate) struct Standing(BTreeMap<(Protocol, u16), Grade>);
 
 impl Standing {
     pub(super) fn of(ports: &AddressPorts, this: NodeId, seen: &Observations) -> Self {
@@ -112,26 +112,26 @@ impl Standing {
     }
 
     /// Sums up the failures. Which probes meet a failing backend is chance, so that counts only against a successor.
-    pub(super) fn penalty(&self, is_holder: bool) -> usize {
+    pub(crate) fn penalty(&self, is_holder: bool) -> usize {
         self.0.values().map(|grade| grade.penalty(is_holder)).sum()
     }
 
     /// Whether any other node is probably better. Without a leader, this may be the node that has lost the others.
-    pub(super) fn is_unfit(&self, has_leader: bool) -> bool {
+    pub(crate) fn is_unfit(&self, has_leader: bool) -> bool {
         let serves_nobody =
             !self.0.is_empty() && self.penalty(true) == self.0.len() * TOTAL_FAILURE;
         serves_nobody || (!has_leader && self.0.values().any(|grade| *grade == Grade::CutOff))
     }
 
     /// Whether probes could change the grades for the better.
-    pub(super) fn has_failures(&self) -> bool {
+    pub(crate) fn has_failures(&self) -> bool {
         self.0
             .values()
             .any(|grade| matches!(grade, Grade::Partly { .. } | Grade::Fails | Grade::CutOff))
     }
 
     /// Returns the ports that a holder does not serve completely, such as `80/tcp`.
-    pub(super) fn failing(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn failing(&self) -> impl Iterator<Item = String> {
         let failing = self.0.iter().filter(|(_, grade)| grade.penalty(true) > 0);
         failing.map(|((protocol, number), _)| format!("{number}/{protocol}"))
     }
@@ -150,11 +150,11 @@ impl Grade {
 
 /// Since when each port has failed, and since when it has had no task that starts or stops.
 #[derive(Debug, Default)]
-pub(super) struct Patience(BTreeMap<(Protocol, u16), (Instant, Instant)>);
+pub(crate) struct Patience(BTreeMap<(Protocol, u16), (Instant, Instant)>);
 
 impl Patience {
     /// Excuses the failures that have not lasted yet.
-    pub(super) fn lasting(&mut self, mut standing: Standing, now: Instant) -> Standing {
+    pub(crate) fn lasting(&mut self, mut standing: Standing, now: Instant) -> Standing {
         self.0.retain(|port, _| {
             standing
                 .0

@@ -32,9 +32,9 @@ pub(crate) struct FormerAddresses {
 
 /// Addresses of an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct EndpointAddresses {
-    pub(super) ipv4: Option<Ipv4Addr>,
-    pub(super) ipv6: Option<Ipv6Addr>,
+pub(crate) struct EndpointAddresses {
+    pub(crate) ipv4: Option<Ipv4Addr>,
+    pub(crate) ipv6: Option<Ipv6Addr>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -44,7 +44,7 @@ struct AddressHistory {
 
 impl FormerAddresses {
     /// Reads the addresses that an earlier agent stored in the data directory, if any.
-    pub(super) fn open(data_dir: &Path) -> Self {
+    pub(crate) fn open(data_dir: &Path) -> Self {
         let path = data_dir.join(FORMER_ADDRESSES);
         let text = fs::read_to_string(&path).unwrap_or_default();
         Self {
@@ -54,7 +54,7 @@ impl FormerAddresses {
     }
 
     /// Returns the addresses of the last endpoint with this name.
-    pub(super) fn of(&self, network: NetworkId, name: &str) -> Option<EndpointAddresses> {
+    pub(crate) fn of(&self, network: NetworkId, name: &str) -> Option<EndpointAddresses> {
         let table = self.table();
         let (_, addresses) = table.known.get(&(network, name.to_owned()))?;
         Some(*addresses)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use weft_model::WatchItem;
 
-use super::daemon::Daemon;
+use crate::api::daemon::Daemon;
 
 /// Interval between attempts after a failure.
 pub(super) const RETRY: Duration = Duration::from_secs(3);
