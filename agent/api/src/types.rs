@@ -65,8 +65,7 @@ pub use request::{
 };
 pub use saved_state::SavedState;
 pub use service::{
-    Affinity, BackendState, DRAIN_TIMEOUT_MS, Service, ServiceEndpoint, ServiceNetwork, Totals,
-    port_advice,
+    Affinity, BackendState, Service, ServiceEndpoint, ServiceNetwork, Totals, port_advice,
 };
 pub use service_request::{
     PublishRequest, ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, ServicesQuery,

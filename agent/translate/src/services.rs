@@ -231,7 +231,7 @@ pub fn ready_once_there<'a>(
         let service = row.service.and_then(|id| view.services.get(&id));
         row.attachment.boot_id == here.boot_id
             && row.hold.is_none()
-            && service.is_some_and(|service| service.health.is_none())
+            && service.is_some_and(|service| service.settings.health.is_none())
     })
 }
 
@@ -326,7 +326,7 @@ pub fn protocol(protocol: Protocol) -> lb::Protocol {
 }
 
 fn affinity(service: &Service) -> Option<lb::Affinity> {
-    let affinity = service.affinity?;
+    let affinity = service.settings.affinity?;
     Some(lb::Affinity::new(Duration::from_secs(
         affinity.timeout_s.into(),
     )))
@@ -334,7 +334,7 @@ fn affinity(service: &Service) -> Option<lb::Affinity> {
 
 /// Returns how long an idle flow keeps its backend.
 fn idle(service: &Service) -> Option<Duration> {
-    Some(Duration::from_secs(service.idle_timeout_s?.into()))
+    Some(Duration::from_secs(service.settings.idle_timeout_s?.into()))
 }
 
 /// Returns the available members of a service with their weights. Members on nodes that are away are the last
@@ -364,12 +364,12 @@ pub(super) fn weight(view: &View, row: &Endpoint) -> Option<u16> {
 }
 
 fn scheduler(service: &Service, backends: usize) -> lb::Scheduler {
-    match service.scheduler {
+    match service.settings.scheduler {
         Scheduler::RoundRobin => lb::Scheduler::RoundRobin,
         Scheduler::WeightedRoundRobin => lb::Scheduler::WeightedRoundRobin,
         Scheduler::Random => lb::Scheduler::Random,
         // The hash of a client must not depend on the load.
-        Scheduler::LeastConnections if service.affinity.is_some() => lb::Scheduler::Random,
+        Scheduler::LeastConnections if service.settings.affinity.is_some() => lb::Scheduler::Random,
         Scheduler::LeastConnections => lb::Scheduler::LeastConnections,
         Scheduler::SourceHash => lb::Scheduler::SourceHash,
         Scheduler::Maglev => lb::Scheduler::Maglev(maglev_size(backends)),

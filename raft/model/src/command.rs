@@ -26,11 +26,11 @@ use crate::replay::{
 };
 use crate::rows::name::{is_alias, is_name, is_plain};
 use crate::rows::{
-    Affinity, Attachment, Availability, BackendState, CaDigest, Cluster, EncryptionMode,
-    EncryptionReadiness, EncryptionStage, EndpointId, EndpointKind, EndpointMode, FloatingIp,
-    HealthCheck, Hold, KeptSetting, Labels, Listener, MacAddr, NetworkId, NodeCertificate, NodeId,
-    NodeLinks, NodeSite, NodeStatus, Notice, Policy, PolicyId, PublishedPort, RequiredProtocol,
-    Revision, Role, Scheduler, ServiceId, ServiceNetwork, SettingKey, SwarmNames, TaskPorts,
+    Attachment, Availability, BackendState, CaDigest, Cluster, EncryptionMode, EncryptionReadiness,
+    EncryptionStage, EndpointId, EndpointKind, EndpointMode, FloatingIp, Hold, KeptSetting, Labels,
+    Listener, MacAddr, NetworkId, NodeCertificate, NodeId, NodeLinks, NodeSite, NodeStatus, Notice,
+    Policy, PolicyId, PublishedPort, RequiredProtocol, Revision, Role, ServiceId, ServiceNetwork,
+    ServiceSettings, ServiceSettingsChange, SettingKey, SwarmNames, TaskPorts,
 };
 #[cfg(doc)]
 use crate::rows::{Endpoint, Node, Service};
@@ -569,16 +569,8 @@ pub struct ServiceSpec {
     pub ports: Vec<PublishedPort>,
     /// See [`Service::mode`].
     pub mode: EndpointMode,
-    /// See [`Service::scheduler`].
-    pub scheduler: Scheduler,
-    /// See [`Service::affinity`].
-    pub affinity: Option<Affinity>,
-    /// Connection draining timeout in milliseconds.
-    pub drain_timeout_ms: u32,
-    /// Idle timeout in seconds.
-    pub idle_timeout_s: Option<u32>,
-    /// See [`Service::health`].
-    pub health: Option<HealthCheck>,
+    /// See [`Service::settings`].
+    pub settings: ServiceSettings,
     /// Annotations.
     pub labels: Labels,
     /// See [`Service::ends_with_endpoints`].
@@ -594,16 +586,8 @@ pub struct ServiceChange {
     /// Replaces all ports. Published port 0 keeps the port already published for the same target and
     /// protocol, if any.
     pub ports: Option<Vec<PublishedPort>>,
-    /// New scheduler.
-    pub scheduler: Option<Scheduler>,
-    /// New session affinity; `Some(None)` disables it.
-    pub affinity: Option<Option<Affinity>>,
-    /// New connection draining timeout in milliseconds.
-    pub drain_timeout_ms: Option<u32>,
-    /// New idle timeout in seconds; `Some(None)` removes it.
-    pub idle_timeout_s: Option<Option<u32>>,
-    /// New health check; `Some(None)` removes it.
-    pub health: Option<Option<HealthCheck>>,
+    /// Changed settings.
+    pub settings: ServiceSettingsChange,
     /// Networks to join.
     pub networks_add: Vec<NetworkId>,
     /// Networks to leave; the service must have no endpoints there.

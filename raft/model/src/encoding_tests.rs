@@ -13,7 +13,8 @@ use crate::rows::{
     Affinity, Attachment, Availability, BackendState, CaDigest, Change, Driver, EndpointKind,
     EndpointMode, HealthCheck, Ipvlan, IpvlanMode, MacAddr, Macvlan, MacvlanMode, NetworkSettings,
     NetworkSettingsChange, NodeCertificate, NodeStatus, Notice, Probe, Protocol, PublishMode,
-    PublishedPort, Role, Route, Scheduler, ServiceNetwork, SourceMode, Vlan, Vni,
+    PublishedPort, Role, Route, Scheduler, ServiceNetwork, ServiceSettings, ServiceSettingsChange,
+    SourceMode, Vlan, Vni,
 };
 use crate::state::State;
 use crate::state::strategies::any_command;
@@ -170,17 +171,20 @@ fn commands() -> Vec<Command> {
                 ..port(0, 53)
             }],
             mode: EndpointMode::DnsRr,
-            scheduler: Scheduler::LeastConnections,
-            affinity: Some(Affinity { timeout_s: 300 }),
-            idle_timeout_s: Some(86_400),
-            health: Some(HealthCheck {
-                probe: Probe::Exec {
-                    command: vec!["true".to_owned()],
-                },
-                interval_ms: 1000,
-                timeout_ms: 500,
-                retries: 3,
-            }),
+            settings: ServiceSettings {
+                scheduler: Scheduler::LeastConnections,
+                affinity: Some(Affinity { timeout_s: 300 }),
+                idle_timeout_s: Some(86_400),
+                health: Some(HealthCheck {
+                    probe: Probe::Exec {
+                        command: vec!["true".to_owned()],
+                    },
+                    interval_ms: 1000,
+                    timeout_ms: 500,
+                    retries: 3,
+                }),
+                ..service_spec(1, &[1], "web").settings
+            },
             labels: labels.clone(),
             ends_with_endpoints: true,
             ..service_spec(1, &[1], "web")
@@ -190,19 +194,21 @@ fn commands() -> Vec<Command> {
             change: Box::new(ServiceChange {
                 base: Some(7),
                 ports: Some(vec![port(8080, 80)]),
-                scheduler: Some(Scheduler::Maglev),
-                affinity: Some(None),
-                drain_timeout_ms: Some(0),
-                idle_timeout_s: Some(Some(60)),
-                health: Some(Some(HealthCheck {
-                    probe: Probe::Http {
-                        port: 80,
-                        path: "/ready".to_owned(),
-                    },
-                    interval_ms: 100,
-                    timeout_ms: 10,
-                    retries: 1,
-                })),
+                settings: ServiceSettingsChange {
+                    scheduler: Some(Scheduler::Maglev),
+                    affinity: Some(None),
+                    drain_timeout_ms: Some(0),
+                    idle_timeout_s: Some(Some(60)),
+                    health: Some(Some(HealthCheck {
+                        probe: Probe::Http {
+                            port: 80,
+                            path: "/ready".to_owned(),
+                        },
+                        interval_ms: 100,
+                        timeout_ms: 10,
+                        retries: 1,
+                    })),
+                },
                 networks_add: vec![network_id(2)],
                 networks_remove: vec![network_id(1)],
                 labels_add: labels.clone(),

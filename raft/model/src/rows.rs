@@ -26,6 +26,7 @@ mod required_protocol;
 mod retired;
 mod route;
 mod service;
+mod service_settings;
 mod site;
 mod swarm;
 mod target_port;
@@ -76,6 +77,7 @@ pub use service::{
     PortKey, Probe, Protocol, PublishMode, PublishedPort, Scheduler, Service, ServiceNetwork,
     SourceMode, aliases_in, aliases_label, check_preference,
 };
+pub use service_settings::{ServiceSettings, ServiceSettingsChange};
 pub use site::{LABEL_RELAY, NodeSite, PathEnds, is_public, may_relay};
 pub use swarm::{SwarmNames, SwarmService};
 pub use target_port::{FAILING_PORTS_MAX, LABEL_FAILING, TargetPort};

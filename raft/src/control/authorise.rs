@@ -155,7 +155,11 @@ pub(super) fn command(
         Command::CreateEndpoint(spec) | Command::RestoreHost(spec) => {
             own(node, role, spec.node, view)?;
             let made = spec.new_service.as_ref();
-            health_check(role, made.and_then(|service| service.health.as_ref()), view)
+            health_check(
+                role,
+                made.and_then(|service| service.settings.health.as_ref()),
+                view,
+            )
         }
         Command::RemoveEndpoint { id } | Command::UpdateEndpoint { id, .. } => {
             match view.endpoints.get(id) {
@@ -167,11 +171,13 @@ pub(super) fn command(
             .filter_map(|(id, _)| view.endpoints.get(id))
             .try_for_each(|endpoint| own(node, role, endpoint.node, view)),
         Command::CreateService(spec) | Command::RestoreService(spec, _) => {
-            health_check(role, spec.health.as_ref(), view)
+            health_check(role, spec.settings.health.as_ref(), view)
         }
-        Command::UpdateService { change, .. } => {
-            health_check(role, change.health.as_ref().and_then(Option::as_ref), view)
-        }
+        Command::UpdateService { change, .. } => health_check(
+            role,
+            change.settings.health.as_ref().and_then(Option::as_ref),
+            view,
+        ),
         Command::UpdateNetwork { change, .. } => match (role, change.settings.encrypted) {
             // Other nodes' traffic would become unencrypted.
             (Role::Worker, Some(false)) => Err(format!(
@@ -267,10 +273,10 @@ fn member(node: NodeId, view: &View) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use weft_model::BackendState;
     use weft_model::command::{EndpointSpec, ServiceChange, ServiceSpec};
     use weft_model::state::State;
     use weft_model::state::testing::*;
+    use weft_model::{BackendState, ServiceSettings, ServiceSettingsChange};
 
     use super::*;
 
@@ -383,21 +389,30 @@ mod tests {
         let tcp = check(Probe::Tcp { port: 80 });
         let create = |health| {
             Command::CreateService(Box::new(ServiceSpec {
-                health: Some(health),
+                settings: ServiceSettings {
+                    health: Some(health),
+                    ..service_spec(1, &[1], "web").settings
+                },
                 ..service_spec(1, &[1], "web")
             }))
         };
         let update = |health| Command::UpdateService {
             id: service_id(1),
             change: Box::new(ServiceChange {
-                health: Some(Some(health)),
+                settings: ServiceSettingsChange {
+                    health: Some(Some(health)),
+                    ..ServiceSettingsChange::default()
+                },
                 ..ServiceChange::default()
             }),
         };
         let with_endpoint = |health| {
             Command::CreateEndpoint(Box::new(EndpointSpec {
                 new_service: Some(Box::new(ServiceSpec {
-                    health: Some(health),
+                    settings: ServiceSettings {
+                        health: Some(health),
+                        ..service_spec(1, &[1], "web").settings
+                    },
                     ..service_spec(1, &[1], "web")
                 })),
                 node: node_id(2),

@@ -3,7 +3,7 @@ use std::net::Ipv4Addr;
 
 use weft_model::{
     Attachment, Availability, BackendState, Driver, EndpointId, EndpointKind, EndpointMode, Id,
-    MacAddr, NetworkId, NodeStatus, Role, Scheduler, Vni,
+    MacAddr, NetworkId, NodeStatus, Role, Scheduler, ServiceSettings, Vni,
 };
 
 use super::*;
@@ -222,11 +222,13 @@ fn a_service(byte: u8, name: &str) -> Service {
         networks: Vec::new(),
         ports: Vec::new(),
         mode: EndpointMode::Vip,
-        scheduler: Scheduler::RoundRobin,
-        affinity: None,
-        drain_timeout_ms: 0,
-        idle_timeout_s: None,
-        health: None,
+        settings: ServiceSettings {
+            scheduler: Scheduler::RoundRobin,
+            affinity: None,
+            drain_timeout_ms: 0,
+            idle_timeout_s: None,
+            health: None,
+        },
         labels: BTreeMap::new(),
         revision: 1,
         ends_with_endpoints: false,

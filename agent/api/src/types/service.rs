@@ -12,8 +12,6 @@ use weft_model::{BackendNumbers, EndpointMode, Scheduler, limits};
 
 use super::{Advice, Cause, HealthCheck, Port, Warning, Workload};
 
-/// Default time for connection draining.
-pub const DRAIN_TIMEOUT_MS: u32 = 10_000;
 /// Default affinity timeout, as in Kubernetes.
 const AFFINITY_TIMEOUT: &str = "3h";
 
@@ -183,11 +181,11 @@ impl Service {
                 .collect(),
             ports: row.ports.iter().map(Port::from).collect(),
             mode: row.mode,
-            scheduler: row.scheduler,
-            affinity: row.affinity.into(),
-            drain_timeout_ms: row.drain_timeout_ms,
-            idle_timeout_s: row.idle_timeout_s,
-            health: row.health.as_ref().map(HealthCheck::from),
+            scheduler: row.settings.scheduler,
+            affinity: row.settings.affinity.into(),
+            drain_timeout_ms: row.settings.drain_timeout_ms,
+            idle_timeout_s: row.settings.idle_timeout_s,
+            health: row.settings.health.as_ref().map(HealthCheck::from),
             connections: endpoints.iter().map(|endpoint| endpoint.connections).sum(),
             totals: endpoints.iter().map(|endpoint| endpoint.totals).sum(),
             endpoints,

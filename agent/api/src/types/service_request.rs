@@ -2,9 +2,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
+use weft_model::{ServiceSettings, ServiceSettingsChange};
 
 use super::{
-    Affinity, EndpointMode, HealthCheck, HealthUpdate, Port, PortKey, Scheduler, Service, Warning,
+    Affinity, ApiError, EndpointMode, HealthCheck, HealthUpdate, Port, PortKey, Scheduler, Service,
+    Warning,
 };
 
 /// Options of the list of services.
@@ -50,6 +52,21 @@ pub struct ServiceCreateRequest {
     pub labels: BTreeMap<String, String>,
 }
 
+impl ServiceCreateRequest {
+    /// Returns the requested settings, with defaults for the omitted ones.
+    pub fn settings(&self) -> ServiceSettings {
+        ServiceSettings {
+            scheduler: self.scheduler,
+            affinity: self.affinity.into(),
+            drain_timeout_ms: self
+                .drain_timeout_ms
+                .unwrap_or(ServiceSettings::DRAIN_TIMEOUT_MS),
+            idle_timeout_s: self.idle_timeout_s.filter(|seconds| *seconds > 0),
+            health: self.health.clone().map(Into::into),
+        }
+    }
+}
+
 /// Changes a service. Omitted fields keep their value. Removals are applied before additions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -80,6 +97,46 @@ pub struct ServiceUpdateRequest {
     pub labels_add: BTreeMap<String, String>,
     /// Labels to remove.
     pub labels_rm: Vec<String>,
+}
+
+impl ServiceUpdateRequest {
+    /// Returns the requested changes of the settings of `service`.
+    ///
+    /// # Errors
+    /// If the request changes a health check that the service lacks, or that it also removes.
+    pub fn settings(
+        &self,
+        service: &weft_model::Service,
+    ) -> Result<ServiceSettingsChange, ApiError> {
+        let health = match (self.health.clone(), self.health_rm) {
+            (None, false) => None,
+            (None, true) => Some(None),
+            (Some(wanted), false) => {
+                let current = service.settings.health.as_ref().map(HealthCheck::from);
+                let check = wanted.applied_to(current).ok_or_else(|| {
+                    ApiError::invalid(format!(
+                        "service `{}` has no health check to change; add one with --health",
+                        service.name
+                    ))
+                })?;
+                Some(Some(check.into()))
+            }
+            (Some(_), true) => {
+                return Err(ApiError::invalid(
+                    "a health check cannot be changed and removed in one request",
+                ));
+            }
+        };
+        Ok(ServiceSettingsChange {
+            scheduler: self.scheduler,
+            affinity: self.affinity.map(Into::into),
+            drain_timeout_ms: self.drain_timeout_ms,
+            idle_timeout_s: self
+                .idle_timeout_s
+                .map(|seconds| (seconds > 0).then_some(seconds)),
+            health,
+        })
+    }
 }
 
 /// Creates a service together with its first endpoint. The service is removed with its last endpoint.

@@ -277,7 +277,10 @@ pub(super) async fn taking_traffic(
             let (now, waits) = daemon.control.with_view(|view| {
                 let now = view.endpoints.get(&row.id).cloned();
                 let service = view.services.get(&service);
-                (now, service.is_some_and(|service| service.health.is_none()))
+                (
+                    now,
+                    service.is_some_and(|service| service.settings.health.is_none()),
+                )
             });
             let starting = |row: &Arc<weft_model::Endpoint>| {
                 row.backend == BackendState::Starting && row.hold.is_none()

@@ -90,7 +90,9 @@ fn grace(daemon: &Daemon, row: &Endpoint) -> Option<Duration> {
     let service = row.service.filter(|_| !row.attachment.is_reserved())?;
     daemon.control.with_view(|view| {
         let service = view.services.get(&service)?;
-        Some(Duration::from_millis(service.drain_timeout_ms.into()))
+        Some(Duration::from_millis(
+            service.settings.drain_timeout_ms.into(),
+        ))
     })
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use weft_api::lookup;
-use weft_api::types::{ApiError, HealthCheck, Port, PortKey, ServiceUpdateRequest};
+use weft_api::types::{ApiError, Port, PortKey, ServiceUpdateRequest};
 use weft_model::command::ServiceChange;
 use weft_model::{Labels, NetworkId, PublishedPort, View};
 use weft_node::this_host::own_addresses;
@@ -33,28 +33,10 @@ pub(super) fn change(
     mut request: ServiceUpdateRequest,
 ) -> Result<ServiceChange, ApiError> {
     weft_model::check_preference(&request.labels_add).map_err(ApiError::invalid)?;
+    let settings = request.settings(row)?;
     let ports = match request.ports_add.is_empty() && request.ports_rm.is_empty() {
         true => None,
         false => Some(ports(row, request.ports_add, &request.ports_rm)?),
-    };
-    let health = match (request.health, request.health_rm) {
-        (None, false) => None,
-        (None, true) => Some(None),
-        (Some(wanted), false) => {
-            let current = row.health.as_ref().map(HealthCheck::from);
-            let check = wanted.applied_to(current).ok_or_else(|| {
-                ApiError::invalid(format!(
-                    "service `{}` has no health check to change; add one with --health",
-                    row.name
-                ))
-            })?;
-            Some(Some(check.into()))
-        }
-        (Some(_), true) => {
-            return Err(ApiError::invalid(
-                "a health check cannot be changed and removed in one request",
-            ));
-        }
     };
     if ports.is_some()
         || request
@@ -76,15 +58,9 @@ pub(super) fn change(
     }
     Ok(ServiceChange {
         // Ports and health check are replaced as a whole, computed from this revision.
-        base: (ports.is_some() || health.is_some()).then_some(row.revision),
+        base: (ports.is_some() || settings.health.is_some()).then_some(row.revision),
         ports,
-        scheduler: request.scheduler,
-        affinity: request.affinity.map(Into::into),
-        drain_timeout_ms: request.drain_timeout_ms,
-        idle_timeout_s: request
-            .idle_timeout_s
-            .map(|seconds| Some(seconds).filter(|seconds| *seconds > 0)),
-        health,
+        settings,
         networks_add: networks(daemon, &request.networks_add)?,
         networks_remove: networks(daemon, &request.networks_rm)?,
         labels_add: request.labels_add,

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_api::types::{
-    Advice, ApiError, Cause, DRAIN_TIMEOUT_MS, ErrorCode, Port, PublishRequest, Service,
-    ServiceAnswer, ServiceCreateRequest, ServiceUpdateRequest, ServicesQuery, Warning, host_wide,
+    Advice, ApiError, Cause, ErrorCode, Port, PublishRequest, Service, ServiceAnswer,
+    ServiceCreateRequest, ServiceUpdateRequest, ServicesQuery, Warning, host_wide,
 };
 use weft_api::{WaitFor, lookup};
 use weft_model::command::{Command, Object, RefusalKind, ServiceSpec};
-use weft_model::{BackendNumbers, NetworkId, NodeId, NumbersOf, PublishedPort, ServiceId, View};
+use weft_model::{
+    BackendNumbers, NetworkId, NodeId, NumbersOf, PublishedPort, ServiceId, ServiceSettings, View,
+};
 use weft_node::host_ports::{self, HostPorts};
 use weft_policy::labels::coverage;
 use weft_raft::control::ProposeError;
@@ -86,17 +88,14 @@ pub(super) async fn create(
     daemon.this()?;
     check_ports(&daemon, &request.ports)?;
     idle_services::make_room(&daemon, Some(&request.name), &request.ports, None).await?;
+    let settings = request.settings();
     let mut spec = ServiceSpec {
         id: ServiceId(daemon.random_id()?),
         name: request.name,
         networks: networks(&daemon, &request.networks)?,
         ports: request.ports.into_iter().map(PublishedPort::from).collect(),
         mode: request.mode,
-        scheduler: request.scheduler,
-        affinity: request.affinity.into(),
-        drain_timeout_ms: request.drain_timeout_ms.unwrap_or(DRAIN_TIMEOUT_MS),
-        idle_timeout_s: request.idle_timeout_s.filter(|seconds| *seconds > 0),
-        health: request.health.map(weft_model::HealthCheck::from),
+        settings,
         labels: request.labels,
         ends_with_endpoints: false,
     };
@@ -140,11 +139,7 @@ pub(crate) fn with_endpoint(
         networks: on,
         ports: request.ports.into_iter().map(PublishedPort::from).collect(),
         mode: weft_model::EndpointMode::Vip,
-        scheduler: weft_model::Scheduler::RoundRobin,
-        affinity: None,
-        drain_timeout_ms: DRAIN_TIMEOUT_MS,
-        idle_timeout_s: None,
-        health: None,
+        settings: ServiceSettings::default(),
         labels: weft_model::Labels::new(),
         ends_with_endpoints: true,
     })

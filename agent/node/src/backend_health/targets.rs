@@ -28,7 +28,7 @@ pub(super) fn health_targets<'a>(
         let target = ProbeTarget {
             netns: netns(&row.attachment),
             address: row.addresses().next()?,
-            check: check(service, service.health.as_ref()?),
+            check: check(service, service.settings.health.as_ref()?),
         };
         Some((row.id, target))
     })
@@ -94,11 +94,13 @@ mod tests {
             networks: Vec::new(),
             ports: Vec::new(),
             mode: EndpointMode::Vip,
-            scheduler: Scheduler::RoundRobin,
-            affinity: None,
-            drain_timeout_ms: 0,
-            idle_timeout_s: None,
-            health,
+            settings: ServiceSettings {
+                scheduler: Scheduler::RoundRobin,
+                affinity: None,
+                drain_timeout_ms: 0,
+                idle_timeout_s: None,
+                health,
+            },
             labels: Labels::new(),
             revision: 1,
             ends_with_endpoints: false,

@@ -98,7 +98,8 @@ fn expectation(service: &Service) -> Expectation {
     let published = || service.ports.iter().map(PublishedPort::target_port);
     let steady = TargetPort::steady(published());
     // A client's backend opens a port of a range just before the client needs it. No other backend can stand in.
-    let is_sticky = service.affinity.is_some() || service.scheduler == Scheduler::SourceHash;
+    let is_sticky =
+        service.settings.affinity.is_some() || service.settings.scheduler == Scheduler::SourceHash;
     Expectation {
         exempt: published()
             .filter(|port| is_sticky && !steady.contains(port))

@@ -415,7 +415,7 @@ impl Row for Service {
     }
 
     fn details(&self) -> Fields {
-        let health = self.health.iter().map(|check| {
+        let health = self.settings.health.iter().map(|check| {
             let probe = match &check.probe {
                 Probe::Tcp { port } => format!("tcp:{port}"),
                 Probe::Http { port, .. } => format!("http:{port}"),
@@ -428,13 +428,16 @@ impl Row for Service {
         });
         vec![
             ("mode", self.mode.to_string()),
-            ("scheduler", self.scheduler.to_string()),
+            ("scheduler", self.settings.scheduler.to_string()),
             (
                 "affinity_timeout_s",
-                list(self.affinity.map(|it| it.timeout_s)),
+                list(self.settings.affinity.map(|it| it.timeout_s)),
             ),
-            ("drain_timeout_ms", self.drain_timeout_ms.to_string()),
-            ("idle_timeout_s", list(self.idle_timeout_s)),
+            (
+                "drain_timeout_ms",
+                self.settings.drain_timeout_ms.to_string(),
+            ),
+            ("idle_timeout_s", list(self.settings.idle_timeout_s)),
             ("health", list(health)),
         ]
     }

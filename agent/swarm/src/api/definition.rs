@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use hyper::StatusCode;
 use serde::de::DeserializeOwned;
 use weft_api::lookup;
-use weft_api::types::{Affinity, DRAIN_TIMEOUT_MS, NetworkCreateRequest};
+use weft_api::types::{Affinity, NetworkCreateRequest};
 use weft_base::duration;
 use weft_model::command::ServiceSpec;
 use weft_model::name::is_alias;
@@ -17,8 +17,8 @@ use weft_model::protocol::Feature;
 use weft_model::workload::{Definition, FileKind, Hidden};
 use weft_model::{
     FileId, LABEL_PREFER, LABEL_WORKLOAD, NetworkId, POLICY_LABELS, Protocol, PublishMode,
-    PublishedPort, Revision, ServiceId, SourceMode, TASK_NETWORK, View, aliases_label,
-    check_preference, limits,
+    PublishedPort, Revision, ServiceId, ServiceSettings, SourceMode, TASK_NETWORK, View,
+    aliases_label, check_preference, limits,
 };
 use weft_tasks::options::{self, label};
 use weft_tasks::spec::{PortConfig, Spec};
@@ -188,13 +188,17 @@ fn service(id: ServiceId, spec: &Spec) -> Result<ServiceSpec, String> {
             .as_ref()
             .and_then(|endpoint| endpoint.mode)
             .unwrap_or_default(),
-        scheduler: label(labels, SCHEDULER, variant)?.unwrap_or_default(),
-        affinity: label(labels, AFFINITY, str::parse::<Affinity>)?
-            .unwrap_or_default()
-            .into(),
-        drain_timeout_ms: drain.map_or(DRAIN_TIMEOUT_MS, |time| time.as_millis() as u32),
-        idle_timeout_s: idle.map(|time| time.as_secs() as u32),
-        health: None,
+        settings: ServiceSettings {
+            scheduler: label(labels, SCHEDULER, variant)?.unwrap_or_default(),
+            affinity: label(labels, AFFINITY, str::parse::<Affinity>)?
+                .unwrap_or_default()
+                .into(),
+            drain_timeout_ms: drain.map_or(ServiceSettings::DRAIN_TIMEOUT_MS, |time| {
+                time.as_millis() as u32
+            }),
+            idle_timeout_s: idle.map(|time| time.as_secs() as u32),
+            health: None,
+        },
         labels: [(LABEL_WORKLOAD.to_owned(), spec.mode.name().to_owned())]
             .into_iter()
             .chain(preference)

@@ -357,7 +357,7 @@ impl ServiceIndex {
     }
 
     fn insert_service(&mut self, service: &Service) {
-        if service.scheduler == Scheduler::LeastConnections {
+        if service.settings.scheduler == Scheduler::LeastConnections {
             self.by_load.insert(service.id);
         }
         let networks = service.networks.iter();

@@ -168,7 +168,7 @@ fn down_nodes_are_the_last_resort() {
 fn schedulers_are_passed_on() {
     let with = |scheduler| {
         let mut service = service(1, &[1]);
-        service.scheduler = scheduler;
+        service.settings.scheduler = scheduler;
         let spec = IndexedView::of(&[service], &[client(2, 1, 1)]).spec(2);
         spec[&key(vip(1, 1))].scheduler
     };
@@ -194,7 +194,7 @@ fn affinity_timeout_fits_the_table() {
     let longest = *limits::AFFINITY_TIMEOUTS_S.end();
     for timeout_s in [300, longest] {
         let mut service = service(1, &[1]);
-        service.affinity = Some(Affinity { timeout_s });
+        service.settings.affinity = Some(Affinity { timeout_s });
         let spec = IndexedView::of(&[service], &[client(2, 1, 1)]).spec(2);
         let (key, service) = spec.first_key_value().unwrap();
         assert_eq!(
@@ -311,7 +311,7 @@ fn backends_without_health_check_are_ready() {
         ..member(number, 1, on, of)
     };
     let mut checked = service(2, &[1]);
-    checked.health = Some(HealthCheck {
+    checked.settings.health = Some(HealthCheck {
         probe: Probe::Tcp { port: 80 },
         interval_ms: 1000,
         timeout_ms: 1000,

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{EncryptionStage, Labels, NetworkId, Revision, ServiceId};
+use super::{EncryptionStage, Labels, NetworkId, Revision, ServiceId, ServiceSettings};
 use crate::codec::since::Since;
 
 /// A named set of endpoints ([`super::Endpoint::service`]), reached by one name, by one virtual IP per
@@ -24,16 +24,8 @@ pub struct Service {
     pub ports: Vec<PublishedPort>,
     /// How its name resolves.
     pub mode: EndpointMode,
-    /// How new flows are distributed.
-    pub scheduler: Scheduler,
-    /// Session affinity; `None`: disabled.
-    pub affinity: Option<Affinity>,
-    /// Connection draining: how long an endpoint that leaves keeps its flows, in milliseconds.
-    pub drain_timeout_ms: u32,
-    /// Idle timeout of flows in seconds; `None`: the balancer's default.
-    pub idle_timeout_s: Option<u32>,
-    /// Health check; `None`: endpoints are ready as soon as they exist.
-    pub health: Option<HealthCheck>,
+    /// How it balances its flows.
+    pub settings: ServiceSettings,
     /// Operator annotations.
     pub labels: Labels,
     /// Last change.

@@ -117,7 +117,7 @@ pub(super) fn of_endpoint(endpoint: &Endpoint) -> usize {
 }
 
 pub(super) fn of_service(service: &Service) -> usize {
-    let probe = match service.health.as_ref().map(|health| &health.probe) {
+    let probe = match service.settings.health.as_ref().map(|health| &health.probe) {
         None | Some(Probe::Tcp { .. }) => 0,
         Some(Probe::Http { path, .. }) => path.len(),
         Some(Probe::Exec { command }) => of_texts(command),

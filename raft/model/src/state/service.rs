@@ -44,11 +44,7 @@ impl State {
             networks: spec.networks.iter().map(on).collect::<Result<_, _>>()?,
             ports: self.published(spec.id, spec.mode, &spec.ports, first)?,
             mode: spec.mode,
-            scheduler: spec.scheduler,
-            affinity: spec.affinity,
-            drain_timeout_ms: spec.drain_timeout_ms,
-            idle_timeout_s: spec.idle_timeout_s,
-            health: spec.health.clone(),
+            settings: spec.settings.clone(),
             labels: spec.labels.clone(),
             revision: index,
             ends_with_endpoints: spec.ends_with_endpoints,
@@ -144,13 +140,7 @@ impl State {
             Some(ports) => service.ports = self.published(id, service.mode, ports, None)?,
             None => check_mode(&service)?,
         }
-        service.scheduler = change.scheduler.unwrap_or(old.scheduler);
-        service.affinity = change.affinity.unwrap_or(old.affinity);
-        service.drain_timeout_ms = change.drain_timeout_ms.unwrap_or(old.drain_timeout_ms);
-        service.idle_timeout_s = change.idle_timeout_s.unwrap_or(old.idle_timeout_s);
-        if let Some(health) = &change.health {
-            service.health.clone_from(health);
-        }
+        service.settings = old.settings.changed(&change.settings);
         for key in &change.labels_remove {
             service.labels.remove(key);
         }
@@ -288,7 +278,7 @@ fn check_mode(service: &Service) -> Result<(), Refusal> {
 /// Checks the settings that can change after creation.
 fn check_facts(service: &Service) -> Result<(), Refusal> {
     check::labels(&service.labels)?;
-    if let Some(affinity) = service.affinity {
+    if let Some(affinity) = service.settings.affinity {
         check::in_range(
             "affinity timeout",
             affinity.timeout_s,
@@ -298,11 +288,11 @@ fn check_facts(service: &Service) -> Result<(), Refusal> {
     }
     check::in_range(
         "drain timeout",
-        service.drain_timeout_ms,
+        service.settings.drain_timeout_ms,
         &limits::DRAIN_TIMEOUTS_MS,
         " milliseconds",
     )?;
-    if let Some(timeout) = service.idle_timeout_s {
+    if let Some(timeout) = service.settings.idle_timeout_s {
         check::in_range(
             "idle timeout",
             timeout,
@@ -310,7 +300,11 @@ fn check_facts(service: &Service) -> Result<(), Refusal> {
             " seconds",
         )?;
     }
-    service.health.as_ref().map_or(Ok(()), check_health)
+    service
+        .settings
+        .health
+        .as_ref()
+        .map_or(Ok(()), check_health)
 }
 
 fn check_health(health: &HealthCheck) -> Result<(), Refusal> {

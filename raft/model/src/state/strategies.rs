@@ -144,8 +144,11 @@ fn any_service_change() -> impl Strategy<Value = ServiceChange> {
                     ports,
                     networks_add,
                     networks_remove,
-                    affinity,
-                    health,
+                    settings: ServiceSettingsChange {
+                        affinity,
+                        health,
+                        ..ServiceSettingsChange::default()
+                    },
                     labels_add,
                     mode,
                     ..ServiceChange::default()

@@ -15,7 +15,7 @@ use crate::rows::{
     Attachment, Availability, Cluster, ClusterId, Driver, EndpointId, EndpointKind, EndpointMode,
     FloatingIp, Labels, NetworkId, NetworkSettings, NetworkSettingsChange, NodeId, Policy,
     PolicyId, PolicyRules, Protocol, PublishMode, PublishedPort, Role, Scheduler, ServiceId,
-    SourceMode,
+    ServiceSettings, SourceMode,
 };
 
 /// The state machine's own tests begin with the rules of the oldest data, and raise the protocol where they need to.
@@ -179,11 +179,13 @@ pub fn service_spec(number: u8, networks: &[u8], name: &str) -> ServiceSpec {
             .collect(),
         ports: Vec::new(),
         mode: EndpointMode::Vip,
-        scheduler: Scheduler::RoundRobin,
-        affinity: None,
-        drain_timeout_ms: 10_000,
-        idle_timeout_s: None,
-        health: None,
+        settings: ServiceSettings {
+            scheduler: Scheduler::RoundRobin,
+            affinity: None,
+            drain_timeout_ms: 10_000,
+            idle_timeout_s: None,
+            health: None,
+        },
         labels: Labels::new(),
         ends_with_endpoints: false,
     }

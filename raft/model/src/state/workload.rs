@@ -13,7 +13,10 @@ use crate::command::workload::{
 };
 use crate::command::{Command, Refusal, ServiceChange};
 use crate::limits;
-use crate::rows::{EndpointId, FileId, LABEL_TASK, Labels, Service, ServiceId, aliases_label};
+use crate::rows::{
+    EndpointId, FileId, LABEL_TASK, Labels, Service, ServiceId, ServiceSettingsChange,
+    aliases_label,
+};
 use crate::workload::TransferStatus;
 
 impl State {
@@ -128,10 +131,11 @@ impl State {
         let kept: Vec<String> = kept.into_iter().map(aliases_label).collect();
         let change = ServiceChange {
             ports: Some(spec.ports.clone()),
-            scheduler: Some(spec.scheduler),
-            affinity: Some(spec.affinity),
-            drain_timeout_ms: Some(spec.drain_timeout_ms),
-            idle_timeout_s: Some(spec.idle_timeout_s),
+            // Docker checks the health of tasks.
+            settings: ServiceSettingsChange {
+                health: None,
+                ..spec.settings.to_change()
+            },
             networks_add: spec
                 .networks
                 .iter()

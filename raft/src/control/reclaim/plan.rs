@@ -14,7 +14,7 @@ use weft_model::protocol::Feature;
 use weft_model::state::overlap;
 use weft_model::{
     Endpoint, EndpointKind, Id, IpFamily, Network, NetworkId, NetworkSettingsChange, NodeId,
-    Service, ServiceId, Subnet, View,
+    Service, ServiceId, ServiceSettings, Subnet, View,
 };
 
 use super::differences;
@@ -326,17 +326,16 @@ fn service_claim(row: &Service, now: &View) -> Option<Claim> {
         networks: networks.collect(),
         ports: row.ports.clone(),
         mode: row.mode,
-        scheduler: row.scheduler,
-        affinity: row.affinity,
-        drain_timeout_ms: row.drain_timeout_ms,
-        idle_timeout_s: row.idle_timeout_s,
-        health: row.health.clone(),
+        settings: row.settings.clone(),
         labels: row.labels.clone(),
         ends_with_endpoints: row.ends_with_endpoints,
     };
     // Only managers may use commands as health checks.
     let reduced = ServiceSpec {
-        health: None,
+        settings: ServiceSettings {
+            health: None,
+            ..spec.settings.clone()
+        },
         ..spec.clone()
     };
     let command = |spec| Command::RestoreService(spec, row.networks.clone());

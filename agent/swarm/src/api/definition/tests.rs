@@ -18,7 +18,7 @@ fn proxy_protocol_applies_only_to_tcp_ingress_ports() {
         Vec::from_iter(ports),
         [(80, SourceMode::ProxyV2), (53, SourceMode::Preserve)]
     );
-    assert_eq!(service.drain_timeout_ms, 3000);
+    assert_eq!(service.settings.drain_timeout_ms, 3000);
 }
 
 #[test]

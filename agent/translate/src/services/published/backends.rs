@@ -79,7 +79,7 @@ impl Backends {
         for (row, weight) in near::prefer(service, index.distances(), weights) {
             let known = containers.entry(container_of(row)).or_default();
             // Round robin ignores weights.
-            let most = if service.scheduler == Scheduler::RoundRobin {
+            let most = if service.settings.scheduler == Scheduler::RoundRobin {
                 1
             } else {
                 u16::MAX
@@ -340,7 +340,7 @@ impl Backends {
         backends: BTreeMap<Backend, u16>,
     ) -> lb::VirtualService {
         lb::VirtualService {
-            scheduler: match service.scheduler {
+            scheduler: match service.settings.scheduler {
                 Scheduler::RoundRobin | Scheduler::WeightedRoundRobin
                     if service.ports.len() > COUNTED_PORTS_MAX =>
                 {

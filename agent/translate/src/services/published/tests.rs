@@ -388,10 +388,8 @@ fn relayed_port_has_listener_with_backends() {
         },
         member(4, 1, 2, 1),
     ];
-    let service = Service {
-        scheduler: Scheduler::LeastConnections,
-        ..proxied(PublishMode::Ingress)
-    };
+    let mut service = proxied(PublishMode::Ingress);
+    service.settings.scheduler = Scheduler::LeastConnections;
     let made = made(&known(&service, &members), &legs(&[2, 3]));
     let listener = "192.168.240.1:8080";
     let nodes = vec![("10.0.0.2:8080".to_owned(), 1), (listener.to_owned(), 3)];

@@ -1,7 +1,7 @@
 use super::*;
 use crate::command::{ServiceChange, SubnetSpec};
 use crate::replay::FLOATING_IPS;
-use crate::rows::{Driver, FloatingIp, NodeLinks, PublishedPort};
+use crate::rows::{Driver, FloatingIp, NodeLinks, PublishedPort, ServiceSettingsChange};
 
 const ADDRESS: &str = "198.18.0.100";
 
@@ -132,7 +132,10 @@ fn mesh_ports_are_distinct_and_stable() {
 
     pair.done(Command::RemoveService { id: service_id(1) });
     let change = Box::new(ServiceChange {
-        drain_timeout_ms: Some(1),
+        settings: ServiceSettingsChange {
+            drain_timeout_ms: Some(1),
+            ..ServiceSettingsChange::default()
+        },
         ..ServiceChange::default()
     });
     pair.done(Command::UpdateService {

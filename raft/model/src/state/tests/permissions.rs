@@ -5,7 +5,7 @@ use crate::codec::NEWEST_VERSION;
 use crate::command::{EndpointChange, NetworkChange, NodeChange, ServiceChange};
 use crate::rows::{
     BackendState, Driver, EndpointKind, Hold, LABEL_PORTS, Labels, Listener, NodeId, Protocol,
-    PublishMode, PublishedPort, REPLICA_SET, Role, Route,
+    PublishMode, PublishedPort, REPLICA_SET, Role, Route, ServiceSettingsChange,
 };
 
 /// Node 1 (manager) and workers 2 and 3, all with the newest protocol. Networks `web` and `own`: node 1 has
@@ -655,7 +655,10 @@ fn replicas_on_workers_change_their_ports() {
     pair.endpoint(replica(2, 4));
     allowed(pair, update_service(2, publish.clone()));
     let more = ServiceChange {
-        drain_timeout_ms: Some(5),
+        settings: ServiceSettingsChange {
+            drain_timeout_ms: Some(5),
+            ..publish.clone().settings
+        },
         ..publish.clone()
     };
     only_managers(pair, update_service(2, more), &["on node h3"]);

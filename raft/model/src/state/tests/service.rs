@@ -2,6 +2,7 @@ use super::*;
 use crate::command::{ServiceChange, ServiceSpec};
 use crate::rows::{
     Affinity, BackendState, EndpointMode, HealthCheck, Labels, Probe, Role, Scheduler, Service,
+    ServiceSettings, ServiceSettingsChange,
 };
 
 fn create(spec: ServiceSpec) -> Command {
@@ -284,15 +285,15 @@ fn out_of_range_values_are_rejected() {
     type EditService = fn(&mut ServiceSpec);
     let cases: [(EditService, &str); 10] = [
         (
-            |spec| spec.affinity = Some(Affinity { timeout_s: 0 }),
+            |spec| spec.settings.affinity = Some(Affinity { timeout_s: 0 }),
             "affinity timeout 0 is out of range; 1 to 604800 seconds are accepted",
         ),
         (
-            |spec| spec.drain_timeout_ms = 3_600_001,
+            |spec| spec.settings.drain_timeout_ms = 3_600_001,
             "drain timeout 3600001 is out of range; 0 to 3600000 milliseconds are accepted",
         ),
         (
-            |spec| spec.idle_timeout_s = Some(0),
+            |spec| spec.settings.idle_timeout_s = Some(0),
             "idle timeout 0 is out of range; 1 to 2073600 seconds are accepted",
         ),
         (
@@ -303,32 +304,32 @@ fn out_of_range_values_are_rejected() {
         ),
         (
             |spec| {
-                spec.health = checked(Probe::Tcp { port: 80 });
-                spec.health.as_mut().unwrap().interval_ms = 99;
+                spec.settings.health = checked(Probe::Tcp { port: 80 });
+                spec.settings.health.as_mut().unwrap().interval_ms = 99;
             },
             "health check interval 99 is out of range; 100 to 3600000 milliseconds are accepted",
         ),
         (
             |spec| {
-                spec.health = checked(Probe::Tcp { port: 80 });
-                spec.health.as_mut().unwrap().timeout_ms = 9;
+                spec.settings.health = checked(Probe::Tcp { port: 80 });
+                spec.settings.health.as_mut().unwrap().timeout_ms = 9;
             },
             "health check timeout 9 is out of range; 10 to 600000 milliseconds are accepted",
         ),
         (
             |spec| {
-                spec.health = checked(Probe::Tcp { port: 80 });
-                spec.health.as_mut().unwrap().retries = 0;
+                spec.settings.health = checked(Probe::Tcp { port: 80 });
+                spec.settings.health.as_mut().unwrap().retries = 0;
             },
             "health check retries 0 is out of range; 1 to 1000 are accepted",
         ),
         (
-            |spec| spec.health = checked(Probe::Tcp { port: 0 }),
+            |spec| spec.settings.health = checked(Probe::Tcp { port: 0 }),
             "health check port 0 is invalid; use a port on which the service listens",
         ),
         (
             |spec| {
-                spec.health = checked(Probe::Http {
+                spec.settings.health = checked(Probe::Http {
                     port: 80,
                     path: "ready".to_owned(),
                 });
@@ -338,7 +339,7 @@ fn out_of_range_values_are_rejected() {
         ),
         (
             |spec| {
-                spec.health = checked(Probe::Exec {
+                spec.settings.health = checked(Probe::Exec {
                     command: Vec::new(),
                 });
             },
@@ -360,7 +361,10 @@ fn outdated_update_is_rejected() {
     let to = |scheduler, base| {
         let change = ServiceChange {
             base: Some(base),
-            scheduler: Some(scheduler),
+            settings: ServiceSettingsChange {
+                scheduler: Some(scheduler),
+                ..ServiceSettingsChange::default()
+            },
             ..ServiceChange::default()
         };
         update(1, change)
@@ -380,22 +384,28 @@ fn outdated_update_is_rejected() {
 fn update_changes_only_given_fields() {
     let mut pair = cluster();
     let mut expected = Service::clone(&pair.service(ServiceSpec {
-        affinity: Some(Affinity { timeout_s: 60 }),
+        settings: ServiceSettings {
+            affinity: Some(Affinity { timeout_s: 60 }),
+            ..service_spec(1, &[1], "shop").settings
+        },
         ports: vec![port(8080, 80)],
         ..service_spec(1, &[1], "shop")
     }));
     let change = ServiceChange {
-        scheduler: Some(Scheduler::Maglev),
-        affinity: Some(None),
-        idle_timeout_s: Some(Some(60)),
+        settings: ServiceSettingsChange {
+            scheduler: Some(Scheduler::Maglev),
+            affinity: Some(None),
+            idle_timeout_s: Some(Some(60)),
+            ..ServiceSettingsChange::default()
+        },
         labels_add: Labels::from([("tier".to_owned(), "front".to_owned())]),
         labels_remove: vec!["never".to_owned()],
         ..ServiceChange::default()
     };
     pair.done(update(1, change.clone()));
-    expected.scheduler = Scheduler::Maglev;
-    expected.affinity = None;
-    expected.idle_timeout_s = Some(60);
+    expected.settings.scheduler = Scheduler::Maglev;
+    expected.settings.affinity = None;
+    expected.settings.idle_timeout_s = Some(60);
     expected.labels = change.labels_add.clone();
     expected.revision = pair.state.view().revision;
     assert_eq!(*pair.state.view().services[&service_id(1)], expected);

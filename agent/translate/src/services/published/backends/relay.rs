@@ -66,8 +66,8 @@ impl Backends {
             (SocketAddr::new(of_leg(leg, family), port.target), member)
         });
         let listener = RelayListener {
-            scheduler: scheduler(service.scheduler),
-            affinity_s: service.affinity.map(|affinity| affinity.timeout_s),
+            scheduler: scheduler(service.settings.scheduler),
+            affinity_s: service.settings.affinity.map(|affinity| affinity.timeout_s),
             mss: (port.mode == PublishMode::Ingress).then(|| mss(view, family)),
             backends: backends.collect(),
         };
