@@ -43,6 +43,7 @@
 //!
 //! - `capture` captures and decodes packets.
 //! - `conform` compares a host's kernel state with the cluster's lists.
+//! - `durations` asserts how long weft may take.
 //! - `flows` reads connection tracking entries, and shortens their timeouts to simulate idle time.
 //! - `kernel` reads the kernel state of a host with iproute2.
 //! - `memory` reads the memory usage of agents.
@@ -58,6 +59,7 @@ pub mod cluster;
 pub mod conform;
 pub mod crowd;
 pub mod disk;
+pub mod durations;
 pub mod echo;
 pub mod fast_path;
 pub mod floating;

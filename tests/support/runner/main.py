@@ -18,8 +18,10 @@ import programs
 from pool import Job
 from programs import CARGO_TEST, ROOT, TARGET, Broken, Test
 from report import Report
-from tiers import BASIC, TIERS, Rules
+from suites import SUITES, Suite
+from tiers import BASIC, TIERS, TIMED, Rules
 
+DURATIONS = "WEFT_TEST_DURATIONS"
 REQUIRE_TOOLS = "WEFT_TEST_REQUIRE_TOOLS"
 APPARMOR_LIMIT = Path("/proc/sys/kernel/apparmor_restrict_unprivileged_userns")
 
@@ -39,6 +41,8 @@ class Selection:
 
 
 def main() -> bool:
+    if sys.argv[1:] and sys.argv[1] in SUITES:
+        return run_suite(SUITES[sys.argv[1]], sys.argv[2:])
     parser = argparse.ArgumentParser(prog="tests/run", add_help=False, allow_abbrev=False, usage="see --help")
     parser.add_argument("--repeat", type=count, default=1)
     parser.add_argument("--check", action="store_true")
@@ -74,6 +78,14 @@ def install_all_tools() -> None:
     subprocess.call([ROOT / "tests/support/docker"], stdout=subprocess.DEVNULL)
 
 
+def run_suite(suite: Suite, arguments: list[str]) -> bool:
+    if suite.tools and subprocess.call([ROOT / "tests/run", "--install", *suite.tools]):
+        raise Broken("tools are missing")
+    if suite.needs_build:
+        programs.build_weft()
+    return subprocess.call([*suite.command.split(), *arguments], cwd=ROOT) == 0
+
+
 def run_cargo(arguments: list[str], repeat: int) -> bool:
     # Many tests wait for disks, sockets and elections.
     os.environ.setdefault("RUST_TEST_THREADS", str(4 * len(load.PROCESSORS)))
@@ -90,25 +102,38 @@ def run_tiers(rules: Rules, selection: Selection) -> bool:
     # A basic test fails if it names a tool of another tier, also where that tool is installed.
     basic = {**environment, "WEFT_TEST_ONLY_BASIC_TOOLS": "1"}
 
+    timed: list[Job] = []
+
     def job(test: Test) -> Job:
         variables = basic if rules.tier(test) == BASIC else environment
-        return Job(test, variables, has_engines=rules.needs(test, "engines"))
+        durations = "report" if TIMED in rules.tiers(test) else "unlisted"
+        return Job(test, {**variables, DURATIONS: durations}, has_engines=rules.needs(test, "engines"))
 
     def batches() -> Iterator[list[Job]]:
         for program in programs.build_tests():
             if obstacle and rules.is_isolated(program):
                 report.skipped[obstacle].append(f"{program.name}, all tests")
                 continue
-            tests = list(filter(selection.has_text_of, programs.tests_of(program)))
-            report.left_out.update(tier for tier in map(rules.tier, tests) if not selection.has_tier(tier))
-            tests = [test for test in tests if selection.has_tier(rules.tier(test))] * selection.repeat
-            report.expected[program.name] = len(tests)
-            yield list(map(job, tests))
+            parallel = []
+            for test in filter(selection.has_text_of, programs.tests_of(program)):
+                for tier in rules.tiers(test):
+                    if not selection.has_tier(tier):
+                        report.left_out[tier] += 1
+                        continue
+                    report.expected[program.name] += selection.repeat
+                    if tier == TIMED:
+                        timed.extend(Job(test, {**environment, DURATIONS: "assert"}) for _ in range(selection.repeat))
+                    else:
+                        parallel.append(test)
+            yield list(map(job, parallel * selection.repeat))
 
     # Repeats look for failures under load.
     limits = [load.MAX_SLOTS] if selection.repeat > 1 else load.adaptive_slots()
     for outcome in pool.run_all(batches(), limits, pool.run_job):
         report.add(outcome)
+    # Only now have the compiler and all other tests ended.
+    for alone in timed:
+        report.add(pool.run_job(alone))
     return report.conclude()
 
 
@@ -137,7 +162,7 @@ def check(rules: Rules) -> bool:
     faults += [f"`{rule}` in tests/support/tiers matches no test" for rule in rules.unused(tests)]
     if faults:
         raise Broken("\n".join(faults))
-    sizes = Counter(map(rules.tier, tests))
+    sizes = Counter(tier for test in tests for tier in rules.tiers(test))
     print(f"the tiers contain all {len(tests)} tests:", ", ".join(f"{sizes[tier]} {tier}" for tier in TIERS))
     return True
 

@@ -15,7 +15,8 @@ import programs
 from pool import Job, Outcome, Result
 from programs import Broken, Program, Test
 from report import Report
-from tiers import Rules
+from suites import SUITES
+from tiers import TIERS, Rules
 
 PASSED = "test result: ok. 1 passed; 0 failed; 0 ignored; 0 measured"
 
@@ -33,6 +34,11 @@ class Tiers(unittest.TestCase):
         rules = Rules("basic cluster a::main  # why\n\nextended cluster *")
         tests = [test("cluster", "a::main"), test("cluster", "a::other"), test("raft", "a::other")]
         self.assertEqual(list(map(rules.tier, tests)), ["basic", "extended", "basic"])
+
+    def test_timed_case_also_stays_in_an_earlier_tier(self):
+        rules = Rules("extended cluster *\ntimed * *::quick")
+        tests = [test("cluster", "a::quick"), test("cluster", "a::other"), test("raft", "a::quick")]
+        self.assertEqual(list(map(rules.tiers, tests)), [{"extended", "timed"}, {"extended"}, {"timed"}])
 
     def test_rule_of_a_renamed_test_is_found(self):
         rules = Rules("basic cluster old\nengines cluster new")
@@ -54,6 +60,14 @@ class Tiers(unittest.TestCase):
         self.assertEqual(name("weft-raft", "lib", "weft_raft"), "raft")
         self.assertEqual(name("weft-lb", "test", "kernel"), "lb/kernel")
         self.assertEqual(name("weft-cluster-tests", "test", "cluster"), "cluster")
+
+
+class Suites(unittest.TestCase):
+    def test_each_suite_has_its_script_and_its_own_name(self):
+        for name, suite in SUITES.items():
+            self.assertNotIn(name, [*TIERS, "all"])
+            for word in suite.command.split():
+                self.assertTrue("/" not in word or (programs.ROOT / word).is_file(), word)
 
 
 class Scheduling(unittest.TestCase):
@@ -170,6 +184,16 @@ class Commands(unittest.TestCase):
     def test_each_test_is_repeated(self):
         self.script("unshare", "exit 0")
         self.assertIn("\n6 passed, 0 failed\n", self.run_basic())
+
+    def test_timed_tests_run_last_and_alone(self):
+        self.script("unshare", "exit 0")
+        calls = self.folder / "calls"
+        record = f'echo "$WEFT_TEST_DURATIONS" >>{calls}'
+        self.script("program", f'[ "$1" = --list ] && echo "one: test" && exit\n{record}; echo "{PASSED}"')
+        self.assertTrue(main.run_tiers(Rules("basic * *\ntimed lb *"), main.Selection("all", [], repeat=2)))
+        modes = calls.read_text().split()
+        self.assertEqual(sorted(modes[:4]), ["report", "report", "unlisted", "unlisted"])
+        self.assertEqual(modes[4:], ["assert", "assert"])
 
     def test_without_namespaces_the_rest_is_named(self):
         self.script("unshare", "echo refused >&2; exit 1")

@@ -9,6 +9,7 @@ from fnmatch import fnmatchcase
 from programs import Broken, Program, Test
 
 BASIC = "basic"
+TIMED = "timed"
 # With what each one contains.
 TIERS = {
     BASIC: "unit and kernel tests, and the main path of each network feature",
@@ -17,6 +18,7 @@ TIERS = {
     "docker": "the longest cases with Docker: images, storage, placement, real programs and failures",
     "topologies": "further kinds of NAT, changing addresses, congested links and refused joins",
     "repeats": "the longest random tests, and cluster cases again with and without the fast path",
+    TIMED: "the cases that limit a duration, one at a time",
 }
 NEEDS = ("namespaces", "engines")
 
@@ -50,6 +52,10 @@ class Rules:
 
     def tier(self, test: Test) -> str:
         return next((rule.word for rule in self.rules if rule.word in TIERS and rule.matches(test)), BASIC)
+
+    def tiers(self, test: Test) -> set[str]:
+        """Returns a test's own tier, and also `timed` if it runs there again."""
+        return {self.tier(test), TIMED} if self.needs(test, TIMED) else {self.tier(test)}
 
     def needs(self, test: Test, need: str) -> bool:
         return any(rule.word == need and rule.matches(test) for rule in self.rules)

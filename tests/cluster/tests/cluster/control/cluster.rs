@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::ping::steady;
-use weft_cluster_tests::{PATIENCE, eventually, kernel};
+use weft_cluster_tests::{PATIENCE, durations, eventually, kernel};
 use weft_lab::{Cable, PingSpec};
 
 use super::{create_eventually, ready_endpoints};
@@ -311,7 +311,7 @@ fn killed_leader_loses_no_write() -> Result<()> {
         }
     }
     // A loose bound that only detects a hang; the benchmark measures the time.
-    ensure!(worst < Duration::from_secs(10), "a write took {worst:?}");
+    durations::check("the slowest write", worst, Duration::from_secs(10))?;
     println!("    leader killed {KILLS} times, longest until a write succeeded: {worst:?}");
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::Cluster;
+use weft_cluster_tests::durations;
 use weft_cluster_tests::eventually;
 
 use super::dns::{PYTHON, Reply, host_asks, process, says, upstream};
@@ -98,7 +99,7 @@ fn docker_names_are_preserved() -> Result<()> {
         says(&ask(&cluster, "db")?, "NOERROR", &["172.18.0.2"])?;
         says(&ask(&cluster, "+tcp one")?, "NXDOMAIN", &[])
     })?;
-    ensure!(killed.elapsed() < FALLBACK, "{:?}", killed.elapsed());
+    durations::check("the fallback to Docker", killed.elapsed(), FALLBACK)?;
     cluster.host(1)?.start_agent()?;
     eventually("both servers answer again", answers_all)?;
 

@@ -10,6 +10,7 @@ use weft_api::types::TraceOutcome::{
     Reached, Refused, ReversePath, Underlay, UnknownName,
 };
 use weft_cluster_tests::cluster::{Cluster, OUTSIDE};
+use weft_cluster_tests::durations;
 use weft_cluster_tests::eventually;
 use weft_lab::Cable;
 
@@ -36,11 +37,7 @@ fn expect(
     let (trace, status) = eventually("all hosts answer within 3 s", || {
         let start = Instant::now();
         let ran = mesh.try_weft(1, &format!("trace {args} --format json"))?;
-        ensure!(
-            start.elapsed() < Duration::from_secs(3),
-            "{args}: {:?}",
-            start.elapsed()
-        );
+        durations::check(args, start.elapsed(), Duration::from_secs(3))?;
         let trace: Trace = serde_json::from_str(&ran.stdout).context(ran.stderr)?;
         ensure!(
             trace.warnings.len() == usize::from(outcome == HostDown),

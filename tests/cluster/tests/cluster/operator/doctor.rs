@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::cluster::{Cluster, options};
 use weft_cluster_tests::weft::probe_exe;
-use weft_cluster_tests::{PATIENCE, eventually};
+use weft_cluster_tests::{PATIENCE, durations, eventually};
 
 cases![
     network_faults_are_found,
@@ -25,7 +25,7 @@ pub(crate) type Expected<'a> = (&'a str, &'a str, &'a str);
 pub(super) fn findings(cluster: &Cluster, host: usize) -> Result<Vec<Value>> {
     let started = Instant::now();
     let found = cluster.json(host, "doctor")?;
-    ensure!(started.elapsed() < LIMIT, "{:?}", started.elapsed());
+    durations::check("weft doctor", started.elapsed(), LIMIT)?;
     let found = found.as_array().context("no list")?;
     for finding in found {
         let remedy = finding["remedy"].as_str().unwrap_or_default();

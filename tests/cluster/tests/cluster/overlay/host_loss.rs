@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::cluster::Cluster;
-use weft_cluster_tests::{PATIENCE, conform, eventually, power};
+use weft_cluster_tests::{PATIENCE, conform, durations, eventually, power};
 use weft_lab::{Cable, PingSpec};
 
 cases![
@@ -96,7 +96,7 @@ fn moved_address_recovers_in_1s() -> Result<()> {
     ] {
         println!("    {what}: {gaps:?}");
         // Use the median: on a busy machine, the ping itself may pause.
-        ensure!(gaps[2] < Duration::from_secs(1), "{what}: {gaps:?}");
+        durations::check(what, gaps[2], Duration::from_secs(1))?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::backend::{Loading, Report};
+use weft_cluster_tests::durations;
 use weft_cluster_tests::eventually;
 use weft_lab::Cable;
 
@@ -147,6 +148,5 @@ fn dead_leader_fails_nothing_once_down() -> Result<()> {
         ensure!(report.last_failed <= Some(down), "{way}: {report:?}");
         ensure!(report.answers.contains_key("dead"), "{way}: {report:?}");
     }
-    ensure!(took < DOWN_WITHIN, "down only after {took:?}");
-    Ok(())
+    durations::check("the time until the node is down", took, DOWN_WITHIN)
 }

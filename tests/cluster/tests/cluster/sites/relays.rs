@@ -1,10 +1,12 @@
 //! Members relay for pairs that cannot meet.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_cluster_tests::crowd::metric;
 use weft_cluster_tests::weft::{Release, weft_exe};
-use weft_cluster_tests::{PATIENCE, eventually, eventually_within};
+use weft_cluster_tests::{PATIENCE, durations, eventually, eventually_within};
 
 use super::world::{CONFIG, World};
 use crate::encryption::ports::doctor_says;
@@ -31,7 +33,7 @@ const HOMES: &str =
     for host in h1 h2 h3; do only_ports $host 2377,4500; done";
 const METRICS: &str = "metrics = \"127.0.0.1:9100\"";
 /// The longest interruption after the loss of a path.
-const FAILOVER_US: u64 = 10_000_000;
+const FAILOVER: Duration = Duration::from_secs(10);
 
 fn homes(role: &str) -> Result<World> {
     homes_with(role, METRICS)
@@ -200,7 +202,8 @@ fn second_relay_takes_over_without_a_leader() -> Result<()> {
     world.change("ip link set to-h1 down")?;
     let report = world.host(2)?.ping(Some("c2"), &requests)?;
     println!("traffic returns after {:?} µs", report.first_reply_us);
-    ensure!(report.longest_gap_us < FAILOVER_US, "{report:?}");
+    let gap = Duration::from_micros(report.longest_gap_us);
+    durations::check("the longest gap of the ping", gap, FAILOVER)?;
     is_relayed(&world, [2, 3], Some("h4"))?;
     world.was_sealed()
 }
@@ -226,7 +229,8 @@ fn pair_leaves_and_regains_its_direct_path() -> Result<()> {
     world.change("separate 2 103")?;
     is_relayed(&world, [2, 3], Some("h1"))?;
     let report = ping.finish()?;
-    ensure!(report.longest_gap_us < FAILOVER_US, "{report:?}");
+    let gap = Duration::from_micros(report.longest_gap_us);
+    durations::check("the longest gap of the ping", gap, FAILOVER)?;
 
     let ping = start.start_ping(Some("c2"), &endless)?;
     world.change("separate 2")?;

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use weft_cluster_tests::durations;
 use weft_cluster_tests::eventually;
 use weft_lab::Cable;
 
@@ -121,7 +122,7 @@ fn lost_node(swarm: &Swarm) -> Result<()> {
         Ok(())
     })?;
     let time = lost.elapsed();
-    ensure!(time <= MOVED, "the task has moved after {time:?}");
+    durations::check("the move of the task", time, MOVED)?;
     let new = swarm.replaced::<1>("web", &old)?;
     println!(
         "a lost node's task has moved after {time:.1?} and runs after {:.1?}",
