@@ -3,6 +3,7 @@
 //! # Modules
 //!
 //! - `backoff` computes the pauses between retries.
+//! - `boot` identifies the current boot.
 //! - `duration` parses and formats durations such as `500ms` and `90d`.
 //! - `files` creates, replaces and removes files.
 //! - `hex` encodes bytes as hexadecimal text.
@@ -28,6 +29,7 @@
 #[cfg(feature = "process")]
 pub mod ages;
 pub mod backoff;
+pub mod boot;
 pub mod duration;
 pub mod files;
 pub mod hex;

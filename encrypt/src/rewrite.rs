@@ -42,30 +42,26 @@ pub(crate) fn set_port(offset: u32, sum: Option<u32>) -> Expr {
 
 /// Sets an IPv4 address.
 pub(crate) fn set_address(offset: u32) -> Expr {
-    Expr::SetPayload {
-        base: PayloadBase::NETWORK,
+    write_address(
         offset,
-        len: 4,
-        register: Register::R1,
-        sums: ChecksumUpdate {
+        4,
+        ChecksumUpdate {
             header: Some(HEADER_SUM),
             pseudo_header: true,
         },
-    }
+    )
 }
 
 /// Sets an IPv4 address that a later rule restores, so that no checksum needs an update.
 pub(crate) fn replace_address(offset: u32) -> Expr {
-    Expr::SetPayload {
-        base: PayloadBase::NETWORK,
+    write_address(
         offset,
-        len: 4,
-        register: Register::R1,
-        sums: ChecksumUpdate {
+        4,
+        ChecksumUpdate {
             header: None,
             pseudo_header: false,
         },
-    }
+    )
 }
 
 /// Sets the source address of either IP version.
@@ -85,15 +81,23 @@ pub(crate) fn set_destination(family: Family) -> Expr {
 }
 
 fn set_address6(offset: u32) -> Expr {
-    Expr::SetPayload {
-        base: PayloadBase::NETWORK,
+    write_address(
         offset,
-        len: 16,
-        register: Register::R1,
-        sums: ChecksumUpdate {
+        16,
+        ChecksumUpdate {
             header: None,
             pseudo_header: true,
         },
+    )
+}
+
+fn write_address(offset: u32, len: u32, sums: ChecksumUpdate) -> Expr {
+    Expr::SetPayload {
+        base: PayloadBase::NETWORK,
+        offset,
+        len,
+        register: Register::R1,
+        sums,
     }
 }
 

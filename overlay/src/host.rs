@@ -15,6 +15,8 @@ mod pick;
 mod read;
 mod route;
 mod routes;
+#[doc(hidden)]
+pub mod samples;
 mod search;
 mod socket;
 mod vxlan;

@@ -64,7 +64,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const SAMPLES_PER_AUDIT: u32 = 5;
 
 /// Files from which Docker takes the name servers of containers.
-const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
+pub const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
 /// Handle of this node's enforcement. Clones share it.
 #[derive(Clone, Debug)]
@@ -220,12 +220,14 @@ impl Enforcer {
 
 /// Returns the name servers that Docker's containers on this host query by default.
 pub fn name_servers() -> Vec<IpAddr> {
-    let files = RESOLV_CONFS.map(|path| std::fs::read(path).unwrap_or_default());
-    let servers = files
-        .iter()
-        .flat_map(|text| ResolvConf::parse(text).name_servers);
-    servers
-        .map(|server| server.address)
-        .filter(|it| !it.is_loopback())
+    read_name_servers(&RESOLV_CONFS)
+        .filter(|address| !address.is_loopback())
         .collect()
+}
+
+/// Returns the name servers in these files, which have the format of resolv.conf(5). A missing file has none.
+pub fn read_name_servers(paths: &[&str]) -> impl Iterator<Item = IpAddr> {
+    let files = paths.iter().filter_map(|path| std::fs::read(path).ok());
+    let servers = files.flat_map(|text| ResolvConf::parse(&text).name_servers);
+    servers.map(|server| server.address)
 }

@@ -91,24 +91,13 @@ mod tests {
 
     use weft_api::types::Severity;
     use weft_model::samples::view;
-    use weft_overlay::host::HostAddress;
+    use weft_overlay::host::samples::facts;
 
     use super::*;
 
     /// The network n1 has 10.0.1.0/24.
     fn found(view: &View, addresses: &[(&str, &str)], routes: &[&str]) -> Vec<String> {
-        let address = |(ifname, address): &(&str, &str)| HostAddress {
-            ifname: (*ifname).to_owned(),
-            ifindex: 1,
-            address: address.parse().unwrap(),
-            global: true,
-            stable: true,
-        };
-        let host = HostFacts {
-            addresses: addresses.iter().map(address).collect(),
-            routes: routes.iter().map(|route| route.parse().unwrap()).collect(),
-            ..HostFacts::default()
-        };
+        let host = facts(addresses, routes);
         let findings = address_ranges(view, &host).into_iter();
         findings.map(|finding| finding.message).collect()
     }

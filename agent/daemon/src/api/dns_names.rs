@@ -6,7 +6,7 @@ use weft_api::types::ApiError;
 use weft_model::NodeId;
 use weft_model::command::{Command, NodeChange};
 use weft_model::limits::CONTROL_PORT;
-use weft_model::name::is_alias;
+use weft_model::name::is_dns_name;
 use weft_model::protocol::Feature;
 use weft_overlay::host::HostFacts;
 use weft_raft::control::DnsTarget;
@@ -19,8 +19,7 @@ pub(super) fn target(text: &str) -> Option<DnsTarget> {
         Some((name, port)) => (name, port.parse().ok()?),
         None => (text, CONTROL_PORT),
     };
-    let is_name =
-        name.parse::<IpAddr>().is_err() && is_alias(name.strip_suffix('.').unwrap_or(name));
+    let is_name = name.parse::<IpAddr>().is_err() && is_dns_name(name);
     is_name.then(|| DnsTarget {
         name: name.to_owned(),
         port,

@@ -1,18 +1,14 @@
 //! Reads the addresses of the host's name servers, and notices when they change.
 
-use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 use weft_base::tick;
-use weft_lb::dns::ResolvConf;
+use weft_enforcement::{RESOLV_CONFS, read_name_servers};
 
-/// Files that list the host's name servers: first the usual one, then those of servers behind a local cache
-/// (systemd-resolved, `NetworkManager` or resolvconf with dnsmasq).
-const RESOLV_CONF: [&str; 4] = [
-    "/etc/resolv.conf",
-    "/run/systemd/resolve/resolv.conf",
+/// Further files with the servers behind a local cache, of `NetworkManager` or of resolvconf with dnsmasq.
+const BEHIND_CACHE: [&str; 2] = [
     "/run/NetworkManager/no-stub-resolv.conf",
     "/run/dnsmasq/resolv.conf",
 ];
@@ -48,7 +44,7 @@ impl ResolverMonitor {
 }
 
 pub(super) fn name_servers() -> Vec<IpAddr> {
-    let files = RESOLV_CONF.iter().filter_map(|path| fs::read(path).ok());
-    let servers = files.flat_map(|text| ResolvConf::parse(&text).name_servers);
-    servers.map(|server| server.address).collect()
+    read_name_servers(&RESOLV_CONFS)
+        .chain(read_name_servers(&BEHIND_CACHE))
+        .collect()
 }

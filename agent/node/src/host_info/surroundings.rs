@@ -65,24 +65,10 @@ fn unicast(ip: IpAddr) -> Option<Ipv4Addr> {
 
 #[cfg(test)]
 mod tests {
-    use weft_overlay::host::{HostAddress, RouteNextHop};
+    use weft_overlay::host::RouteNextHop;
+    use weft_overlay::host::samples::facts as host;
 
     use super::*;
-
-    fn host(addresses: &[(&str, &str)], routes: &[&str]) -> HostFacts {
-        let address = |(ifname, address): &(&str, &str)| HostAddress {
-            ifname: (*ifname).to_owned(),
-            ifindex: 1,
-            address: address.parse().unwrap(),
-            global: true,
-            stable: true,
-        };
-        HostFacts {
-            addresses: addresses.iter().map(address).collect(),
-            routes: routes.iter().map(|route| route.parse().unwrap()).collect(),
-            ..HostFacts::default()
-        }
-    }
 
     fn texts(found: Vec<Ipv4Net>) -> Vec<String> {
         found.iter().map(ToString::to_string).collect()

@@ -10,6 +10,7 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{Mode, fstat};
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
 use thiserror::Error;
+use weft_base::boot;
 use weft_model::Attachment;
 use weft_overlay::NetnsRef;
 
@@ -145,19 +146,16 @@ pub(super) fn own_inode() -> Result<u64, NamespaceError> {
     file_id(&open_namespace(own)?, own).map(|(_, inode)| inode)
 }
 
-/// Returns the ID of the current boot. Process IDs and inodes are unique only within one boot.
+/// Returns the ID of the current boot.
 ///
 /// # Errors
 /// When `/proc` is not mounted.
 pub fn boot_id() -> Result<String, NamespaceError> {
-    let path = Path::new("/proc/sys/kernel/random/boot_id");
-    std::fs::read_to_string(path)
-        .map(|text| text.trim().to_owned())
-        .map_err(|source| NamespaceError::System {
-            what: "read",
-            path: path.to_owned(),
-            source,
-        })
+    boot::id().map_err(|source| NamespaceError::System {
+        what: "read",
+        path: boot::ID_FILE.into(),
+        source,
+    })
 }
 
 /// Returns a descriptor for `fstat` and `setns` if the file is on nsfs (nsfs(5)).

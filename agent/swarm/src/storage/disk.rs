@@ -67,7 +67,7 @@ fn is_mount_point(found: &Statx) -> bool {
 }
 
 fn boot() -> Option<u64> {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let id = weft_base::boot::id().ok()?;
     let digits: String = id
         .chars()
         .filter(char::is_ascii_hexdigit)

@@ -24,6 +24,11 @@ pub fn is_alias(text: &str) -> bool {
     text.len() <= DNS_NAME_BYTES && !text.starts_with('-') && text.split('.').all(is_label)
 }
 
+/// Whether a text is a name that DNS can resolve, with or without the final dot.
+pub fn is_dns_name(text: &str) -> bool {
+    is_alias(text.strip_suffix('.').unwrap_or(text))
+}
+
 /// Whether a name or alias is valid before protocol 12.
 pub fn is_plain(text: &str) -> bool {
     is_name(text) && !text.bytes().any(|c| c == b'_' || c.is_ascii_uppercase())

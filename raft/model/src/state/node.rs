@@ -10,7 +10,7 @@ use super::{Change, CommandDecision, Node, Object, Revision, State, check, cost,
 use crate::command::{NodeChange, NodeSpec, Refusal};
 use crate::limits;
 use crate::replay::{HOST_PORTS, SITES};
-use crate::rows::name::{ALIAS_FORM, is_alias};
+use crate::rows::name::{ALIAS_FORM, is_dns_name};
 use crate::rows::{
     EndpointId, Labels, Listener, NodeId, NodeSite, NodeStatus, Notice, Protocol, Role, SwarmNames,
 };
@@ -377,7 +377,7 @@ fn check_facts(node: &Node) -> Result<(), Refusal> {
 
 /// Checks a node's DNS name, because it is shown in a command that operators paste.
 fn check_dns_name(name: &str) -> Result<(), Refusal> {
-    if is_alias(name.strip_suffix('.').unwrap_or(name)) {
+    if is_dns_name(name) {
         return Ok(());
     }
     Err(invalid(format_args!(
