@@ -23,6 +23,7 @@ PEERS = ("cargo", "bench")
 SCRIPTS = "tests/cluster/scripts"
 SUITES = {
     "structure": Suite("tests/structure", "the rules of ARCHITECTURE.md"),
+    "manual": Suite(".ci/manual", "the links and sizes of the manual"),
     "runner": Suite("python3 -B tests/support/runner/tests.py", "the code behind tests/run"),
     "install-script": Suite("deploy/tests/install-script", "deploy/install against a server on loopback"),
     "release": Suite("deploy/tests/release", "the files that deploy/release has written", (*HOSTS, "release")),

@@ -13,9 +13,11 @@ TIMED = "timed"
 # With what each one contains.
 TIERS = {
     BASIC: "unit and kernel tests, and the main path of each network feature",
-    "extended": "Docker, other runtimes, firewalls, failures, the web page and slow unit tests",
+    "extended": "stacks with Docker, the usual cases and failures of each feature, and slow unit tests",
     "upgrade": "the programs and the data of releases, with this version",
-    "docker": "the longest cases with Docker: images, storage, placement, real programs and failures",
+    "docker": "further cases with Docker: images, storage, placement, real programs and failures",
+    "failures": "damaged files, slow links, lost hosts, broken paths and their diagnosis",
+    "variants": "further drivers, options and runtimes, host firewalls, the fast path and the web page",
     "topologies": "further kinds of NAT, changing addresses, congested links and refused joins",
     "repeats": "the longest random tests, and cluster cases again with and without the fast path",
     TIMED: "the cases that limit a duration, one at a time",
