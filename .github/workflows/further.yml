@@ -14,8 +14,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [docker, failures, variants, topologies, repeats, timed, traefik, guides, swarm, upkeep, install, lifecycle,
-          runtimes, vm, oldest, arm64, fuzz, release]
+        stage: [docker, failures, variants, topologies, repeats, timed, traefik, guides, swarm, upkeep, install,
+          lifecycle, runtimes, vm, oldest, arm64, fuzz, release]
     steps:
       - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6
         with:

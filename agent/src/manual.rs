@@ -71,7 +71,8 @@ fn metrics_among(names: BTreeSet<&str>) -> BTreeSet<String> {
     metrics.map(str::to_owned).collect()
 }
 
-/// Also finds a metric that agents serve only in rare states. `tests/cluster/scripts/monitoring` checks that they serve the others.
+/// Also finds a metric that agents serve only in rare states. `tests/cluster/scripts/monitoring` checks that
+/// they serve the others.
 #[test]
 fn metrics_are_documented() {
     assert_eq!(documented_metrics(), metrics_among(names(&sources())));

@@ -21,7 +21,7 @@ class Broken(Exception):
 
 @dataclass(frozen=True)
 class Program:
-    """A test program: `raft` for the unit tests of weft-raft, `lb/kernel` for lb/tests/kernel.rs."""
+    """A test program: `raft` for the unit tests of weft-raft, `lb/kernel` for lb/tests/kernel."""
 
     name: str
     file: Path

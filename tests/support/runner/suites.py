@@ -36,7 +36,7 @@ SUITES = {
     "arm64": Suite("tests/vm/arm64", "the static program for arm64 in an emulator", ("arm64", "cross"), True),
     "fuzz": Suite("tests/fuzz/run", "the decoders under libFuzzer", ("fuzz",)),
     "bench": Suite("cargo bench -p weft-cluster-tests --", "most figures of the manual", PEERS),
-    "bench-programs": Suite("tests/bench/programs", "several builds of weft side by side", PEERS),
+    "bench-builds": Suite("tests/bench/builds", "several builds of weft side by side", PEERS),
     "bench-commands": Suite("tests/bench/commands", "everyday commands beside Swarm's", PEERS),
     "bench-encryption": Suite("tests/bench/encryption", "the start of encryption in a large cluster", PEERS),
     "bench-relay": Suite("tests/bench/relay", "a relayed stream beside Nebula's", PEERS),

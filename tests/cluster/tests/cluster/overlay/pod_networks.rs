@@ -1,4 +1,5 @@
-//! Networks with `--opt kubernetes=true`. NAT rules stand in for kube-proxy; `tests/cluster/scripts/kubernetes` runs the real one.
+//! Networks with `--opt kubernetes=true`. NAT rules stand in for kube-proxy; `tests/cluster/scripts/kubernetes`
+//! runs the real one.
 
 use std::net::IpAddr;
 
