@@ -271,6 +271,12 @@ mod tests {
     }
 
     #[test]
+    fn calls_do_not_start_firewalld() {
+        let message = call(ZONES, "getInterfaces", &ZONE).unwrap();
+        assert_eq!(message.primary_header().flags(), Flags::NO_AUTO_START);
+    }
+
+    #[test]
     fn changed_lists_and_flags_are_restored() {
         let before = settings([
             ("target", "DROP".into()),
