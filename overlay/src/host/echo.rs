@@ -66,8 +66,8 @@ impl EchoSocket {
         send_probe(&self.socket, &echo.to_request(self.family), peer);
     }
 
-    /// Waits for the next response to a request of this socket. Returns its source and the size of its IP
-    /// packet.
+    /// Waits for the next response to a request of this socket. Returns its source and the size that
+    /// [`Self::ask`] was given.
     ///
     /// # Errors
     /// The kernel's error.
@@ -81,7 +81,8 @@ impl EchoSocket {
         }
     }
 
-    /// Returns the size of the IP packet, if it is a response to a request of this socket.
+    /// Returns the size of the request that a packet answers, if this socket has sent it. The reply's own size may
+    /// include IPv4 options, which say nothing about the path to the peer.
     fn size_of(&self, packet: &[u8]) -> Option<u32> {
         let reply = Echo::from_reply(self.family, packet)?;
         let is_ours =
