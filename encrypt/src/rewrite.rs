@@ -40,6 +40,14 @@ pub(crate) fn set_port(offset: u32, sum: Option<u32>) -> Expr {
     }
 }
 
+/// Removes the UDP checksum of received ESP, whose own integrity check suffices.
+///
+/// When nftables changes an IPv6 address, it spoils the sum that connection tracking has computed for a card without
+/// offload. The kernel would then drop the datagram, although its checksum is right.
+pub(crate) fn clear_udp_sum() -> [Expr; 2] {
+    [Register::R1.constant([0; 2]), set_port(UDP_SUM, None)]
+}
+
 /// Sets an IPv4 address.
 pub(crate) fn set_address(offset: u32) -> Expr {
     write_address(

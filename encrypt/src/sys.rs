@@ -168,10 +168,13 @@ pub(crate) fn poll<const N: usize>(
 }
 
 /// Sets `UDP_ENCAP_ESPINUDP`: the kernel consumes ESP (RFC 3948), and the socket receives the rest.
+///
+/// The socket also accepts IPv6 without a UDP checksum, because the rules for steered paths remove it.
 pub(crate) fn take_esp_in_udp(socket: BorrowedFd<'_>) -> io::Result<()> {
     /// `UDP_ENCAP` and `UDP_ENCAP_ESPINUDP` (linux/udp.h).
     const ENCAPSULATION: c_int = 100;
     const ESP_IN_UDP: c_int = 2;
+    set_option(socket, libc::IPPROTO_UDP, libc::UDP_NO_CHECK6_RX, 1)?;
     set_option(socket, libc::IPPROTO_UDP, ENCAPSULATION, ESP_IN_UDP)
 }
 

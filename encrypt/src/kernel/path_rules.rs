@@ -32,8 +32,8 @@ use weft_netns::nft::{
 use weft_netns::{Family, octets};
 
 use crate::rewrite::{
-    DESTINATION_PORT, PRIORITY_FROM_WIRE, PRIORITY_TO_WIRE, SOURCE_PORT, UDP_SUM, port_rules,
-    set_destination, set_port, set_source,
+    DESTINATION_PORT, PRIORITY_FROM_WIRE, PRIORITY_TO_WIRE, SOURCE_PORT, UDP_SUM, clear_udp_sum,
+    port_rules, set_destination, set_port, set_source,
 };
 use crate::steering::{Pair, SteeringSpec};
 
@@ -108,7 +108,11 @@ impl PathRules {
         // The kernel sends ESP over IPv4 without a UDP checksum (RFC 3948 section 2.1).
         let sum = (family == Family::V6).then_some(UDP_SUM);
         let rule = |chain, parts: &[&[Expr]]| Rule::new(TABLE, chain, parts.concat());
-        let from_name = [R.mapped(SENDER), set_source(family), Expr::goto(OWN_PORT)];
+        let mut from_name = vec![R.mapped(SENDER), set_source(family)];
+        if family == Family::V6 {
+            from_name.extend(clear_udp_sum());
+        }
+        from_name.push(Expr::goto(OWN_PORT));
         let to_port = [R.mapped(PORT), set_port(DESTINATION_PORT, sum)];
         let to_address = [R.mapped(ADDRESS), set_destination(family)];
         let to_relay = [R.is_in(OTHERS), Expr::goto(RELAY_PORT)];
