@@ -13,7 +13,12 @@
 //! - `route` asks the kernel how it would route a packet.
 //! - `terminal` escapes control characters in untrusted text before it is printed.
 //!
-//! These modules need the Cargo feature `process`:
+//! These modules need the Cargo feature `task`:
+//!
+//! - `task` starts async tasks, and reports the failure of an essential task.
+//! - `tick` aligns periodic checks, so that an idle agent wakes up less often.
+//!
+//! These modules need the Cargo feature `process`, which includes `task`:
 //!
 //! - `ages` measures how long objects have been in a state.
 //! - `http` is an HTTP/1.1 client and server for Unix sockets.
@@ -22,8 +27,6 @@
 //! - `log` writes the log to standard error, as text or JSON lines.
 //! - `session` copies the bytes of a streaming connection between a client and Docker, as for `docker exec`.
 //! - `supervision` ends the process when a long-lived async task or thread has failed.
-//! - `task` starts async tasks, and reports the failure of an essential task.
-//! - `tick` aligns periodic checks, so that an idle agent wakes up less often.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "process")]
@@ -52,5 +55,5 @@ pub mod supervision;
 #[cfg(feature = "task")]
 pub mod task;
 pub mod terminal;
-#[cfg(feature = "process")]
+#[cfg(feature = "task")]
 pub mod tick;
