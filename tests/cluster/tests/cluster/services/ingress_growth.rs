@@ -81,12 +81,16 @@ fn backends_in_both_subnets_answer(cluster: &Cluster) -> Result<()> {
             }
         }
     }
+    // With scatter-gather, the receiving kernel decrypts the pages that the capture still refers to.
+    cluster.sh(4, &["ethtool", "-K", "eth0", "sg", "off"])?;
     let wiretap = Wiretap::start(cluster, 4, "eth0", &[b"secret-late"])?;
     let answers = cluster.client(OUTSIDE).tcp(ENTRY, ENCRYPTED, 4)?;
     ensure!(spread(&answers).contains_key("secret-late"), "{answers:?}");
+    let seen = wiretap.stop()?;
     ensure!(
-        wiretap.stop()?.patterns == 0,
-        "the encrypted port is readable"
+        seen.patterns == 0,
+        "the encrypted port is readable: {:?}",
+        seen.shown
     );
     Ok(())
 }
