@@ -281,7 +281,7 @@ impl Ingress {
     }
 
     /// Reconciles the kernel's table with `spec`: reads the table and applies the differences in one
-    /// transaction. A missing table, or one with another layout, other devices or other own addresses, is
+    /// transaction. With another layout, other devices or other own addresses, the table's content is
     /// replaced as a whole; its counters continue. Existing flows survive.
     ///
     /// # Errors

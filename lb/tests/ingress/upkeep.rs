@@ -18,6 +18,7 @@ crate::cases!(
     foreign_flush_skips_the_table,
     damaged_table_is_recreated,
     new_address_keeps_the_counters,
+    new_rules_keep_the_chains,
     foreign_connection_marks_are_ignored,
     existing_connections_stay_with_host,
     thousand_nodes_change_in_place,
@@ -130,6 +131,36 @@ fn damaged_table_is_recreated() {
         settled(lab.b.reconcile());
         lab.ask(Protocol::Tcp, lab.a.underlay(true));
     }
+}
+
+/// For a moment, packets would pass both a deleted base chain and its successor.
+fn new_rules_keep_the_chains() {
+    let mut lab = Lab::new();
+    lab.publish(0, 1);
+    let handles = |host: &Host| {
+        let list = nft(&host.ns, "--handle list table inet weft-ingress");
+        let lines = list.lines().map(str::trim);
+        let heads = lines.filter(|line| line.starts_with("table ") || line.starts_with("chain "));
+        let handles = heads.map(|line| line.split_once("# handle ").unwrap().1);
+        let numbers = handles.map(|rest| rest.split(' ').next().unwrap().to_owned());
+        numbers.collect::<Vec<_>>()
+    };
+    let shadow = |host: &mut Host, subnet: &str| {
+        host.spec.shadowed.insert(subnet.parse().unwrap());
+        host.reconcile();
+        settled(host.reconcile());
+        assert!(nft(&host.ns, "list table inet weft-ingress").contains(subnet));
+    };
+    shadow(&mut lab.b, "10.7.0.0/24");
+    let before = handles(&lab.b);
+
+    shadow(&mut lab.b, "10.8.0.0/24");
+    assert_eq!(handles(&lab.b), before);
+
+    without_agents(&mut lab);
+    shadow(&mut lab.b, "10.9.0.0/24");
+    assert_eq!(handles(&lab.b), before);
+    lab.ask(Protocol::Tcp, lab.a.underlay(true));
 }
 
 fn new_address_keeps_the_counters() {

@@ -45,6 +45,7 @@ pub(super) mod kind {
     pub(in super::super) const DEL_RULE: u16 = 8;
     pub(in super::super) const NEW_SET: u16 = 9;
     pub(in super::super) const GET_SET: u16 = 10;
+    pub(in super::super) const DEL_SET: u16 = 11;
     pub(in super::super) const NEW_ELEMENTS: u16 = 12;
     pub(in super::super) const GET_ELEMENTS: u16 = 13;
     pub(in super::super) const DEL_ELEMENTS: u16 = 14;
@@ -229,6 +230,15 @@ impl NftBatch {
     pub fn add_map(&mut self, map: &Map) {
         let label = format!("add map {} to table {}", map.name, map.table);
         self.object(label, kind::NEW_SET, CREATE, map);
+    }
+
+    /// Deletes a set or map with its elements. The transaction fails if a rule still refers to it.
+    pub fn delete_map(&mut self, table: &str, map: &str) {
+        let label = format!("delete map {map} of table {table}");
+        self.push(label, kind::DEL_SET, 0, |attrs| {
+            attrs.string(1, table);
+            attrs.string(2, map);
+        });
     }
 
     /// Adds elements to a map. An existing key with different data fails the transaction, unless the

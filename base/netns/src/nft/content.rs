@@ -67,10 +67,14 @@ impl TableContent {
     /// Whether chains, sets and rules are equal, regardless of elements and counters.
     pub fn has_shape_of(&self, other: &Self) -> bool {
         let (these, those) = (self.uncounted(), other.uncounted());
-        sorted(&self.chains, |chain| &chain.name) == sorted(&other.chains, |chain| &chain.name)
-            && sorted(&self.maps, |map| &map.name) == sorted(&other.maps, |map| &map.name)
+        self.has_chains_and_maps_of(other)
             // The order within a chain matters; the stable sort preserves it.
             && sorted(&these, |rule| &rule.chain) == sorted(&those, |rule| &rule.chain)
+    }
+
+    fn has_chains_and_maps_of(&self, other: &Self) -> bool {
+        sorted(&self.chains, |chain| &chain.name) == sorted(&other.chains, |chain| &chain.name)
+            && sorted(&self.maps, |map| &map.name) == sorted(&other.maps, |map| &map.name)
     }
 
     fn uncounted(&self) -> Vec<Rule> {
@@ -92,6 +96,16 @@ impl TableContent {
     fn objects(&self) -> usize {
         let elements: usize = self.elements.values().map(BTreeMap::len).sum();
         1 + self.chains.len() + self.maps.len() + self.rules.len() + elements
+    }
+
+    /// Deletes all rules, sets and maps, and keeps the chains.
+    fn flush(&self, batch: &mut NftBatch, table: &str) {
+        for chain in &self.chains {
+            batch.flush_chain(table, &chain.name);
+        }
+        for map in &self.maps {
+            batch.delete_map(table, &map.name);
+        }
     }
 
     fn add_to(&self, batch: &mut NftBatch, table: &str, before: &Self) {
@@ -121,9 +135,9 @@ impl TableContent {
 
 impl OwnedTable {
     /// Makes the table's content match `wanted`: reads it back, and changes the differences in one
-    /// transaction. A missing table or one with a different structure is replaced as a whole; counters of
-    /// elements and of [`TableContent::dropped`] keep their values. Elements that rules have added stay until
-    /// the table is replaced.
+    /// transaction. If more than elements differ, the content is replaced as a whole; counters of elements
+    /// and of [`TableContent::dropped`] keep their values. Elements that rules have added stay until the
+    /// content is replaced.
     ///
     /// # Errors
     /// [`TableError`]; nothing changed then.
@@ -147,21 +161,40 @@ impl OwnedTable {
             TableOwnership::Kept | TableOwnership::Orphaned if before.has_shape_of(wanted) => {
                 self.change(wanted, &before, standing == TableOwnership::Orphaned)?
             }
-            _ => {
-                let mut batch = self.batch();
-                if standing != TableOwnership::Absent {
-                    batch.delete_table(self.name());
-                }
-                batch.add_table(&self.table());
-                wanted.add_to(&mut batch, self.name(), &before);
-                self.commit(batch)?;
-                wanted.objects()
-            }
+            _ => self.replace(wanted, &before, standing)?,
         };
         if ops > 0 {
             tracing::debug!(table = self.name(), ops, "changed an nftables table");
         }
         Ok(Reconciled { ops, before })
+    }
+
+    /// Replaces the whole content in one transaction.
+    fn replace(
+        &mut self,
+        wanted: &TableContent,
+        before: &TableContent,
+        standing: TableOwnership,
+    ) -> Result<usize, TableError> {
+        let mut batch = self.batch();
+        match standing {
+            TableOwnership::Absent => batch.add_table(&self.table()),
+            // Only the rules of a remaining chain change atomically. The kernel runs a deleted base chain beside
+            // its successor for some milliseconds, so packets would pass both the old and the new rules.
+            TableOwnership::Kept | TableOwnership::Orphaned
+                if before.has_chains_and_maps_of(wanted) =>
+            {
+                batch.add_table(&self.table());
+                before.flush(&mut batch, self.name());
+            }
+            _ => {
+                batch.delete_table(self.name());
+                batch.add_table(&self.table());
+            }
+        }
+        wanted.add_to(&mut batch, self.name(), before);
+        self.commit(batch)?;
+        Ok(wanted.objects())
     }
 
     /// Changes the differing elements in one transaction. If that exceeds a send buffer that cannot be
