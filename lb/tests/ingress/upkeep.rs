@@ -133,7 +133,7 @@ fn damaged_table_is_recreated() {
     }
 }
 
-/// For a moment, packets would pass both a deleted base chain and its successor.
+/// If the chains were created anew, packets would briefly pass both the old and the new rules.
 fn new_rules_keep_the_chains() {
     let mut lab = Lab::new();
     lab.publish(0, 1);
