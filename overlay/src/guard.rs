@@ -134,7 +134,7 @@ impl Guard {
     }
 
     /// Makes the kernel's table match `spec`: reads it back, and changes the differences in one transaction.
-    /// A table that is missing, has a different structure or is for another port is replaced as a whole, and
+    /// With a different structure or another port, the table's content is replaced as a whole, and
     /// its counters keep their values. Without members, all datagrams to the networks are dropped.
     ///
     /// # Errors

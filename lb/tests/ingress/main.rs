@@ -14,6 +14,7 @@ mod door;
 mod host;
 mod lab;
 mod needs;
+mod replacement;
 mod talk;
 mod upkeep;
 mod way;
@@ -23,6 +24,12 @@ use weft_test_netns::{self as ns, cases};
 
 fn main() {
     Suite::isolated()
-        .with(&[way::CASES, needs::CASES, door::CASES, upkeep::CASES])
+        .with(&[
+            way::CASES,
+            needs::CASES,
+            door::CASES,
+            upkeep::CASES,
+            replacement::CASES,
+        ])
         .run()
 }

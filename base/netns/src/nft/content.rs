@@ -67,14 +67,10 @@ impl TableContent {
     /// Whether chains, sets and rules are equal, regardless of elements and counters.
     pub fn has_shape_of(&self, other: &Self) -> bool {
         let (these, those) = (self.uncounted(), other.uncounted());
-        self.has_chains_and_maps_of(other)
-            // The order within a chain matters; the stable sort preserves it.
-            && sorted(&these, |rule| &rule.chain) == sorted(&those, |rule| &rule.chain)
-    }
-
-    fn has_chains_and_maps_of(&self, other: &Self) -> bool {
         sorted(&self.chains, |chain| &chain.name) == sorted(&other.chains, |chain| &chain.name)
             && sorted(&self.maps, |map| &map.name) == sorted(&other.maps, |map| &map.name)
+            // The order within a chain matters; the stable sort preserves it.
+            && sorted(&these, |rule| &rule.chain) == sorted(&those, |rule| &rule.chain)
     }
 
     fn uncounted(&self) -> Vec<Rule> {
@@ -98,13 +94,19 @@ impl TableContent {
         1 + self.chains.len() + self.maps.len() + self.rules.len() + elements
     }
 
-    /// Deletes all rules, sets and maps, and keeps the chains.
-    fn flush(&self, batch: &mut NftBatch, table: &str) {
+    /// Deletes everything except the chains that `wanted` has too, which become empty.
+    fn clear(&self, batch: &mut NftBatch, table: &str, wanted: &Self) {
+        // Rules come first, because they refer to sets and chains.
         for chain in &self.chains {
             batch.flush_chain(table, &chain.name);
         }
         for map in &self.maps {
             batch.delete_map(table, &map.name);
+        }
+        for chain in &self.chains {
+            if !wanted.chains.contains(chain) {
+                batch.delete_chain(table, &chain.name);
+            }
         }
     }
 
@@ -170,28 +172,34 @@ impl OwnedTable {
     }
 
     /// Replaces the whole content in one transaction.
+    ///
+    /// The kernel runs a deleted base chain beside its successor for some milliseconds, so packets would pass
+    /// both the old and the new rules. The rules of a remaining chain change atomically. Therefore the table
+    /// and its chains are kept if possible.
     fn replace(
         &mut self,
         wanted: &TableContent,
         before: &TableContent,
         standing: TableOwnership,
     ) -> Result<usize, TableError> {
-        let mut batch = self.batch();
-        match standing {
-            TableOwnership::Absent => batch.add_table(&self.table()),
-            // Only the rules of a remaining chain change atomically. The kernel runs a deleted base chain beside
-            // its successor for some milliseconds, so packets would pass both the old and the new rules.
-            TableOwnership::Kept | TableOwnership::Orphaned
-                if before.has_chains_and_maps_of(wanted) =>
-            {
-                batch.add_table(&self.table());
-                before.flush(&mut batch, self.name());
-            }
-            _ => {
-                batch.delete_table(self.name());
-                batch.add_table(&self.table());
+        if matches!(standing, TableOwnership::Kept | TableOwnership::Orphaned) {
+            let mut batch = self.batch();
+            batch.add_table(&self.table());
+            before.clear(&mut batch, self.name(), wanted);
+            wanted.add_to(&mut batch, self.name(), before);
+            match self.commit(batch) {
+                Ok(()) => return Ok(wanted.objects()),
+                // Another program may have added anonymous sets or chains, which cannot be deleted by name.
+                Err(error) => {
+                    tracing::debug!(table = self.name(), %error, "recreating an nftables table");
+                }
             }
         }
+        let mut batch = self.batch();
+        if standing != TableOwnership::Absent {
+            batch.delete_table(self.name());
+        }
+        batch.add_table(&self.table());
         wanted.add_to(&mut batch, self.name(), before);
         self.commit(batch)?;
         Ok(wanted.objects())
