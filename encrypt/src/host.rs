@@ -54,7 +54,8 @@
 //! ```
 //!
 //! A drop is final, whatever other chains accept. The first chain sees packets before NAT can change their
-//! port, the second one after other chains have rerouted them.
+//! port, the second one after other chains have rerouted them. Further rules drop ICMP errors that quote a
+//! decrypted datagram.
 //!
 //! With kernel ESP, the conditions are `rt ipsec missing` and `meta secpath missing`, and the
 //! table also drops packets of networks that the sender does not share with this node

@@ -1,5 +1,6 @@
 //! Content of the guard's nftables table.
 
+mod icmp;
 mod sites;
 mod wire;
 
@@ -89,7 +90,7 @@ pub(super) fn content(spec: &HostSpec) -> TableContent {
         Mode::Userspace => is_not_device(MetaKey::INPUT_NAME, TAP),
         Mode::Kernel => [R.meta(MetaKey::TRANSFORMED), R.is(&[0])],
     };
-    // The host's other traffic meets one rule in each hook, and leaves it at the protocol or the port.
+    // The host's other traffic leaves the rules of each hook at the protocol or the port.
     content.rules.extend([
         rule("output", [&port[..]], SENT),
         rule(SENT, [&uncovered[..]], DROP_OUT),
@@ -105,6 +106,7 @@ pub(super) fn content(spec: &HostSpec) -> TableContent {
         add_recent(&mut content, spec);
     }
     content.rules.push(drop_rule(DROP_FOREIGN));
+    icmp::add_rules(&mut content, spec);
     sites::add_routes(&mut content, spec);
     sites::add_single_port(&mut content, spec);
     wire::add_wire_addresses(&mut content, spec);

@@ -87,13 +87,15 @@ fn nft_lists_kernel_guard() {
             "meta ipsec missing goto drop-in",
         ],
     );
-    // The host's other traffic meets one rule in each hook.
+    // The host's other traffic meets one rule in each hook, and the two that select outgoing ICMP.
     let chains = list.split("policy accept;").skip(1);
     let rules: Vec<&str> = { chains.filter_map(|rest| rest.split('}').next()) }
         .flat_map(|rules| rules.trim().lines())
         .collect();
-    assert_eq!(rules.len(), 3, "{list}");
-    assert!(rules.iter().all(|rule| rule.starts_with("udp dport 4790")));
+    let count = |part: &str| rules.iter().filter(|rule| rule.contains(part)).count();
+    assert_eq!(rules.len(), 5, "{list}");
+    assert_eq!(count("udp dport 4790"), 3, "{list}");
+    assert_eq!(count("goto icmp"), 2, "{list}");
     // VNIs 4097 and 70000, with the reserved byte.
     for element in [
         "198.18.0.2 . 0.16.1.0",

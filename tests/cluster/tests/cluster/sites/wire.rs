@@ -1,6 +1,6 @@
 //! A host's routes and filters see only the addresses that are on the wire.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::weft::probe_exe;
 
@@ -9,6 +9,8 @@ use super::world::World;
 cases![
     two_cards_pass_a_strict_filter,
     private_ranges_may_be_blocked,
+    rejected_datagrams_stay_secret,
+    rejected_ipv6_datagrams_stay_secret,
     port_answers_at_an_address_that_two_hosts_have,
 ];
 
@@ -28,6 +30,45 @@ fn two_cards_pass_a_strict_filter() -> Result<()> {
     world.is_meshed(&[1, 2])?;
     world.carries_stream(1, 2)?;
     world.carries_stream(2, 1)
+}
+
+fn rejected_datagrams_stay_secret() -> Result<()> {
+    let world = World::new(2, "rented h1 1; site 2; behind 2 h2 2")?;
+    world.weft(1, "init --advertise-addr wan")?;
+    world.join_at(2, "192.0.2.1")?;
+    rejects_in_secret(world)
+}
+
+fn rejected_ipv6_datagrams_stay_secret() -> Result<()> {
+    let topology = "for n in 1 2; do rented h$n $n; ipv6 h$n $n only; done";
+    let world = World::new(2, topology)?;
+    world.weft(1, "init --advertise-addr 2001:db8::1")?;
+    world.join_at(2, "[2001:db8::1]:2377")?;
+    rejects_in_secret(world)
+}
+
+/// An ICMP error quotes the datagram that caused it, which the host has decrypted by then.
+fn rejects_in_secret(world: World) -> Result<()> {
+    world.deploy(&[1, 2])?;
+    world.is_meshed(&[1, 2])?;
+    let spray = world.spray(2, 1)?;
+    // The rule matches the flags of VXLAN, whichever port the firewall sees.
+    world.change(
+        "ip netns exec h1 nft 'table inet own {
+            chain in { type filter hook input priority 0; meta l4proto udp @th,64,32 0x08000000 counter reject; }
+        }'",
+    )?;
+    eventually("the firewall rejects the datagrams", || {
+        let list = world.sh(1, &["nft", "list table inet own"])?;
+        let mut words = list
+            .split_whitespace()
+            .skip_while(|word| *word != "packets");
+        let count: u64 = words.nth(1).context("no counter")?.parse()?;
+        ensure!(count > 100, "{list}");
+        Ok(())
+    })?;
+    drop(spray);
+    world.was_sealed()
 }
 
 /// The rented host follows its provider's advice, and has a bridge with the range of the home.
