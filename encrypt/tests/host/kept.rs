@@ -92,10 +92,11 @@ fn nft_lists_kernel_guard() {
     let rules: Vec<&str> = { chains.filter_map(|rest| rest.split('}').next()) }
         .flat_map(|rules| rules.trim().lines())
         .collect();
-    let count = |part: &str| rules.iter().filter(|rule| rule.contains(part)).count();
-    assert_eq!(rules.len(), 5, "{list}");
-    assert_eq!(count("udp dport 4790"), 3, "{list}");
-    assert_eq!(count("goto icmp"), 2, "{list}");
+    let (icmp, others): (Vec<&str>, Vec<&str>) =
+        rules.iter().partition(|rule| rule.contains("goto icmp"));
+    assert_eq!(icmp.len(), 2, "{list}");
+    assert_eq!(others.len(), 3, "{list}");
+    assert!(others.iter().all(|rule| rule.starts_with("udp dport 4790")));
     // VNIs 4097 and 70000, with the reserved byte.
     for element in [
         "198.18.0.2 . 0.16.1.0",

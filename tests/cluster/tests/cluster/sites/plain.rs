@@ -1,6 +1,6 @@
 //! Unencrypted traffic stays on the private path that the hosts have tested.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use weft_cluster_tests::cluster::OUTSIDE;
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::talk::Talk;
@@ -35,20 +35,11 @@ fn pair(topology: &str, first: &str, second: &str) -> Result<World> {
     Ok(world)
 }
 
-/// Returns the counter of a chain on h2, given with its table.
-fn dropped(world: &World, chain: &str) -> Result<u64> {
-    let list = world.sh(2, &["nft", &format!("list chain inet {chain}")])?;
-    let mut words = list
-        .split_whitespace()
-        .skip_while(|word| *word != "packets");
-    Ok(words.nth(1).context("no counter")?.parse()?)
-}
-
 /// Waits until the guard of h2 has dropped further packets.
 fn is_dropping(world: &World) -> Result<()> {
-    let before = dropped(world, "weft drop-off-path")?;
+    let before = world.counter(2, "weft drop-off-path")?;
     eventually("h2 drops its containers' packets", || {
-        ensure!(dropped(world, "weft drop-off-path")? > before + 20);
+        ensure!(world.counter(2, "weft drop-off-path")? > before + 20);
         Ok(())
     })
 }
@@ -239,7 +230,7 @@ fn host_gw_accepts_only_its_segment() -> Result<()> {
     };
     say(OUTSIDE, &[], "a stranger")?;
     eventually("h2 refuses the datagram", || {
-        ensure!(dropped(&world, "weft-hosts refused")? > 0);
+        ensure!(world.counter(2, "weft-hosts refused")? > 0);
         Ok(())
     })?;
     say(1, &["weft", "exec", "friend", "--"], "a friend")?;

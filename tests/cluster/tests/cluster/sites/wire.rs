@@ -1,6 +1,6 @@
 //! A host's routes and filters see only the addresses that are on the wire.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use weft_cluster_tests::eventually;
 use weft_cluster_tests::weft::probe_exe;
 
@@ -59,12 +59,7 @@ fn rejects_in_secret(world: World) -> Result<()> {
         }'",
     )?;
     eventually("the firewall rejects the datagrams", || {
-        let list = world.sh(1, &["nft", "list table inet own"])?;
-        let mut words = list
-            .split_whitespace()
-            .skip_while(|word| *word != "packets");
-        let count: u64 = words.nth(1).context("no counter")?.parse()?;
-        ensure!(count > 100, "{list}");
+        ensure!(world.counter(1, "own in")? > 100);
         Ok(())
     })?;
     drop(spray);

@@ -222,6 +222,15 @@ impl World {
         Ok(sockets.contains(&format!(":{port:04X} ")))
     }
 
+    /// Returns the packets of the first counter in a chain, given with its table.
+    pub(super) fn counter(&self, host: usize, chain: &str) -> Result<u64> {
+        let list = self.sh(host, &["nft", &format!("list chain inet {chain}")])?;
+        let mut words = list
+            .split_whitespace()
+            .skip_while(|word| *word != "packets");
+        Ok(words.nth(1).context("no counter")?.parse()?)
+    }
+
     /// Fails if the internet has ever carried a container's bytes or any VXLAN.
     pub(super) fn was_sealed(self) -> Result<()> {
         let seen = self.wiretap.stop()?;
